@@ -14,8 +14,9 @@ from learner.errors import Kind, LearnerError
 
 
 def new_encoder(base: Base, bases_dir: str) -> Encoder:
-    """Load a base on the CPU. `bases_dir` is a peer's folder of bases. With '', this user's folder
-    is used, and a missing base is downloaded to it. Raises LearnerError."""
+    """Load a base on the CPU. `bases_dir` is a peer's folder of bases. If it is '', the current
+    user's folder is used, and a missing base is downloaded to it. Raises LearnerError.
+    """
     own = Path(bases_dir) if bases_dir and os.path.isdir(bases_dir) else storage.user_bases_dir()
     try:
         return Encoder.of(storage.find(base, [own], may_download=not bases_dir))

@@ -1,4 +1,6 @@
-"""Answers `gossipd gpu`: train small jobs on a GPU, and compare them with the CPU.
+"""Implements the command `gossipd gpu`: trains small jobs on a GPU, and compares the results with
+the CPU's. It runs in a child process (`learner.programs`). Most trials use the *laboratory*, which
+simulates several peers in one process.
 
 Rules kept here:
 - the jobs use the built-in digits, so the report has nothing of the owner's data;
@@ -51,7 +53,7 @@ class WrongResult(Exception):
 
 
 def answer(question: TryGpu) -> Checked:
-    """The report. Raises LearnerError (model) without a GPU that works."""
+    """Run the trials, and return the report. Raises LearnerError (model) if no GPU works."""
     if (device := choose(question.device)) == CPU:
         raise LearnerError("model", f"PyTorch {torch.__version__} finds no GPU that works; {CHECK}")
     trials: dict[str, Callable[[torch.device], str]]
@@ -70,7 +72,7 @@ def answer(question: TryGpu) -> Checked:
     for name, trial in trials.items():
         try:
             lines.append(f"ok      {name}: {trial(device)}")
-        except Exception as error:  # of any driver or kernel
+        except Exception as error:  # any driver or kernel may fail
             works = False
             frames = traceback.extract_tb(error.__traceback__)[-4:]
             places = ", ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
@@ -79,7 +81,8 @@ def answer(question: TryGpu) -> Checked:
 
 
 def _machine(device: torch.device) -> list[str]:
-    name_of = getattr(torch.get_device_module(device), "get_device_name", None)  # not Apple's
+    # Apple's backend lacks it.
+    name_of = getattr(torch.get_device_module(device), "get_device_name", None)
     return [
         f"gossipd {metadata.version('gossipd')}, PyTorch {torch.__version__},"
         f" Python {platform.python_version()}, {platform.platform()}",
@@ -114,7 +117,9 @@ def _in_laboratory(table: dict[str, Any], device: torch.device) -> str:
 
 
 def _private_step(device: torch.device) -> str:
-    """The clipped gradients must be the CPU's, and the noise must have its size."""
+    """Check a step with differential privacy: the clipped gradients must equal the CPU's, and the
+    noise must have the right standard deviation.
+    """
     job = _job({"model": {"name": "convnet"}, "privacy": {"mechanism": "records"}})
     data = load_job(job)
     batch = torch.arange(8)
@@ -127,17 +132,19 @@ def _private_step(device: torch.device) -> str:
     clipped = gradients(device, 0.0)
     noise = (gradients(device, 1.0) - clipped) * job.training.batch_size / job.privacy.clip
     text = f"the noise has {float(noise.std()):.1%} of its size"
-    if not abs(noise.std() - 1) < 7 * (2 * noise.numel()) ** -0.5:  # standard errors
+    if not abs(noise.std() - 1) < 7 * (2 * noise.numel()) ** -0.5:  # allow 7 standard errors
         raise WrongResult(text)
     return f"{_compare(clipped, gradients(CPU, 0.0))}; {text}"
 
 
 def _as_peer(algorithm: str, device: torch.device) -> str:
-    """Rounds as a daemon asks for them, with their time and memory, and a restart."""
+    """Run rounds as a daemon would, and measure their time and memory. Then check that the
+    checkpoint gives the same model on the CPU.
+    """
     job = _job({"model": LARGE, "algorithm": algorithm})
     backend = torch.get_device_module(device)
-    if counts_memory := hasattr(backend, "max_memory_allocated"):  # Apple's does not
-        gc.collect()  # the models of earlier trials
+    if counts_memory := hasattr(backend, "max_memory_allocated"):  # Apple's backend does not
+        gc.collect()  # frees the models of earlier trials
         backend.reset_peak_memory_stats(device)
         earlier_bytes = backend.memory_allocated(device)
     with tempfile.TemporaryDirectory() as folder:

@@ -1,9 +1,14 @@
-"""The learner of one peer: it answers the commands of `learner.protocol.messages`.
+"""Dispatches the daemon's commands (`learner.protocol.messages`) inside the *learner*, the process
+that trains on one peer.
+
+Most commands go to the `Session`, which holds a job's data, model and algorithm. Commands for the
+statistics of a multi-site *study* go to `learner.study`.
 
 Rules kept here:
 - no process and no socket: `Learner.answer` takes a command and returns a reply, so that the worker
   process and the tests use the same object;
-- while a command's work pauses, only the commands in LOOKS are answered.
+- long work pauses between batches. During a pause, only the commands in LOOKS are answered, which
+  do not change the round's state.
 """
 
 from __future__ import annotations
@@ -62,8 +67,9 @@ class Learner:
 
     @property
     def idle_sources(self) -> dict[Any, Callable[[], None]]:
-        """What to call between commands, by the socket that is then readable: training scripts
-        that connect."""
+        """The sockets to watch between commands, each with the function to call when it is
+        readable. Training scripts connect through them.
+        """
         return {} if self._session is None else self._session.idle_sources
 
     def close(self) -> None:

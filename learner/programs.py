@@ -1,4 +1,6 @@
-"""Runs one function in a child process, which may load PyTorch or a job's code.
+"""Runs one function in a child process, which may load PyTorch or a job's code. The daemon and the
+command line use this, because they load neither themselves. A `Reach` lists what a *confined*
+(sandboxed) child may access.
 
 The function's argument is called a *question* (`learner.questions`), and its result the *answer*.
 The child is started as:
@@ -48,7 +50,9 @@ WITHOUT_GPU = (
 
 
 class ProgramFailed(Exception):
-    """`kind` is that of a LearnerError, or DIED; then `output` is all that the child printed."""
+    """The child has reported a mistake, or has died. `kind` is the kind of a LearnerError, or DIED.
+    With DIED, `output` has the child's standard error.
+    """
 
     def __init__(self, kind: str, message: Message | str, output: str = "") -> None:
         super().__init__(message)
@@ -87,8 +91,9 @@ def ask(
 def prepared(
     question: Question[Any], *, reach: Reach | None = None, nice: int | None = None
 ) -> Iterator[Call]:
-    """The call for a question. A confined child has its home until the block ends. `nice` lowers
-    its priority. Raises OSError."""
+    """Yield the command line for a question. A sandboxed child's temporary home folder exists until
+    the block ends. `nice` lowers the child's priority. Raises OSError.
+    """
     arguments = [question.answered_by] + ([] if nice is None else [str(nice)])
     with with_home(reach) as confined:
         command = [*program("learner.programs", confined), *arguments]
@@ -96,7 +101,7 @@ def prepared(
 
 
 def answer_in(done: subprocess.CompletedProcess[bytes], question: Question[Answer]) -> Answer:
-    """The answer of a child that has ended. Raises ProgramFailed."""
+    """Parse the answer of a child that has ended. Raises ProgramFailed."""
     (base,) = type(question).__orig_bases__  # type: ignore[attr-defined]  # Question[Answer]
     try:
         match json.loads(done.stdout):
@@ -134,7 +139,9 @@ def function_named(name: str) -> Callable[[Any], object]:
 
 
 def reply(function: Callable[[Any], object], asked: bytes) -> bytes:
-    """What the child prints for a question. An exception that it lets pass is a bug."""
+    """Call the function with the encoded question, and return the JSON that the child prints. An
+    exception that is not caught here is a bug.
+    """
     question = msgspec.convert(json.loads(asked), get_type_hints(function)["question"])
     try:
         with explaining_gpu_memory(WITHOUT_GPU):
@@ -149,6 +156,7 @@ def reply(function: Callable[[Any], object], asked: bytes) -> bytes:
 def main(name: str, nice: str = "") -> None:
     """Answer the question on standard input."""
     channels.open_passed_files()
+    # Keep the real standard output for the answer, and send all other output to standard error.
     with open(os.dup(sys.stdout.fileno()), "wb") as answers:
         os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
         sys.stdout = sys.stderr

@@ -4,6 +4,9 @@
 A new program is a question here, and a function that takes it and returns its answer. Questions and
 answers are written as JSON, so paths are texts, and a job is its canonical JSON. Answers that go
 unchanged to the owner, as results of the control API or with --json, are dictionaries.
+
+A *run* is one training of a job. A *base* is a pretrained encoder, and its *pin* identifies the
+exact files. A *script* is the owner's own training program.
 """
 
 from __future__ import annotations
@@ -16,10 +19,10 @@ Table = dict[str, Any]
 
 
 class Question(Generic[Answer]):
-    """`answered_by` names the function as MODULE:NAME. If it `tells_progress`, a caller in a
-    terminal lets the owner see what it prints."""
+    """The base class of questions. The type parameter is the type of the answer."""
 
-    answered_by: ClassVar[str]
+    answered_by: ClassVar[str]  # the function that answers, as MODULE:NAME
+    # Whether a caller in a terminal shows the child's output.
     tells_progress: ClassVar[bool] = False
 
     @property
@@ -28,28 +31,27 @@ class Question(Generic[Answer]):
         return ()
 
 
-# Data. `source` is as in `data.source`, `own` as `learner.job.columns.OwnTable`, and `least` is the
-# owner's `share.least_records`.
+# Questions about data.
 
 
 @dataclass(frozen=True)
 class Checked:
-    """Whether data or a device can be used, and what the owner reads. It is not escaped."""
+    """The result of checking data or a device."""
 
-    fits: bool
-    lines: list[str]
+    fits: bool  # whether it can be used
+    lines: list[str]  # the report for the owner; the text is not escaped
 
 
 @dataclass(frozen=True)
 class ColumnFigures(Question[Table]):
-    """The rounded means and spreads of a table that fits the job."""
+    """Compute the rounded mean and spread of the columns of a table that fits the job."""
 
     answered_by = "learner.data.tables.own_scales:answer"
 
-    source: str
+    source: str  # where the table is, as in `data.source`
     job: str
-    own: Table
-    least: int
+    own: Table  # the owner's settings for the table (`learner.job.columns.OwnTable`)
+    least: int  # the fewest records behind a shared number (`share.least_records`)
 
 
 # Code and bases.
@@ -57,7 +59,9 @@ class ColumnFigures(Question[Table]):
 
 @dataclass(frozen=True)
 class CheckCode(Question[None]):
-    """Whether the `references` can be imported. `code` is the text of the one that a job brings."""
+    """Check that the code `references` can be imported. `code` is the source text if the job brings
+    its own code.
+    """
 
     answered_by = "learner.job.references:check_code"
 
@@ -67,13 +71,13 @@ class CheckCode(Question[None]):
 
 @dataclass(frozen=True)
 class PinBase(Question[Table]):
-    """The pin of what `model.base` names. Its files go into `bases_dir`, '' for the user's."""
+    """Pin a base, and store its files."""
 
     answered_by = "learner.job.bases.answers:pinned"
     tells_progress = True
 
-    written: str
-    bases_dir: str = ""
+    written: str  # the value of `model.base`
+    bases_dir: str = ""  # where to store the files; '' for the current user's folder
 
 
 @dataclass(frozen=True)
@@ -91,46 +95,45 @@ class DownloadBase(Question[None]):
 
 @dataclass(frozen=True)
 class SavedModel(Question[Table]):
-    """Export or evaluate the model of a stored run. `folder` has the run's checkpoints. `export`:
-    the file to write, '' to evaluate the model. `unknown_preparation`: what to ask the owner if the
-    version of the preparation matters, '' if the job has it. The others are this peer's data, as in
-    `messages.Configure`."""
+    """Export or evaluate the model of a stored run."""
 
     answered_by = "learner.saved_model:answer"
 
-    folder: str
+    folder: str  # the folder with the run's checkpoints
     job: str
-    export: str = ""
-    source: str = ""
-    data_dir: str = ""
-    own: Table = field(default_factory=dict)
+    export: str = ""  # the file to write; '' to evaluate the model
+    source: str = ""  # this peer's data source, or '' for the job's
+    data_dir: str = ""  # where torchvision finds or stores data sets
+    own: Table = field(default_factory=dict)  # the owner's settings for the table
+    # If the job does not record which version of the input preprocessing it used: the message to
+    # fail with if the version matters. Otherwise ''.
     unknown_preparation: str = ""
-    bases: str = ""
+    bases: str = ""  # the folder of pretrained models
 
 
 @dataclass(frozen=True)
 class ScriptFolder(Question[list[str]]):
-    """Write the empty `folder` from a script's exported `file` and the folder of its `run`. The
-    answer has the names of the files."""
+    """Export a script's model as a folder for transformers or PEFT. The answer lists the files."""
 
     answered_by = "learner.script.folder:answer"
 
-    file: str
-    run: str
-    folder: str
+    file: str  # the exported weights
+    run: str  # the folder of the run
+    folder: str  # the empty folder to write to
 
 
 @dataclass(frozen=True)
 class RepairCheckpoint(Question[bool]):
-    """Give the run in `folder` a checkpoint of its last `round`, with these `ranges` of the weights
-    in the file `received` (`learner.metadata.final_weights`). The answer: whether these are all."""
+    """Write a run's lost final checkpoint from weights that another peer has sent. The answer says
+    whether these weights cover the whole model.
+    """
 
     answered_by = "learner.script.finished_runs:repair"
 
-    folder: str
-    received: str
-    round: int
-    ranges: list[tuple[int, int]]
+    folder: str  # the folder of the run
+    received: str  # the file with the weights (`learner.metadata.final_weights`)
+    round: int  # the run's last round
+    ranges: list[tuple[int, int]]  # which weights to take, as (start, stop)
 
 
 @dataclass(frozen=True)
@@ -148,10 +151,11 @@ class DrawLandscape(Question[Table]):
 
 @dataclass(frozen=True)
 class SpentEpsilon(Question[list[float]]):
-    """The ε of each part, which is its steps as (noise, sampling rate, count), and its δ."""
+    """Compute the ε that each of several lists of private steps has spent."""
 
     answered_by = "learner.privacy.report:spent"
 
+    # Each entry is (steps, δ). The steps are (noise multiplier, sampling rate, count).
     parts: list[tuple[list[tuple[float, float, int]], float]]
 
 
@@ -173,9 +177,9 @@ class AffordableRounds(Question[list[tuple[float, int]]]):
 
 @dataclass(frozen=True)
 class TryGpu(Question[Checked]):
-    """Whether small jobs work on a `device`, as in `learner.device`. With `is_brief`, only one."""
+    """Try small jobs on a GPU."""
 
     answered_by = "learner.gpu_trial:answer"
 
-    device: str
-    is_brief: bool = False
+    device: str  # as in the setting `learner.device`
+    is_brief: bool = False  # if true, try only one job

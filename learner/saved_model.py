@@ -1,4 +1,8 @@
-"""Export or evaluate the model of a stored run without its learner (`questions.SavedModel`).
+"""Exports or evaluates the model of a stored *run* (one training of a job), in a child process and
+without a running learner (`questions.SavedModel`).
+
+A checkpoint's *meaning* describes the model's inputs and outputs. The *preparation* is the
+versioned preprocessing of the inputs. *Figures* are metrics.
 
 The answer has `path` and `size_bytes` of the exported file, or the figures of the evaluation.
 
@@ -40,8 +44,9 @@ from learner.training.objective import Objective
 
 
 def answer(question: SavedModel) -> dict[str, Any]:
-    """See the module. Raises LearnerError, or SchemaError for a job that this version cannot
-    read."""
+    """Export or evaluate the model. Raises LearnerError, or SchemaError for a job that this version
+    cannot read.
+    """
     job = job_from_json(question.job, source="the run's job", limit=MAX_WHOLE_JOB_BYTES)
     folder = Path(question.folder)
     saved, warnings = checkpoint.load_newest(folder)
@@ -67,7 +72,8 @@ def answer(question: SavedModel) -> dict[str, Any]:
             module = _model(job, saved, meaning, question.bases)
         meaning = {key: value for key, value in meaning.items() if key != FREEZING}
         columns = {"columns": job.data.columns} if job.data.columns else {}
-        if "run" in meaning or not meaning:  # earlier releases did not say it
+        # Earlier releases did not record whether it is the last model.
+        if "run" in meaning or not meaning:
             meaning = meaning | {"which": LAST}
         size = checkpoint.export(Path(question.export), module, {**meaning, **columns})
         return {"path": question.export, "size_bytes": size}
@@ -107,8 +113,9 @@ def _check_preparation(job: Job, question: SavedModel) -> None:
 
 
 def _meaning(job: Job, saved: Checkpoint) -> dict[str, Any]:
-    """Return the checkpoint's description of its model's inputs and outputs. One release saved
-    older models as if they had its own preparation, which is corrected here."""
+    """Return the checkpoint's description of its model's inputs and outputs. One release wrongly
+    recorded its own version of the preparation for older models, which is corrected here.
+    """
     if saved.meaning and job.data.preparation == AS_STORED:
         return saved.meaning | {"preparation": AS_STORED, "have_pixels": False}
     return saved.meaning

@@ -55,15 +55,14 @@ class SchemaError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Declared:
-    """A setting's place, default and protocol versions (see `setting`). `section` is '' for a key
-    at the top."""
+    """What `setting` has declared about one setting."""
 
-    section: str
+    section: str  # '' for a key at the top level
     key: str
     default: Any
-    since: int
-    values_since: Mapping[Any, int]
-    continues: bool
+    since: int  # the protocol version that added the setting
+    values_since: Mapping[Any, int]  # the protocol versions that added single values
+    continues: bool  # whether training continues when only such settings change
 
     @property
     def name(self) -> str:
@@ -87,14 +86,19 @@ def setting(
     values_since: Mapping[Any, int] | None = None,
     continues: bool = False,
 ) -> Any:
-    """A documented dataclass field: `help` is shown by `gossipd init` and the docs.
+    """Declare a setting as a dataclass field.
 
-    `choices` limits a string, or each string of a list; `also` says what others are possible, by
-    their form for people and a test. `minimum` and `maximum` bound a number (both inclusive).
+    - `help` is shown by `gossipd init` and in the docs.
+    - `choices` limits a string, or each string of a list.
+    - `also` allows further strings: it has their form, for people, and a function that tests them.
+    - `minimum` and `maximum` bound a number, both inclusive.
 
-    Of a job's setting, `since` is the protocol version that added it (12 for all up to that one, 0
-    if the first release had it), and `values_since` the versions that added single values. If it
-    `continues`, a job that differs from the last one only in such settings continues its training.
+    The remaining arguments are for the settings of a job:
+    - `since` is the protocol version that added the setting: 0 if the first release had it, and 12
+      for all other settings up to that version.
+    - `values_since` has the versions that added single values.
+    - `continues`: if a new job differs from the previous job only in such settings, it continues
+      that job's training.
     """
     metadata = {
         "help": help, "choices": choices, "also": also, "minimum": minimum, "maximum": maximum,
@@ -106,7 +110,9 @@ def setting(
 
 
 def found(default: T) -> T:
-    """Declare a field that no table can set, because it depends on where the table was found."""
+    """Declare a field that no table can set. The program fills it in, from where the table was
+    found.
+    """
     return dataclasses.field(default=default, compare=False, metadata={"is_found": True})
 
 

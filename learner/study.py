@@ -1,6 +1,8 @@
-"""Loads the study package into a learner. No other module of the learner imports it.
+"""Loads the study package into a learner process. No other module of the learner imports it.
 
-A learner loads it at the first command about totals, so other jobs do not pay for it.
+A *study* is a job among named data owners, its *sites*. Its statistics are computed from *totals*:
+sums over all sites. The package `gossipd_study` does that. A learner loads it at the first command
+about totals, so other jobs do not pay for the import.
 """
 
 from __future__ import annotations
@@ -22,10 +24,10 @@ StudyCommand = ReadRows | CompareRecords | Compute | TakeTotal
 
 @dataclass(frozen=True, slots=True)
 class Training:
-    """What a study needs of a learner with a model: which `table` to read, and the `session`."""
+    """What a study needs from a learner that trains a model."""
 
-    table: ReadRows
-    session: Session
+    table: ReadRows  # says which table to read
+    session: Session  # holds the data and the model
 
 
 class Study(Protocol):
@@ -36,6 +38,8 @@ class Study(Protocol):
 
 
 def load_study(training: Training | None = None) -> Study:
-    """Begin a site's part. A job without a model has no `training`, and sends `ReadRows` first."""
+    """Import the study package, and create this site's handler of study commands. For a job without
+    a model, `training` is None, and the first command must be `ReadRows`.
+    """
     study: Study = pkgutil.resolve_name(STUDY_COMMANDS)(training)
     return study

@@ -56,7 +56,9 @@ def main() -> int:
 
 
 def _serve_statistics(channel: Channel) -> None:
-    """A job without a model needs no PyTorch, whose import takes longer than most statistics."""
+    """Serve a job that only computes statistics. It needs no PyTorch, whose import takes longer
+    than most statistics.
+    """
     from learner.replies import reply_to
     from learner.study import load_study
 
@@ -67,7 +69,7 @@ def _serve_statistics(channel: Channel) -> None:
 
 
 def _serve_averages(channel: Channel) -> None:
-    """Compute for `average`, which needs no PyTorch either."""
+    """Serve the API's `average`, which averages plain tensors and needs no PyTorch either."""
     from learner.replies import reply_to
     from learner.sums import means
 
@@ -86,9 +88,12 @@ def _refuse_all(channel: Channel, failure: Failed) -> None:
 
 
 def _new_learner() -> Learner:
-    """Import PyTorch and create a learner. What the import creates stays until the process ends:
-    without the garbage collector it takes a tenth less CPU time, and no later collection has to
-    look at it."""
+    """Import PyTorch and create a learner.
+
+    The objects that the import creates stay until the process ends. So the garbage collector is
+    turned off during the import, which saves a tenth of its CPU time. The objects are then frozen,
+    so that no later collection has to scan them.
+    """
     gc.disable()
     from learner.learner import Learner
 
@@ -111,7 +116,7 @@ def serve(channel: Channel, learner: Learner) -> None:
             if isinstance(command, GoOn):
                 return
             reply, outgoing = learner.answer(command, payload)
-            del payload  # so that the reply returns the daemon's memory
+            del payload  # so that the reply can hand the shared memory back to the daemon
             channel.send(reply, outgoing)
             del outgoing
 

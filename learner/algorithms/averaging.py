@@ -1,4 +1,10 @@
-"""Algorithms that average models or gradients: consensus, D-PSGD, AD-PSGD, DGD, gradient gossip."""
+"""Algorithms that average models or gradients: consensus, D-PSGD, AD-PSGD, DGD, gradient gossip.
+
+Notation: x has the peers' models as rows, g has their gradients, and η is the learning rate. W is
+the mixing matrix, so Wx is each peer's weighted average with its neighbours. In each round, `local`
+returns a peer's message, and `mix` gets W @ messages. `learner.algorithms.base` explains these
+methods and the class attributes.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +56,8 @@ class Consensus(Algorithm):
         omega = self.memory.get("omega")
         self.memory = {"before": self.x.clone()}
         if before is None:
-            self.memory["omega"] = mixed.new_full((len(mixed), 1), 2.0)  # 1 / (1 − λ²·2/4) follows
+            # With 2 here, the general formula gives ω_2 = 1 / (1 − λ²/2) in the next round.
+            self.memory["omega"] = mixed.new_full((len(mixed), 1), 2.0)
             self.trainer.put(mixed)
             return
         assert omega is not None

@@ -1,4 +1,11 @@
-"""The interface of an algorithm: its computation before and after each exchange.
+"""The interface of a decentralized learning algorithm: its computation before and after each
+exchange of messages.
+
+W is the mixing matrix, whose row i has the weights with which peer i averages its neighbours. d is
+the length of a model as a flat vector. The *laboratory* simulates all peers in one process. A round
+may exchange only one *fragment* of the model, and never exchanges *personal layers*. *Averaged
+buffers* are tensors such as BatchNorm statistics, which are mixed but not trained. *Traits* are an
+algorithm's declared properties (`learner.job.algorithms`).
 
 Theory of operation. A round is `local`, an exchange, `mix`. `local` returns the peer's message,
 float32 [m]: the exchanged vectors (d values each), then the scalars. The caller exchanges a part of
@@ -128,12 +135,12 @@ class Algorithm(abc.ABC):
         weights = current.shape[1] - self.fragments.exact
         mine = mine.to(device)
         theirs = theirs.to(device)
-        differ = (mine != theirs).any(dim=1, keepdim=True)
+        rows_differ = (mine != theirs).any(dim=1, keepdim=True)
         mine = self.models(mine)
         theirs = self.models(theirs)
         stepped = current[:, :weights] + share * (theirs - mine)[:, :weights]
         buffers = (1 - share) * current[:, weights:] + share * theirs[:, weights:]
-        changed = torch.where(differ, torch.cat([stepped, buffers], dim=1), current)
+        changed = torch.where(rows_differ, torch.cat([stepped, buffers], dim=1), current)
         self.trainer.put(changed, ranges)
 
     def restart(self) -> None:
@@ -152,7 +159,9 @@ class Algorithm(abc.ABC):
         return weights
 
     def models(self, messages: Tensor) -> Tensor:
-        """The models in whole messages [s, m], as float32 [s, d]: for the consensus distance."""
+        """Extract the models, float32 [s, d], from whole messages [s, m]. This serves to measure
+        how far the peers' models are apart.
+        """
         return messages[:, : self.dimension]
 
     def _take_steps(self) -> None:
@@ -211,11 +220,13 @@ class Algorithm(abc.ABC):
         return self._as_result()
 
     def _as_result(self) -> Tensor:
+        """Return the models for `local` to return: x itself, or a copy for a user's class."""
         return self.x if is_built_in(self) else self.x.clone()
 
     def put_fragment(self, mixed: Tensor) -> None:
-        """Replace the models by those that `mix` got: whole ones,
-        or the part that was exchanged."""
+        """Replace the models by the argument of `mix`, which has either whole models or only the
+        exchanged fragment.
+        """
         is_part = mixed.shape[1] == self.fragments.values
         self.trainer.put(mixed, self.exchanged_ranges if is_part else None)
 
@@ -274,8 +285,9 @@ class Algorithm(abc.ABC):
         return {**self.trainer.state(copy=copy), **kept}
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:
-        """Return a function that undoes the next `mix` if `mixes`, else the next `local`. It copies
-        only what that call can change."""
+        """Return a function that undoes the next `mix` (if `mixes` is true) or the next `local`.
+        Only the state that this call can change is copied.
+        """
         memory = dict(self.memory)
         is_kept = self.trainer.fails_unchanged or not self._trains
         if not self.only_averages or not (mixes or is_kept):

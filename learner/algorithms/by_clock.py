@@ -1,12 +1,13 @@
-"""Rounds of a fixed duration (`training.round_s`), for one peer.
+"""Runs the built-in trainer's rounds for a fixed duration (`training.round_s`), for one peer.
 
-A fast peer takes more local steps in that time than a slow one. So each peer scales the change of
-its model, as if all had taken the same *effective* number of steps (`learner.job.pace`).
+A fast peer takes more local steps in that time than a slow peer. So each peer scales the change of
+its model, as if all had taken the same *effective* number of steps (`learner.job.pace`). A part of
+this scaling is done in advance, by a factor of the learning rate (the *share*).
 
 Rules kept here:
-- a round has at least one step, and a further one if that is expected to end in time;
+- a round has at least one step, and takes a further step if that is expected to end in time;
 - a round that is resumed from a checkpoint has the rest of its time, and all its steps are scaled;
-- averaged buffers are statistics and no sum of steps, so they are not scaled.
+- buffers, such as BatchNorm statistics, are not a sum of steps, so they are not scaled.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ class RoundClock:
 
     def __init__(self, trainer: LocalTraining, job: Job, worked_s: Callable[[], float]) -> None:
         """`worked_s` gives the seconds of training since the round began or was resumed."""
-        assert isinstance(trainer, Trainer)  # no training script
+        assert isinstance(trainer, Trainer)  # a training script has its own clock
         self._trainer = trainer
         self._job = job
         self._worked_s = worked_s
@@ -75,8 +76,8 @@ class RoundClock:
     def normalise(self, momentum: Tensor | None = None) -> None:
         """Scale the round's change to the effective number of steps.
 
-        If the momentum is reset in each round, pass its first value as `momentum`, float32 [1, d].
-        Its part of the change is the same at all sites.
+        If the momentum is reset in each round, pass its initial value as `momentum`, float32 [1,
+        d]. The part of the change that this momentum causes is then made equal at all peers.
         """
         trainer = self._trainer
         beta = self._job.restarted_momentum
@@ -91,8 +92,10 @@ class RoundClock:
         self.scale = pace.scale(done, self.counted, beta)
         if start is None or (self.counted == done and share == 1):
             return
+        # The learning rate has already applied the factor `share`.
         scaled = start.lerp(trainer.x.cpu(), self.scale / share)
         if momentum is not None:
+            # The initial momentum must move the model as far as it would in `counted` steps.
             missing = pace.carried(self.counted, beta) - self.scale * pace.carried(done, beta)
             scaled -= trainer.lr * missing * momentum.cpu()
         trained = trainer.layout.trained
@@ -102,8 +105,8 @@ class RoundClock:
         """Return the state that a round in progress needs to resume. These tensors never change."""
         if self._start is None:
             return {}
-        place = torch.tensor([self._seconds, self._share], dtype=torch.float64)
-        return {"start": self._start, "place": place}
+        time_and_share = torch.tensor([self._seconds, self._share], dtype=torch.float64)
+        return {"start": self._start, "place": time_and_share}
 
     def restore(self, state: State) -> None:
         """The inverse of `state`."""

@@ -1,21 +1,29 @@
-"""The rounds of `dpsgd` and `scaffold` in a group that keeps one *joint* model.
+"""The rounds of `dpsgd` and `scaffold` with compressed messages, in a group where all peers
+exchange with each other and so can keep one *joint* model.
+
+`learner.exchange.planned` uses these rounds on slow networks. `learner.algorithms.scaffold`
+explains the correction c, its decay λ, the *tracker* (a peer's mean gradient plus λc), and the
+*lookahead* (the move of the outer momentum). Vectors are processed in small *pieces* to save
+memory.
 
 Theory of operation. All members have the joint weights z, as `start` in the algorithm's memory. The
-*base* is z plus the outer momentum's lookahead, which all compute alike, so it costs no bytes. A
-member sends a compressed change q ≈ x − base, and with `scaffold` a compressed tracker t. Then
+*base* is z plus the lookahead, which all members compute alike, so it costs no bytes. A member with
+the model x sends a compressed change q ≈ x − base, and with `scaffold` a compressed tracker t. With
+q and t as they were sent, each member then computes:
+- z ← base + mean q
+- x ← x + mean q − q
+- c ← λc + mean t − t
 
-    z ← base + mean q        x ← x + mean q − q        c ← λc + mean t − t
-
-with q and t as they were sent. What compression has left out stays in x − z, and is sent later
-(error feedback). So the mean of all models is that of whole messages, and the corrections add up to
-zero. Compare SparseLoCo (Sarfi et al., 2025) and SCAFCOM (Huang, Li & Li, 2023).
+What compression has left out stays in x − z, and is sent later (error feedback). So the mean of all
+models is the same as without compression, and the corrections add up to zero. Compare SparseLoCo
+(Sarfi et al., 2025) and SCAFCOM (Huang, Li & Li, 2023).
 
 Rules kept here:
 - z, the momentum and its factors follow from the messages alone. So every member computes them,
-  also one without a gradient of its own;
-- they use no operation that one processor may fuse and another not. A difference would still do no
-  harm, because the members compare their bases (`learner.exchange.joint_model`);
-- whole models make a new joint model, whose momentum begins anew.
+  even a member without a gradient of its own;
+- these computations use no operation that one processor may fuse and another not. A difference
+  would still do no harm, because the members compare their bases (`learner.exchange.joint_model`);
+- a round with uncompressed models makes a new joint model, whose momentum begins at zero.
 """
 
 from __future__ import annotations
@@ -69,7 +77,9 @@ class GroupMean(Protocol):
     has_own_tracker: bool
 
     def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
-        """Return a piece of the new joint weights, and of what stays unsent of the `own` ones."""
+        """Return one piece of the new joint weights, and the same piece of the remainder: the part
+        of this peer's weights `own` that compression has not sent.
+        """
 
     def tracker(self, part: slice) -> Tensor:
         """Return a piece of the mean tracker."""
@@ -143,6 +153,8 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
             history["beta"].zero_()
         algorithm.memory = kept | history | {"round": torch.tensor([[round]])}
         has_tracker = mean.has_own_tracker
+        # The last two scalars are the means of "has a tracker" (1 or 0) and of the tracker's log
+        # norm.
         share = float(mean.exact[-2])
         is_used, limits = self._survey_joint(mean, share, has_tracker=has_tracker)
         self._update_joint(mean, limits, share=share if is_used and has_tracker else 0.0)
@@ -150,14 +162,18 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         is_incomplete = has_tracker and share < 1 - SHARE_ERROR
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
         algorithm.memory = without(algorithm.memory, *OF_THE_MESSAGE)
-        if mean.is_of_changes:  # else its samples are of this peer's own weights
+        if mean.is_of_changes:  # otherwise the limits come from this peer's own weights
             algorithm.memory |= limits.memory
 
     def _survey_joint(
         self, mean: GroupMean, share: float, *, has_tracker: bool
     ) -> tuple[bool, Limits]:
-        """The first pass, as `_survey`. It leaves the mean tracker in the lookahead's memory, and
-        returns whether that is used. `share` is that of the members with a tracker."""
+        """The first pass over the vectors: average the trackers, and test the whole model.
+
+        The mean tracker is stored in the lookahead's buffer. Returns whether the mean tracker is
+        used, and the limits from the tests. `share` is the weighted fraction of the members that
+        have a tracker.
+        """
         memory = self.algorithm.memory
         tracker = self._corrected.correction_buffers().lookahead
 
@@ -187,7 +203,9 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
 
     @torch.inference_mode()
     def _update_joint(self, mean: GroupMean, limits: Limits, *, share: float) -> None:
-        """The second pass, as `_update`. With a `share` of zero, the correction only fades."""
+        """The second pass: update the model, the correction and the momentum in place. If `share`
+        is zero, the correction only decays.
+        """
         memory: Memory = self.algorithm.memory
         trackers = self._corrected.correction_buffers().lookahead[0]
         kept = KEPT_WITH_CHANGES if mean.is_of_changes else KEPT

@@ -1,4 +1,17 @@
-"""Quasi-global momentum, D² and exact diffusion: they use the change of the mixed model."""
+"""Three algorithms for non-IID data: quasi-global momentum, D² and exact diffusion.
+
+Each uses the change of the mixed model to reduce a peer's bias towards its own data. In the
+formulas, x is the model, g its gradient, η the learning rate, and W the mixing matrix: Wx is each
+peer's weighted average with its neighbours. `learner.algorithms.base` explains `local` and `mix`.
+With *fragments*, each round exchanges only one of F parts of the model.
+
+The memory of `QGDSGDm` has these entries:
+- "momentum": m;
+- "local": m̂;
+- "before": the model after its last exchange;
+- "moved": the sum of η since that exchange, for each fragment;
+- "ahead.…": the results of steps that were taken during an exchange.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +48,7 @@ class QGDSGDm(Algorithm):
         device = mixing_device(self)
         momentum = self.memory["momentum"] if self.memory else self.zeros().to(device)
         ahead = self._pop_ahead()
-        if "moved" not in self.memory:  # else it belongs to fragments that wait for their exchange
+        if "moved" not in self.memory:  # otherwise some fragments still wait for their exchange
             moved = momentum.new_zeros(len(self.x), self.fragments.count)
             before = self.x.to(device, copy=True)
             if ahead:
@@ -64,26 +77,31 @@ class QGDSGDm(Algorithm):
         return lr
 
     def steps_ahead(self, steps: int) -> None:
-        """See `round.OwnStepsAhead`."""
+        """Take the first steps of the next round with the old momentum, and keep what `_correct`
+        needs.
+        """
         beta = self.settings.optimizer.momentum
         device = mixing_device(self)
         memory = {name: kept.to(device) for name, kept in self.memory.items()}
         sent = self.x.to(device, copy=True)
         start = memory["momentum" if self.fragments.count == 1 else "local"]
-        self.memory = {**memory, "local": start.clone()}  # a checkpoint has no tensor twice
+        # A checkpoint must not have a tensor twice.
+        self.memory = {**memory, "local": start.clone()}
         lr_sum = 0.0
-        in_local = 1.0  # the factor of `start` in m̂
-        in_x = 0.0  # the factor of `start` in x
+        factor_in_local = 1.0  # the factor of `start` in m̂
+        factor_in_x = 0.0  # the factor of `start` in x
         for _ in range(steps):
             lr = self._step()
             lr_sum = lr_sum + lr
-            in_local = in_local * beta
-            in_x -= lr * beta * in_local
+            factor_in_local = factor_in_local * beta
+            factor_in_x -= lr * beta * factor_in_local
         self.memory = memory | {
             "ahead.start": start.clone(),
             "ahead.local": self.memory["local"].to(device),
             "ahead.change": self.x.to(device) - sent,
-            "ahead.factors": sent.new_tensor([lr_sum, in_local, in_x]).repeat(len(sent), 1),
+            "ahead.factors": sent.new_tensor([lr_sum, factor_in_local, factor_in_x]).repeat(
+                len(sent), 1
+            ),
         }
 
     def _pop_ahead(self) -> Memory:
@@ -94,11 +112,13 @@ class QGDSGDm(Algorithm):
 
     def _correct(self, ahead: Memory) -> None:
         """Go on as if the steps `ahead` had begun with the momentum that is known now."""
-        lr_sum, in_local, in_x = torch.split(ahead["ahead.factors"], 1, dim=1)
+        lr_sum, factor_in_local, factor_in_x = torch.split(ahead["ahead.factors"], 1, dim=1)
         known = self.memory.get("local", self.memory["momentum"])
-        error = known.to(in_x.device) - ahead["ahead.start"]
-        self.trainer.put(self.with_own_buffers((in_x * error).to(self.x.device).add_(self.x)))
-        local = ahead["ahead.local"] + in_local * error
+        error = known.to(factor_in_x.device) - ahead["ahead.start"]
+        self.trainer.put(
+            self.with_own_buffers((factor_in_x * error).to(self.x.device).add_(self.x))
+        )
+        local = ahead["ahead.local"] + factor_in_local * error
         self.memory |= {"local": local, "moved": self.memory["moved"] + lr_sum}
 
     def mix(self, mixed: Tensor) -> None:
@@ -114,9 +134,9 @@ class QGDSGDm(Algorithm):
         if self.fragments.personal:  # personal layers have a momentum as well
             mixed = self.x.to(mixed.device)
             ranges = (slice(0, self.dimension),)
-        number = (self._round - 1) % self.fragments.count
+        fragment_index = (self._round - 1) % self.fragments.count
         momentum = take(memory["momentum"], ranges)
-        lr_sum = float(memory["moved"][0, number])
+        lr_sum = float(memory["moved"][0, fragment_index])
         if lr_sum:
             momentum = (1 - mu) * momentum + mu * (take(memory["before"], ranges) - mixed) / lr_sum
         if self.fragments.count == 1:
@@ -125,7 +145,7 @@ class QGDSGDm(Algorithm):
             self.memory = {"momentum": momentum}
             return
         moved = memory["moved"].clone()
-        moved[:, number] = 0
+        moved[:, fragment_index] = 0
         local = memory.get("local", memory["momentum"]).to(mixed.device)
         self.memory = {
             "momentum": replaced(memory["momentum"], ranges, momentum),

@@ -3,6 +3,10 @@
 The inner steps are a round's `local_steps` with the job's optimizer (SGD, Adam, AdamW). The outer
 optimizer takes one step per round along their total update, with `algorithm.outer_lr` and
 `algorithm.outer_momentum`.
+
+In the formulas, x is the model and W is the mixing matrix: Wx is each peer's weighted average with
+its neighbours. In each round, `local` returns a peer's message, and `mix` gets W @ messages
+(`learner.algorithms.base`).
 """
 
 from __future__ import annotations
@@ -16,6 +20,8 @@ from learner.algorithms.base import Algorithm, Memory
 class GossipNesterov(Algorithm):
     """Δ = x − x', m ← μm + Δ, x ← W(x − ν(Δ + μm)), where x' is x after the local steps: DiLoCo's
     outer Nesterov step (Douillard et al. 2023, Algorithm 1), with gossip in place of the average.
+
+    μ is outer_momentum, and ν is outer_lr.
     """
 
     takes_over = True
@@ -35,11 +41,15 @@ class GossipNesterov(Algorithm):
         self.trainer.put(mixed)
 
     def share_momentum(self, before: Tensor, memory: Memory) -> None:
-        """See `learner.sums.exchange.HasOwnMomentum`. The mean step is ν(Δ̄ + μm̄'), with
-        m̄' = μm̄ + Δ̄, which gives m̄'. In a peer that joins with m = 0, each round multiplies the
-        error by μ/(1 + μ)."""
+        """With secure aggregation, replace this peer's momentum by the group's mean momentum m̄'
+        (`learner.sums.exchange.HasOwnMomentum`). `before` and `memory` are from before the round.
+
+        The model has moved by the mean step ν(Δ̄ + μm̄'), where m̄' = μm̄ + Δ̄. This method solves
+        these equations for m̄'. If a peer joins with m = 0, each round multiplies its error by μ/(1
+        + μ).
+        """
         options = self.settings.algorithm
-        if not options.outer_lr:  # then no update has the momentum
+        if not options.outer_lr:  # then the momentum has no effect on any update
             return
         momentum = (before.to(self.x.device) - self.x).div_(options.outer_lr)
         if "momentum" in memory:

@@ -7,6 +7,9 @@ of zero steps.
 
 `Round` uses the methods of `Algorithm`, which users may have overridden and which need whole
 tensors. `learner.algorithms.scaffold.ScaffoldRound` works piece by piece instead.
+
+W is the mixing matrix, and the *laboratory* simulates n peers in one process. A `Vector` is a
+tensor, or an object that computes any *piece* (a short slice) on demand, which saves memory.
 """
 
 from __future__ import annotations
@@ -40,9 +43,12 @@ class Round:
         self.algorithm = algorithm
 
     def snapshot(self, round: int, *, copy: bool = True, span: int = 1) -> Vector:
-        """Take the steps of a round, and return the messages [n, m], which are valid until `apply`.
-        Without `copy` they may be the models themselves. The steps may be those of a `span` of
-        rounds, of which `round` is the last."""
+        """Take the local steps of a round, and return the messages [n, m]. They are valid until
+        `apply`.
+
+        If `copy` is false, the messages may be the models themselves. `span` is the number of
+        rounds that the steps cover, of which `round` is the last.
+        """
         if copy or not is_built_in(self.algorithm):  # a user's class may not know `copy`
             return self.algorithm.message(round)
         return self.algorithm.message(round, copy=False)
@@ -65,7 +71,7 @@ class Round:
 
     def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
         """Apply an exchange with one neighbour that took several rounds (`Algorithm.meet_by`)."""
-        # A user's class may keep them.
+        # Copy the messages, because a user's class may keep them.
         pair = self._whole(sent).clone(), self._whole(received).clone()
         if weighs_records(self.algorithm.settings) or is_built_in(self.algorithm):
             self.algorithm.meet_by(share, *pair)
@@ -73,8 +79,9 @@ class Round:
             self.algorithm.meet(*pair)
 
     def savepoint(self, sent: Vector) -> Callable[[], None]:
-        """Return a function that undoes `apply` for a single peer, which has `sent` this message.
-        If that is the model, this needs no other copy of it."""
+        """Return a function that undoes `apply` for a single peer. `sent` is the peer's message. If
+        the message is the model itself, the undo needs no other copy of the model.
+        """
         algorithm = self.algorithm
         if not self._writes_over_model:
             return algorithm.savepoint(mixes=True)
@@ -99,6 +106,7 @@ class Round:
 
     @property
     def _writes_over_model(self) -> bool:
+        """Whether the average can be written directly into the model's memory."""
         algorithm = self.algorithm
         is_model = algorithm.only_averages and not algorithm.scalars and algorithm.part(1).is_whole
         return is_model and is_built_in(algorithm) and algorithm.x.device.type == "cpu"

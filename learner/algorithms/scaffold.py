@@ -1,5 +1,10 @@
 """SCAFFOLD without a server: correct each gradient before the optimizer sees it.
 
+W is the mixing matrix, and a peer's *partners* are the neighbours that it averages with. The *gain*
+(0 to 1) scales a weight's correction, and *beta* scales its momentum. The *lookahead*, beta times
+momentum, is the move that the momentum adds in a round. Tensors have one row for each of n peers,
+and are processed in small *pieces* to save memory.
+
 Theory of operation. Between two exchanges, an owner's optimizer moves towards the optimum of its
 own records (client drift). So each step adds a correction c to its gradient: the mean gradient of
 all peers less the own one, as measured in the last round (Karimireddy et al., "SCAFFOLD", ICML
@@ -57,16 +62,17 @@ KEPT = 0.9
 # The largest correction, as a multiple of the own mean gradient. It can at most reverse that.
 CAP = 2.0
 SAMPLE_VALUES = 1 << 15  # the tests of the whole model read at most so many weights
-# A norm is far above another one if it is so many times as large. A guess: healthy ones vary less.
+# A norm is "far above" another norm if it is this many times as large. A guess: healthy norms vary
+# less.
 MAX_JUMP = 10.0
 # The norm with which the next one is compared grows by at most this factor a round. So a new scale
 # gets through after some rounds, but a bad record in successive rounds does not.
 MAX_GROWTH = 2.0
-MAX_AGE = 2  # of a correction in rounds, so that it outlasts one round that is missed or held back
-# The partners have changed a tracker by less than this share of its norm: there were none.
-# Rounding it to bfloat16 alone can change it so much.
+MAX_AGE = 2  # the rounds for which a correction stays valid, so that it outlasts one missed round
+# If mixing changes a tracker by less than this fraction of its norm, the peer had no partner.
+# Rounding to bfloat16 alone can change a tracker that much.
 ALONE = 2**-8
-SHARE_ERROR = 1e-4  # of a sum of mixing weights
+SHARE_ERROR = 1e-4  # the rounding error allowed in a sum of mixing weights
 TINY = torch.finfo(torch.float32).tiny
 
 # The state for each of the w exchanged weights, bfloat16 [n, w], with its initial value. The memory
@@ -126,12 +132,11 @@ class Scaffold(Algorithm):
 
 @dataclass(frozen=True, slots=True)
 class Trackers:
-    """The `mean` of the trackers, Wt, bfloat16 [n, trained]; zero where it is not used. The
-    others are [n, 1]: the `share` of the peers that have a tracker, and 1 if the mean `is_used`."""
+    """The result of mixing the trackers."""
 
-    mean: Tensor
-    share: Tensor
-    is_used: Tensor
+    mean: Tensor  # Wt, bfloat16 [n, trained]; zero where it is not used
+    share: Tensor  # the total mixing weight of the peers that sent a tracker, [n, 1]
+    is_used: Tensor  # 1 if the mean is used, else 0; [n, 1]
 
 
 class ScaffoldRound(Round):
@@ -156,7 +161,9 @@ class ScaffoldRound(Round):
     # Before the exchange.
 
     def snapshot(self, round: int, *, copy: bool = True, span: int = 1) -> Vector:
-        """The message is never a copy: it reads the model, the gradient and the correction."""
+        """Take the round's steps, and return the message. It is never a copy: it reads the model,
+        the gradient and the correction on demand.
+        """
         algorithm = self.algorithm
         self._begin(round - span + 1)
         self._corrected.correct_by(self._correction())
@@ -250,7 +257,7 @@ class ScaffoldRound(Round):
             )
         else:
             self._put_model(mixed)
-            if "momentum" in memory:  # or the next round would repeat this one's lookahead
+            if "momentum" in memory:  # otherwise the next round would repeat this round's lookahead
                 memory["momentum"] = torch.zeros_like(memory["momentum"])
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
         algorithm.memory = memory
@@ -297,8 +304,8 @@ class ScaffoldRound(Round):
         start = self.algorithm.memory["start"].cpu()
         gradients = self.algorithm.memory["gradient"].cpu()
         # c ← λc + Wt − share·(d + λc). If Wt is not used, c only fades.
-        of_gradient = -trackers.share * trackers.is_used
-        of_correction = KEPT * (1 + of_gradient)
+        gradient_factor = -trackers.share * trackers.is_used
+        correction_factor = KEPT * (1 + gradient_factor)
         for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
             part = place.in_message
             mixed_x = read(mixed, part)
@@ -318,8 +325,8 @@ class ScaffoldRound(Round):
             stored["momentum"].copy_(move)
 
             gradient = gradients[:, part]
-            next_correction = torch.addcmul(mean_gradient, gradient, of_gradient)
-            next_correction.addcmul_(correction, of_correction)
+            next_correction = torch.addcmul(mean_gradient, gradient, gradient_factor)
+            next_correction.addcmul_(correction, correction_factor)
             update_gain(
                 gain,
                 correction=correction,

@@ -1,5 +1,10 @@
 """Adapts the strength of `scaffold`'s gradient correction c and outer momentum, for each weight.
 
+The correction is added to each gradient, against client drift. The *outer momentum* repeats a part
+of the last round's move, and the *lookahead* is the move that it adds. *Partners* are the
+neighbours with which a peer averages (*mixes*) its model. The *mean gradient* is averaged over
+these peers. A *piece* is a short slice of the weights.
+
 Both are a round old, so both can harm. Each weight has its own factor for each of them:
 - the `gain` of c rises while the weight still drifts away from the partners'. It falls when c has
   pushed the weight beyond them, and begins anew when c changes its sign;
@@ -27,8 +32,8 @@ from torch.nn.functional import leaky_relu_
 
 from learner.algorithms.base import Memory
 
-# A gain or a factor rises by so much in a round with clear evidence, and the first gain is that.
-# Twice as much lets the weights oscillate at a constant learning rate.
+# In a round with clear evidence, a gain or a beta rises by this amount. It is also the initial
+# gain. Twice as much lets the weights oscillate at a constant learning rate.
 RISE = 0.25
 BACK_OFF = 0.5  # the share that is lost in a round with clear evidence of harm
 MAX_BETA = 0.8
@@ -54,8 +59,10 @@ def update_gain(
     own_gradient: Tensor,
     mean_gradient: Tensor,
 ) -> None:
-    """Change the gains of a piece in place. `drift` is the own model less the mixed one, and
-    `joint_step` the change of the mixed model without the lookahead. Both are used up."""
+    """Update the gains of a piece in place. `drift` is this peer's model minus the mixed model.
+    `joint_step` is the change of the mixed model without the lookahead. Both tensors are
+    overwritten.
+    """
     own_step = drift + joint_step
     evidence = drift.div_(own_step.abs_().add_(joint_step.abs_()))
     # Change the corrected gradient by no more than its size. Near the optimum it is far smaller
@@ -103,18 +110,20 @@ def update_sparse_beta(beta: Tensor, *, momentum: Tensor, mean_gradient: Tensor)
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What the tests of the whole model allow, [n, 1] each, and the `memory` for the next ones."""
+    """The result of the tests of the whole model."""
 
-    gain_factor: Tensor
-    max_beta: Tensor
-    memory: Memory
+    gain_factor: Tensor  # multiplies all gains, [n, 1]
+    max_beta: Tensor  # the upper limit of every beta, [n, 1]
+    memory: Memory  # what the next round's tests need
 
 
 def judge_model(
     memory: Memory, *, start: Tensor, momentum: Tensor, correction: Tensor, mean_gradient: Tensor
 ) -> Limits:
-    """Test the whole model by a sample of its weights, [n, s] each. `start` and `momentum` are
-    those with which the round began, and `correction` is the next one."""
+    """Run the four tests on a sample of the weights; each tensor is [n, s]. `start` and `momentum`
+    are the weights and the momentum at the beginning of the round. `correction` is the next round's
+    correction.
+    """
 
     def last(name: str, default: Tensor) -> Tensor:
         return memory.get(name, default).cpu()

@@ -3,6 +3,10 @@
 Invariant: the sum of all trackers equals the sum of all gradients. It needs a doubly stochastic W
 and a fixed set of peers. When a peer joins or leaves, all peers reset their trackers (`restart`).
 Until all have done so, peers that have reset mix only with each other.
+
+In the formulas, x is the model, g its gradient, s or y the tracker, and η the learning rate. W is
+the mixing matrix: Wx is each peer's weighted average with its neighbours. In each round, `local`
+returns a peer's message, and `mix` gets W @ messages (`learner.algorithms.base`).
 """
 
 from __future__ import annotations
@@ -109,6 +113,7 @@ class GTNSGDm(Algorithm):
         return sent
 
     def mix(self, mixed: Tensor) -> None:
+        # "turn" is 1 if this round's message was the tracker, and 0 if it was the model.
         if bool(self.memory["turn"][0]):
             self.memory = {**self.memory, "tracker": mixed}
         else:

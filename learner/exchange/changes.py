@@ -1,14 +1,18 @@
-"""Two encodings for the largest changes of a message (`top_k`). A change is a *place*, which is an
-index into the message, and the difference there. Places are sorted.
+"""Encodes the largest changes of a model compactly, for top-k compression (`top_k`).
 
-With `topk`, a change takes 32 bits: the number of changes in each block of 65,536 values, and then
-for each change its place in the block (uint16) and the difference (bfloat16).
+A *change* is a *place*, which is an index into the flat vector, and the difference at that index.
+Places are sorted. An encoding is a vector of 32-bit *words*. The setting `gossip.wire` selects one
+of two encodings.
 
-With `sparse`, it takes about 6 bits if a tenth of the values is sent, and 10 with a hundredth. The
-places have the Elias-Fano code: the lower bits of each one, and the higher bits as the number of
-changes in each block, in unary. Only the sign of a difference is sent. Its magnitude is the mean
-over GROUP changes, a bfloat16. The rounding error is still missing in the neighbours' copy, so it
-is sent later.
+With `topk` (class `Pairs`), a change takes 32 bits. The encoding has the number of changes in each
+block of 65,536 values, and then for each change its place in the block (uint16) and the difference
+(bfloat16).
+
+With `sparse` (class `Signs`), a change takes about 6 bits if a tenth of the values is sent, and 10
+bits with a hundredth. The places have the Elias-Fano code: the lower bits of each place are written
+out, and the higher bits are given as the number of changes in each block, in unary. Only the sign
+of a difference is sent. Its magnitude is the mean over GROUP changes, a bfloat16. The rounding
+error is not lost: it remains as a difference to the neighbours' copy, and is sent later.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 BLOCK = 1 << 16  # values that share a count in topk
-GROUP = 256  # changes that share their size in sparse
+GROUP = 256  # changes that share one magnitude in sparse
 
 
 class Form(Protocol):
@@ -50,14 +54,14 @@ class Pairs:
         self.words = self._blocks + count
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
-        """As in Form."""
+        """Encode the changes; see `Form.write`."""
         counts = torch.bincount(places // BLOCK, minlength=self._blocks)
         short = differences.to(torch.bfloat16).view(torch.int16)
         pairs = torch.stack([(places % BLOCK).to(torch.int16), short], 1)
         return torch.cat([counts.int(), pairs.view(torch.int32)[:, 0]])
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
-        """As in Form."""
+        """Decode the changes; see `Form.read`."""
         counts = words[: self._blocks].long()
         pairs = words[self._blocks :]
         pairs = pairs.contiguous().view(torch.int16).view(-1, 2)
@@ -78,28 +82,35 @@ class Signs:
         self._low_bits = max(0, (values // count).bit_length() - 1)
         groups = -(-count // GROUP)
         blocks = 1 + (values - 1 >> self._low_bits)
-        # The bits of all parts: the sizes, the ends of the blocks, the lower bits, the signs.
+        # The number of bits in each section: the magnitudes, the unary counts of the blocks, the
+        # lower bits of the places, and the signs.
         self._parts = [16 * groups, count + blocks, self._low_bits * count, count]
         self.words = -(-sum(self._parts) // 32)
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
-        """As in Form."""
+        """Encode the changes; see `Form.write`."""
         ends = torch.zeros(self._parts[1], dtype=torch.bool)
+        # Unary code: change number i in block b sets bit b + i.
         ends[(places >> self._low_bits) + torch.arange(self._count)] = True
         low = places[:, None] >> torch.arange(self._low_bits) & 1
-        sizes = pad(differences.abs(), (0, -self._count % GROUP)).view(-1, GROUP).sum(1)
-        sizes[:-1] /= GROUP
-        sizes[-1] /= self._count - GROUP * (len(sizes) - 1)
+        magnitudes = pad(differences.abs(), (0, -self._count % GROUP)).view(-1, GROUP).sum(1)
+        magnitudes[:-1] /= GROUP
+        magnitudes[-1] /= self._count - GROUP * (len(magnitudes) - 1)
         bits = torch.cat([ends, low.flatten().bool(), differences < 0]).numpy()
-        written = sizes.bfloat16().view(torch.uint8).numpy(), np.packbits(bits, bitorder="little")
+        written = (
+            magnitudes.bfloat16().view(torch.uint8).numpy(),
+            np.packbits(bits, bitorder="little"),
+        )
         data = torch.from_numpy(np.concatenate(written))
         return pad(data, (0, -len(data) % 4)).view(torch.int32)
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
-        """As in Form."""
+        """Decode the changes; see `Form.read`."""
         data = words.contiguous().view(torch.uint8)
         start = self._parts[0] // 8
-        sizes = data[:start].view(torch.bfloat16).float().repeat_interleave(GROUP)[: self._count]
+        magnitudes = (
+            data[:start].view(torch.bfloat16).float().repeat_interleave(GROUP)[: self._count]
+        )
         bits = np.unpackbits(data[start:].numpy(), count=sum(self._parts[1:]), bitorder="little")
         ends, low, is_negative = torch.split(torch.from_numpy(bits), self._parts[1:])
         one_bits = ends.nonzero()[:, 0]
@@ -108,10 +119,13 @@ class Signs:
         blocks = one_bits - torch.arange(self._count)
         lower = low.view(self._count, -1).long() << torch.arange(self._low_bits)
         places = (blocks << self._low_bits) + lower.sum(1)
-        return _checked(places, sizes * (1 - 2 * is_negative.float()), self._values)
+        return _checked(places, magnitudes * (1 - 2 * is_negative.float()), self._values)
 
 
 def _checked(places: Tensor, differences: Tensor, values: int) -> tuple[Tensor, Tensor] | None:
+    """Return the changes if the places are increasing and in range, and all differences are finite.
+    Otherwise return None.
+    """
     if int(places[-1]) >= values or bool((places[1:] <= places[:-1]).any()):
         return None
     return (places, differences) if bool(differences.isfinite().all()) else None

@@ -1,4 +1,9 @@
-"""Encodes the values of a message as fp32, bf16 or int8, and decodes them, piece by piece."""
+"""Encodes the values of a message as fp32, bf16 or int8, and decodes them, piece by piece.
+
+A *message* is the flat float32 vector that a peer sends to its neighbours in a round; `wire_format`
+calls these codecs for it. A *piece* is a short slice of a vector. A `Vector` is a tensor, or an
+object that computes any piece on demand. So no decoded copy of a large model has to be in memory.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +24,10 @@ TINY = torch.finfo(torch.float32).tiny
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """What a message's random rounding follows from: the job's seed, the sender and the round."""
+    """The inputs from which the random numbers for rounding a message are derived."""
 
-    seed: int
-    part: int
+    seed: int  # the job's seed
+    part: int  # the sender's index in the data partition
     round: int
 
 
@@ -41,7 +46,7 @@ class Codec(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Floats:
-    """Floating-point numbers, rounded to the nearest."""
+    """Encodes values as floating-point numbers of `dtype`, rounded to the nearest."""
 
     dtype: torch.dtype
 
@@ -62,12 +67,15 @@ class Floats:
 
 @dataclass(frozen=True, slots=True)
 class Int8:
-    """The integers of all blocks, and then a float32 scale for each block. Values are rounded up or
-    down at random, which has no bias (QSGD: Alistarh et al., NeurIPS 2017).
+    """Encodes blocks of BLOCK values as int8, with one float32 scale for each block. All integers
+    come first, and then all scales.
 
-    Drawing the random numbers takes longer than the rest. With `reuses_noise`, all pieces of a
-    message share them, which has no bias either."""
+    Values are rounded up or down at random, so that the rounding has no bias (QSGD: Alistarh et
+    al., NeurIPS 2017).
+    """
 
+    # If true, all pieces of a message use the same random numbers. That has no bias either, and is
+    # much faster, because drawing the numbers takes longer than the rest.
     reuses_noise: bool = False
     seed_offset: int = 0  # so that two fields of a message are rounded independently
 
@@ -114,6 +122,7 @@ def is_finite(vector: Vector, size: int) -> bool:
         case Tensor():
             return finite_rows(vector[None])[0]
         case ScaledBlocks():
+            # No integer exceeds 128 in magnitude, so it is enough to check the scales.
             return finite_rows(128 * vector.scales.T)[0]
         case Chain():
             return all(is_finite(link, count) for count, link in vector.links)

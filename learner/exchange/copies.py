@@ -1,4 +1,9 @@
-"""Stores the *public copies* for `gossip.wire = "topk"` or `"sparse"`.
+"""Stores the *public copies* that top-k compression needs (`gossip.wire = "topk"` or `"sparse"`).
+
+A peer's *message* is the vector that it sends in a round, usually its model. The public copy is
+that message as the neighbours know it. The peer sends only the largest changes of the copy
+(`top_k`). Each peer holds its own copy and the copies of its neighbours, and averages (*mixes*)
+these. Encoded data are vectors of 32-bit *words*.
 
 A public copy is a peer's message as its neighbours know it. The peer sends only changes of that
 copy (`top_k`). Each peer holds its own copy, and those of its neighbours.
@@ -38,8 +43,10 @@ class Copies:
     def __init__(
         self, values: int, *, exact: int, fraction: float, wire: str, start: Tensor | None = None
     ) -> None:
-        """As in TopK. `start`: the initial model as a message, float32 [m], at which the copies
-        begin."""
+        """`values` is m. For `exact`, `fraction` and `wire`, see `TopK`. `start` is the initial
+        model as a message, float32 [m], with which all copies begin; None if they begin with a
+        peer's first message.
+        """
         self._values = values
         self._top_k = TopK(values, exact=exact, fraction=fraction, wire=wire)
         self._start = start
@@ -63,8 +70,11 @@ class Copies:
         self._own = None
 
     def send(self, message: Tensor, round: int) -> tuple[memoryview, Tensor]:
-        """The encoded changes for a round's message, float32 [1, m], and the message as the
-        neighbours see it, float32 [1, m]. A model's first message is the whole copy."""
+        """Encode this peer's message of a round, float32 [1, m], and update its public copy.
+
+        Returns the bytes to send, and the updated copy, float32 [1, m]. The bytes are the changes,
+        or the whole copy for the first message of a model.
+        """
         is_first = self._own is None
         self._sent, self._own = self._top_k.send(message[0], self._own)
         self._sent_round = round
@@ -96,10 +106,11 @@ class Copies:
         return [self._theirs[peer][1].values for peer in command.senders]
 
     def mix(self, mean: Mixture, senders: Sequence[str]) -> Mixture:
-        """This peer's mixed copy, from the weighted mean of the copies. Those that the mean has
-        rejected are deleted."""
+        """Compute this peer's mixed copy from the weighted mean of the copies. Delete the copies
+        that the mean has rejected as not finite.
+        """
         assert self._own is not None
-        assert mean.weights is not None  # see job.combinations
+        assert mean.weights is not None  # `job.combinations` allows no rule without weights here
         for row in mean.rejected:
             del self._theirs[senders[row]]
         weights = zip(senders, mean.weights, strict=True)
@@ -108,8 +119,9 @@ class Copies:
         return replace(mean, vector=self._top_k.mix(values, self._own, neighbours))
 
     def meet(self, command: Meet, payload: Received) -> Tensor:
-        """Decode two whole copies, float32 [2, m]: this peer's and a neighbour's.
-        Keep the latter."""
+        """Decode two whole copies, this peer's and a neighbour's, as float32 [2, m]. Keep the
+        neighbour's copy.
+        """
         own_words, neighbour_words = map(_words, split(payload, [self._top_k.copy_bytes] * 2))
         values = torch.stack([own_words[: self._values], neighbour_words[: self._values]]).view(
             torch.float32
@@ -128,7 +140,8 @@ class Copies:
         """Add the changes of the rounds up to `round` to a neighbour's copy. Returns False if there
         is no copy for them, or if they are invalid."""
         changes = part.view(-1, self.changes_bytes // 4)
-        if self._start is not None and len(changes) == round:  # of all rounds
+        # The changes of all rounds have arrived.
+        if self._start is not None and len(changes) == round:
             self._theirs[peer] = 0, Copy(self._start.clone(), NO_PLACES)
         if peer not in self._theirs:
             return False

@@ -1,16 +1,18 @@
-"""Statistical tests of whether a neighbour's model helps or harms, for `influence`.
+"""Statistical tests of whether a neighbour's model helps or harms this peer. `influence` uses them.
 
-A *gain* is how much better a held-out record is predicted with the neighbour's model than without.
-It is measured in many rounds, always on the same records.
+A *gain* is how much better a held-out record is predicted with the neighbour's model than without
+it. Gains are measured in many rounds, always on the same records. A *group* is the records of one
+person, which are not independent.
 
-Theory of operation. Gains [rounds, records] have two sources of chance: which records are held out,
-which no further round averages out, and what happened in each round. Each has a standard error, by
-groups of records and by rounds, and each is widened by Student's t for its own count. Their root
-sum of squares is a conservative bound for the mean (Banerjee, Sankhyā 1961).
+Theory of operation. The gains [rounds, records] have two sources of chance. The first is which
+records are held out; more rounds do not average that out. The second is what happened in each
+round. Each source has its own standard error, over groups and over rounds, which is multiplied by
+Student's t for its degrees of freedom. The root of the sum of their squares is a conservative
+confidence margin for the mean (Banerjee, Sankhyā 1961).
 
-A run makes any number of tests, of any number of neighbours. Test number m may err with the
-probability ERROR_RATE · (1/√m − 1/√(m + 1)). These sum to ERROR_RATE, so the bound holds at all
-times and for all neighbours together, however the tests depend on each other.
+A run makes any number of tests, of any number of neighbours. Test number m may be wrong with the
+probability ERROR_RATE · (1/√m − 1/√(m + 1)). These probabilities sum to ERROR_RATE. So the bound
+holds at all times and for all neighbours together, however the tests depend on each other.
 """
 
 from __future__ import annotations
@@ -22,21 +24,23 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-# Half of the rate that is promised to the owner: means of few skewed gains are not quite normal.
+# Half of the error rate that is promised to the owner, because the mean of a few skewed gains is
+# not quite normally distributed.
 ERROR_RATE = 0.01
 
 
 @dataclass(frozen=True, slots=True)
 class Mean:
-    """A mean, and for each source of chance its standard error and its degrees of freedom."""
+    """A mean gain with its uncertainty."""
 
     value: float
-    errors: tuple[tuple[float, int], ...]
+    errors: tuple[tuple[float, int], ...]  # (standard error, degrees of freedom) for each source
 
     @classmethod
     def of(cls, gains: Tensor, groups: Tensor | None) -> Mean:
         """Compute the mean of gains [rounds, n]. `groups`, int64 [n], has the group of each record.
-        With None, the gains are not by record, and the mean holds only for the records at hand."""
+        Pass None if the gains are not by record; the result then says nothing about other records.
+        """
         rounds = torch.arange(len(gains))
         errors = [_error(gains.mean(1), rounds)]
         if groups is not None:
@@ -44,8 +48,9 @@ class Mean:
         return cls(float(gains.mean()), tuple(errors))
 
     def bound(self, tail: float) -> float:
-        """Return the one-sided confidence margin,
-        which chance exceeds with the probability `tail`."""
+        """Return the one-sided confidence margin that chance exceeds with the probability
+        `tail`.
+        """
         if not all(freedom for _, freedom in self.errors):
             return math.inf
         return math.hypot(*(error * student(tail, freedom) for error, freedom in self.errors))
@@ -58,17 +63,20 @@ def tail_of_test(number: int) -> float:
 
 @functools.lru_cache(maxsize=256)
 def student(tail: float, freedom: int) -> float:
-    """The value that Student's t exceeds with the probability `tail` < 0.5. (scipy would take the
-    learner longer to import than all its tests take.)"""
+    """Return the value that Student's t exceeds with the probability `tail` < 0.5, by bisection.
+    Importing scipy for this would take longer than all tests of a run.
+    """
     low = 0.0
     high = math.pi / 2
     for _ in range(48):
         angle = (low + high) / 2
-        low, high = (angle, high) if _within(angle, freedom) < 1 - 2 * tail else (low, angle)
+        low, high = (
+            (angle, high) if _probability_within(angle, freedom) < 1 - 2 * tail else (low, angle)
+        )
     return math.sqrt(freedom) * math.tan(high)
 
 
-def _within(angle: float, freedom: int) -> float:
+def _probability_within(angle: float, freedom: int) -> float:
     """P(|t| < √freedom · tan(angle)), by Abramowitz & Stegun 26.7.3 and 26.7.4."""
     is_odd = freedom % 2
     cosine = math.cos(angle)
@@ -84,9 +92,9 @@ def _within(angle: float, freedom: int) -> float:
 def _error(values: Tensor, groups: Tensor) -> tuple[float, int]:
     """Return the standard error of the mean of values [n] in independent groups, and its degrees of
     freedom. This is the jackknife over groups, which also holds if one group is much larger."""
-    _, place, sizes = torch.unique(groups, return_inverse=True, return_counts=True)
+    _, group_index, sizes = torch.unique(groups, return_inverse=True, return_counts=True)
     if (count := len(sizes)) < 2:
         return math.inf, 0
-    sums = values.new_zeros(count).index_add_(0, place, values - values.mean())
+    sums = values.new_zeros(count).index_add_(0, group_index, values - values.mean())
     shifts = sums / (len(values) - sizes)
     return math.sqrt(float(shifts.square().sum()) * (count - 1) / count), count - 1

@@ -1,17 +1,19 @@
-"""Measures whether a neighbour's model helps or harms this peer, on its held-out samples.
+"""Measures whether a neighbour's model helps or harms this peer, on this peer's held-out samples.
 
-After a mixing, the mixed model is compared with the same mixture without the neighbour's message:
-x + w / (1 − w) · (x − m), where w is the weight of the message m.
+In each round, a peer replaces its model by a weighted average of its own and its neighbours'
+messages (*mixing*). A neighbour's *share* is its message m together with its weight w. The mixed
+model x is compared with the same average without that share, which is x + w / (1 − w) · (x − m).
 
 Rules kept here:
-- figures are for the owner of this peer, and never leave it;
-- models are compared sample by sample, over several rounds. Harm needs a difference that
-  chance does not explain at any time of the run, for any neighbour (`evidence`);
-- classes are compared by the probability of the right answer. A few samples on which a model is
-  very wrong would decide over the mean loss. But harm has to raise the loss, too: a neighbour that
-  makes an overconfident model careful lowers that probability;
-- a neighbour with another mix of classes makes some of them worse and others better. Wrong labels,
-  or pictures of another kind, make none better: only that is called harm.
+- the results are for the owner of this peer, and never leave it;
+- models are compared sample by sample, over several rounds. The verdict "harms" needs a difference
+  that chance does not explain at any time of the run, for any neighbour (`evidence`);
+- in classification, models are compared by the probability of the right class. The mean loss would
+  be dominated by a few samples on which a model is very wrong;
+- harm must also raise the loss. A neighbour that makes an overconfident model more careful lowers
+  the probability of the right class, but does no harm;
+- a neighbour with another distribution of classes makes some classes worse and others better. Wrong
+  labels, or pictures of another kind, make no class better. Only that is called harm.
 """
 
 from __future__ import annotations
@@ -40,10 +42,12 @@ from learner.training.evaluation import Evaluation, losses
 from learner.training.objective import Objective
 
 SAMPLES = 512  # held-out samples that are compared
-KEPT_ROUNDS = 20  # of each neighbour
-MIN_ROUNDS = 3  # before a gain is shown
-TEST_EVERY = 5  # comparisons of a neighbour; each test uses up some of the run's error rate
-MIN_SAMPLES = 4  # of a class
+KEPT_ROUNDS = 20  # the comparisons that are kept for each neighbour
+MIN_ROUNDS = 3  # the comparisons that are needed before a gain is shown
+# A neighbour is tested after every this many comparisons, because each test uses up a part of the
+# run's error rate.
+TEST_EVERY = 5
+MIN_SAMPLES = 4  # a class with fewer samples is not tested separately
 # The tail of the 95 % interval that is shown. It also suffices for the verdict "helps", even in one
 # class, because a mistake there blames no peer.
 TAIL = 0.025
@@ -54,13 +58,14 @@ MIN_OF_MEAN_LOSS = 0.05
 
 @dataclass(frozen=True, slots=True)
 class Losses:
-    """A model's loss on each record, float64 [n], with the records' task, targets and groups (int64
-    [n]). Without these, it is a script's mean loss, [1]."""
+    """A model's losses on the held-out records. If a training script reports only its mean loss,
+    `values` has the shape [1], and the other fields are None.
+    """
 
-    values: Tensor
+    values: Tensor  # the loss of each record, float64 [n]
     task: Task | None = None
-    y: Tensor | None = None
-    groups: Tensor | None = None
+    y: Tensor | None = None  # the targets
+    groups: Tensor | None = None  # int64 [n]; the records of one person are in the same group
 
     def pairs_with(self, other: Losses) -> bool:
         """Whether both are of the same records in the same order, as far as that can be seen."""
@@ -74,10 +79,10 @@ class Losses:
 
 @dataclass(slots=True)
 class _Neighbour:
-    # The losses without and with its share.
+    # For each recent round: the losses without and with this neighbour's share.
     pairs: deque[tuple[Losses, Losses]] = field(default_factory=lambda: deque(maxlen=KEPT_ROUNDS))
     comparisons: int = 0
-    verdict: str = UNSURE  # of the last test
+    verdict: str = UNSURE  # the result of the last test
 
 
 class Verdicts:
@@ -90,10 +95,10 @@ class Verdicts:
     def add(self, peer: str, without: Losses, with_it: Losses) -> Judged:
         """Add a comparison of the model without and with a neighbour's share, and judge the
         neighbour."""
-        known = self._neighbours[peer]
-        known.pairs.append((without, with_it))
-        known.comparisons += 1
-        pairs = list(known.pairs)
+        neighbour = self._neighbours[peer]
+        neighbour.pairs.append((without, with_it))
+        neighbour.comparisons += 1
+        pairs = list(neighbour.pairs)
         if not all(with_it.pairs_with(earlier) for pair in pairs for earlier in pair):
             pairs = [(a.mean(), b.mean()) for a, b in pairs]  # a script that shuffles its records
         records = pairs[-1][1]
@@ -102,14 +107,14 @@ class Verdicts:
         mean = Mean.of(gains, records.groups)
         error = mean.bound(TAIL)
         if len(pairs) < MIN_ROUNDS or not math.isfinite(mean.value + error):
-            known.verdict = UNSURE
+            neighbour.verdict = UNSURE
             return Judged(peer, rounds=len(pairs))
-        if known.comparisons % TEST_EVERY == 0:
+        if neighbour.comparisons % TEST_EVERY == 0:
             self._tests += 1
             verdict = _verdict(gains, mean, records, tail_of_test(self._tests))
-            is_careful = verdict == HARMS and after.mean() <= before.mean()
-            known.verdict = UNSURE if is_careful else verdict
-        return Judged(peer, known.verdict, mean.value, error, len(pairs))
+            is_only_more_careful = verdict == HARMS and after.mean() <= before.mean()
+            neighbour.verdict = UNSURE if is_only_more_careful else verdict
+        return Judged(peer, neighbour.verdict, mean.value, error, len(pairs))
 
 
 class Influence:
@@ -120,20 +125,21 @@ class Influence:
         self._algorithm = algorithm
         self._data = data
         self._objective = Objective.of(job)
-        self._rows = self._compared(len(data.y_test))
+        self._rows = self._choose_records(len(data.y_test))
         self._verdicts = Verdicts()
         self._next: tuple[str, Tensor, float] | None = None
 
     def keep(self, peer: str, share: Share | None) -> None:
-        """Remember a neighbour's share in the mixture that has just become the model,
-        for `judge`."""
+        """Remember a neighbour's share in the average that has just become the model, for `judge`.
+        Remember nothing if this job or this share allows no comparison.
+        """
         algorithm = self._algorithm
-        is_known = self._job.trains_script or len(self._rows) > 0
+        can_evaluate = self._job.trains_script or len(self._rows) > 0
         is_one = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
         has_model = algorithm.exchanged[0] == "model" and is_one and not self._job.traits.pushes
         is_mixed = share is not None and 0 < share.weight < 1
         self._next = None
-        if share and is_mixed and has_model and is_known:
+        if share and is_mixed and has_model and can_evaluate:
             neighbour_model = stacked([share.message], algorithm.fragments.values)
             self._next = peer, neighbour_model, share.weight
 
@@ -152,7 +158,8 @@ class Influence:
 
     def _losses(self, model: Tensor, weight: float) -> tuple[Losses, Losses] | None:
         """Compute the losses without and with the share of a neighbour's `model`, float32 [1, …].
-        That tensor is overwritten: it holds this peer's model meanwhile."""
+        To save memory, that tensor is overwritten: it holds this peer's model meanwhile.
+        """
         trainer = self._algorithm.trainer
         ranges = self._algorithm.exchanged_ranges
         if (with_it := self._evaluate()) is None:
@@ -173,7 +180,7 @@ class Influence:
         data = self._data
         rows = self._rows
         if self._job.trains_script:
-            return next(map(self._of_script, trainer.evaluate(data)), None)
+            return next(map(self._script_losses, trainer.evaluate(data)), None)
         x = select(data.x_test, rows)
         y = data.y_test[rows]
         portion = portion_size(x, SAMPLES)
@@ -181,11 +188,11 @@ class Influence:
         groups = rows if data.test_groups is None else data.test_groups[rows]
         return _of_records(record_losses, self._objective.task, y, groups)
 
-    def _of_script(self, seen: Evaluation) -> Losses | None:
+    def _script_losses(self, seen: Evaluation) -> Losses | None:
         """Return a script's loss for each record if it gives its outputs, else its mean loss."""
         if seen.predictions is None:
             return None if seen.loss is None else Losses(torch.tensor([seen.loss]).double())
-        rows = self._compared(len(seen.predictions))
+        rows = self._choose_records(len(seen.predictions))
         task = self._objective.task
         predictions = seen.predictions.only(rows)
         groups = rows if predictions.groups is None else predictions.groups
@@ -193,7 +200,7 @@ class Influence:
             task.losses(predictions.outputs, predictions.y), task, predictions.y, groups
         )
 
-    def _compared(self, count: int) -> Tensor:
+    def _choose_records(self, count: int) -> Tensor:
         """Choose which of `count` held-out records are compared. The choice is always the same."""
         chosen = torch.randperm(count, generator=torch.Generator().manual_seed(self._job.seed))
         return chosen[:SAMPLES].sort().values
@@ -208,14 +215,19 @@ def _of_records(values: Tensor, task: Task, y: Tensor, groups: Tensor) -> Losses
 
 
 def _gains(without: Tensor, with_it: Tensor, task: Task | None) -> Tensor:
-    """How much better each sample is predicted with a neighbour's share, from losses [rounds, n]:
-    the probability of the right answer, or else the loss relative to its mean."""
+    """Compute how much better each sample is predicted with a neighbour's share, from losses
+    [rounds, n]. The gain is the increase in the probability of the right answer or, for tasks
+    without probabilities, the decrease of the loss relative to the mean loss.
+    """
     if task is not None and task.gives_probabilities:
         return torch.exp(-with_it) - torch.exp(-without)
     return (without - with_it) / with_it.mean().abs()
 
 
 def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
+    """Decide between HELPS, UNSURE, OTHER_CLASSES and HARMS. `tail` is the probability with which a
+    verdict against the neighbour may be wrong.
+    """
     least = MIN_OF_MEAN_LOSS if records.groups is None else 0.0
     if mean.value > least + mean.bound(TAIL):
         return HELPS

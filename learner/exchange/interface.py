@@ -1,10 +1,13 @@
-"""The interface by which a learner exchanges models. It has two implementations:
-`peer.GossipExchange` mixes the neighbours' messages, and `learner.sums.exchange.SumExchange` gets
-only their masked sum.
+"""The interface by which a learner, the process that trains, exchanges models with other peers.
 
-A round calls `forget`, `begin_round`, `snapshot`, `hand_over`, the exchange's own commands, and
-`apply`. The exchange also decides which model the other commands see (`serving`), and which
-training state is stored (`state`). So no command has to know what may leave this peer.
+There are two implementations. `peer.GossipExchange` computes a weighted average of the neighbours'
+messages (it *mixes* them). `learner.sums.exchange.SumExchange` uses secure aggregation, and gets
+only the sum of the messages. A *message* is the vector of m values that a peer sends in a round,
+usually its model. The daemon does the sending; the exchange only encodes and decodes.
+
+A round calls `forget`, `begin_round`, `snapshot`, `hand_over`, `answer` for the exchange's own
+commands, and `apply`. The exchange also decides which model the other commands see (`serving`), and
+which training state is stored (`state`). So no command has to know which data may leave this peer.
 """
 
 from __future__ import annotations
@@ -21,35 +24,36 @@ from learner.protocol.messages import Meet, Message, Mix, Reply, RunLocal
 from learner.protocol.sums import SumCommand
 from learner.training.local_training import State
 
-Answer = tuple[Reply, memoryview]
+Answer = tuple[Reply, memoryview]  # a reply to the daemon, and its binary payload
 NO_PAYLOAD = memoryview(b"")
 
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """A neighbour's message in a mixture, float32 [m], and its weight there."""
+    """A neighbour's contribution to a weighted average."""
 
-    message: Vector
+    message: Vector  # float32 [m]
     weight: float
 
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """A round's mixing: `distance`, `weights`, `rejected` and the `payload` as in `messages.Mixed`.
-    `judged`: the share of the sender that the command names."""
+    """The result of a round's mixing."""
 
-    distance: float | None = None
-    weights: tuple[float, ...] | None = None
-    rejected: tuple[int, ...] = ()
-    judged: Share | None = None
-    payload: memoryview = NO_PAYLOAD
+    distance: float | None = None  # how far the models were apart, relative to their norm
+    weights: tuple[float, ...] | None = None  # the final weight of each received message
+    rejected: tuple[int, ...] = ()  # the indices of messages with NaN or infinity
+    judged: Share | None = None  # the contribution of the sender that `Mix.judged` names
+    payload: memoryview = NO_PAYLOAD  # in an async job, this peer's next message
 
 
 class Exchange(Protocol):
     """The exchanges of one peer. Its methods raise LearnerError."""
 
     copies: Copies | None
-    """The public copies of this peer's and its neighbours' messages, if only changes are sent."""
+    """With top-k compression: this peer's and its neighbours' messages as the receivers know them.
+    None in other jobs.
+    """
 
     @property
     def message_bytes(self) -> int:

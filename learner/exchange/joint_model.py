@@ -1,5 +1,6 @@
-"""Averages the messages of a group whose members keep one *joint* model
-(`learner.algorithms.joint`).
+"""Averages compressed messages in a group where all peers exchange with each other, and so can keep
+one *joint* model. `learner.exchange.planned` calls this module on slow networks, and
+`learner.algorithms.joint` has the formulas. A *whole* message is an uncompressed one.
 
 The *base* is the point that all members compute from the joint model. If all have the same base,
 which they check by its digest, a message has only compressed *changes* of it. Otherwise all send
@@ -48,7 +49,8 @@ class JointModel:
         self.code = MessageCode(self.round)
         self._algorithm = algorithm
         self._count = self.round.weight_count
-        self._digest: tuple[Tensor | None, str] = None, ""  # with the `start` that it is of
+        # The cached digest, with the joint weights for which it was computed.
+        self._digest: tuple[Tensor | None, str] = None, ""
 
     def keep_start(self) -> None:
         """Before a round's steps: if there is no joint model, make the own model the joint one."""
@@ -64,14 +66,15 @@ class JointModel:
         self._digest = None, ""
 
     def take_in(self, mean: GroupMean, round: int) -> None:
-        """Complete a round with this mean."""
+        """Complete a round: update the joint model and this peer's model from the group's mean."""
         self.round.apply_joint(mean, round)
         self._digest = None, ""
 
     @property
     def digest(self) -> str:
-        """A checksum of the base, or '' without one. It is no protection against a Byzantine
-        member."""
+        """A checksum of the base, or '' if there is no joint model. It does not protect against a
+        Byzantine member.
+        """
         if (start := self._algorithm.memory.get(START)) is None:
             return ""
         if start is not self._digest[0]:
@@ -95,14 +98,18 @@ class JointModel:
         are_changes: bool,
         judged: int | None = None,
     ) -> Completed:
-        """Apply the mean of all members' messages. Every member passes them in the same order.
-        `own` and `judged` are indices into them, and the result's `weights` and `rejected` cover
-        all of them."""
+        """Apply the weighted mean of all members' messages.
+
+        Every member passes the `payloads` in the same order. `own` is the index of this peer's
+        message. `judged` is the index of the message whose effect will be measured, if any. The
+        result's `weights` and `rejected` cover all messages, including this peer's.
+        """
         messages = [self.code.read(payload, are_changes=are_changes) for payload in payloads]
         mean = _JointMean(messages, weights, own=own, code=self.code.sparse)
         models = [self._model_of(message) for message in messages if message is not None]
         distance = consensus_distance(models, self._count)
         self.take_in(mean, round)
+        # Only the run's last message has bounds.
         if mean.own.bounds is not None:
             self.drop_start()
         share = None
@@ -155,7 +162,8 @@ class _JointMean(Mean):
 
         changes = [(share, message.change(part, base)) for share, message in self.terms]
         joint = weighted_sum(changes).add_(base)
-        if any(message.has_marks for _, message in self.terms):  # the sum may have rounded
+        # Where all members have a zero, make it exactly zero: the sum may have rounding errors.
+        if any(message.has_marks for _, message in self.terms):
             is_nonzero = torch.stack([base + change for _, change in changes]).any(0)
             joint.mul_(is_nonzero)
         if self._bounds is not None:

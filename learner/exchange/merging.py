@@ -1,12 +1,14 @@
-"""The learner's part in the *merge*, which makes the peers' models equal after the last round
-(`learner.job.merging`).
+"""The learner's part in the *merge*: the averaging after the last round that makes the peers'
+models equal (`learner.job.merging`).
 
-A *sketch* is four random projections of a model, by which peers estimate their distance cheaply.
+In each step of the merge, the daemon calls `offer` to get the model, exchanges it with neighbours,
+and calls `merge`. A *sketch* is four projections of a model. Peers compare sketches to estimate the
+distance between their models cheaply.
 
 Rules kept here:
-- only the models are averaged: momentum, trackers and masses stay as they are, so every algorithm
-  can end with a merge;
-- models are compared by their sketches before they are sent. Equal ones cost no transfer.
+- only the models are averaged. The algorithm's other state, such as momentum, stays as it is, so
+  every algorithm can end with a merge;
+- models are compared by their sketches before they are sent, so equal models cost no transfer.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ WAVE_VALUES = 1 << 13  # eight waves of this length stay in the processor's cach
 
 
 class Averaging(DPSGD):
-    """x ← Wx, without a copy of the models."""
+    """An algorithm that only averages, x ← Wx: no steps, and no copy of the models."""
 
     def local(self, round: int) -> Tensor:
         return self.x
@@ -57,11 +59,11 @@ class Merging:
         attacker: Attacker | None,
         pool: Pool | None = None,
     ) -> None:
-        plain = merging_job(job)
-        self._can_be_identical = plain.gossip.wire == "fp32" and not job.robust.active
-        self._algorithm = Averaging(trainer, plain)
+        averaging_job = merging_job(job)
+        self._can_be_identical = averaging_job.gossip.wire == "fp32" and not job.robust.active
+        self._algorithm = Averaging(trainer, averaging_job)
         self._exchange = GossipExchange(
-            plain, self._algorithm, part=part, pool=pool, attacker=attacker
+            averaging_job, self._algorithm, part=part, pool=pool, attacker=attacker
         )
 
     @property
@@ -92,8 +94,9 @@ class Merging:
         return MergeOffered(sketch(message[0]), digest), payload
 
     def merge(self, command: Merge, payload: Received) -> Merged:
-        """Average the model with those in `payload`, and forget the message. Raises LearnerError,
-        and then has changed nothing."""
+        """Average the model with the models in `payload`, and drop the offered message. Raises
+        LearnerError, in which case nothing has changed.
+        """
         if not command.senders:
             self._exchange.forget()
             return Merged(None, ())
@@ -118,15 +121,15 @@ def sketch(model: Tensor) -> tuple[float, ...]:
     length = exact_norm(model)
     if not length:
         return (0.0,) * len(TURNS)
-    # cos(a + b) = cos a cos b − sin a sin b, so all pieces share the waves of the first one.
-    turns = torch.tensor(TURNS, dtype=torch.float64)
-    angles = turns[:, None] * torch.arange(min(len(model), WAVE_VALUES))
+    # cos(a + b) = cos a cos b − sin a sin b, so the waves of the first piece serve for all pieces.
+    frequencies = torch.tensor(TURNS, dtype=torch.float64)
+    angles = frequencies[:, None] * torch.arange(min(len(model), WAVE_VALUES))
     waves = torch.cat([angles.cos(), angles.sin()])
     pieces = torch.split(model, WAVE_VALUES)
     sums = torch.empty(len(pieces), len(waves), dtype=torch.float64)
     for row, piece in zip(sums, pieces, strict=True):
         torch.mv(waves[:, : len(piece)], piece.double(), out=row)
     by_cosines, by_sines = sums.chunk(2, dim=1)
-    shifts = torch.arange(0, len(model), WAVE_VALUES)[:, None] * turns
+    shifts = torch.arange(0, len(model), WAVE_VALUES)[:, None] * frequencies
     total = (shifts.cos() * by_cosines - shifts.sin() * by_sines).sum(dim=0)
     return tuple((total / length).tolist())

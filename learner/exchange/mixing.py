@@ -1,14 +1,17 @@
-"""Mixes a peer's message with its neighbours': own + Σ_j w_j (theirs_j − mine_j), where `mine` and
-`theirs` are as they were sent. Each neighbour adds the opposite, so the mean of all models stays
-the same.
+"""Computes a peer's weighted average with its neighbours' messages (*mixing*).
+
+A *message* is the vector that a peer sends in a round, usually its model. The result is own + Σ_j
+w_j (theirs_j − mine_j). Here `own` is this peer's exact message. `mine` and `theirs` are the
+messages as they were sent, perhaps rounded or older. Each neighbour adds the opposite difference,
+so the mean of all models stays the same.
 
 Rules kept here:
 - the rounding error of an encoded message stays in its sender's model;
-- a robust rule or the algorithm may choose other weights;
+- a *robust rule*, which resists Byzantine peers, or the algorithm may choose other weights;
 - messages with NaN or infinity are left out. Their weight is added to this peer's own weight; with
   push-sum it is lost;
-- a mixture is computed when it is read (`learner.aggregation.pieces`). Only a robust rule gets
-  copies of the messages.
+- the average is computed lazily, when a slice of it is read (`learner.aggregation.pieces`). Only a
+  robust rule gets copies of the messages.
 """
 
 from __future__ import annotations
@@ -30,23 +33,22 @@ from learner.model.fragments import Ranges, replaced, take
 
 @dataclass(frozen=True, slots=True)
 class Mixture:
-    """The mixed message, float32 [m].
+    """The result of mixing."""
 
-    `weights`: the final weight of each received message, None for rules that work coordinate by
-    coordinate. `rejected`: the indices of those with NaN or infinity."""
-
-    vector: Vector
+    vector: Vector  # the mixed message, float32 [m]
+    # The final weight of each received message. None for robust rules that work coordinate by
+    # coordinate.
     weights: tuple[float, ...] | None
-    rejected: tuple[int, ...] = ()
+    rejected: tuple[int, ...] = ()  # the indices of received messages with NaN or infinity
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """`later` − `earlier` of two messages, and zero in their `not_additive` ranges."""
+    """The lazy difference `later` − `earlier` of two messages."""
 
     later: Vector
     earlier: Vector
-    not_additive: Ranges
+    not_additive: Ranges  # where a difference has no meaning, as for BatchNorm statistics; it is 0
 
     def __getitem__(self, part: slice) -> Tensor:
         change = self.later[part] - self.earlier[part]
@@ -81,8 +83,9 @@ class Mixer:
         round: int,
         seen: Vector | None = None,
     ) -> Mixture:
-        """Mix this peer's message with the `received` ones. `seen` is this message as its receivers
-        have decoded it, if that differs."""
+        """Mix this peer's message `own` with the `received` messages. `seen` is this peer's message
+        as its receivers have decoded it, or None if the encoding is exact.
+        """
         algorithm = self._algorithm
         size = self._size
         finite = [is_finite(message, size) for message in received]
@@ -102,8 +105,8 @@ class Mixer:
             weights = robust.weights
         else:
             if algorithm.reweighs:
-                last = slice(size - len(algorithm.scalars), size)
-                scalars = torch.stack([message[last] for message in (own, *received)])
+                scalars_span = slice(size - len(algorithm.scalars), size)
+                scalars = torch.stack([message[scalars_span] for message in (own, *received)])
                 row = torch.tensor([[own_weight, *weights]], dtype=torch.float64)
                 own_weight, *weights = algorithm.weigh(row, scalars)[0].tolist()
             own_terms = (
@@ -115,12 +118,14 @@ class Mixer:
 
 
 def with_step(mixture: Mixture, step: Vector, weight: float = 1.0) -> Mixture:
-    """Add something outside the row of W to a mixture."""
+    """Add `weight` times `step` to a mixture, in addition to the weights that sum to 1."""
     return replace(mixture, vector=WeightedSum([(1.0, mixture.vector), (weight, step)]))
 
 
 def with_sender(mixture: Mixture, step: Vector, weight: float, size: int) -> Mixture:
-    """Add the step of an idle sender (`daemon.job.exchange.idle_peers`), if it is finite."""
+    """Add the difference to an idle sender, a neighbour that is not training
+    (`daemon.job.exchange.idle_peers`). If the difference is not finite, record it as rejected.
+    """
     assert mixture.weights is not None  # robust rules ignore whether peers are idle
     if not is_finite(step, size):
         rejected = (*mixture.rejected, len(mixture.weights))
@@ -129,6 +134,7 @@ def with_sender(mixture: Mixture, step: Vector, weight: float, size: int) -> Mix
 
 
 def offered(own: Tensor, mixed: Tensor, not_additive: Ranges) -> Tensor:
-    """The next message of an async peer, float32 [1, m]: the `mixed` models, with the
-    `not_additive` values of its `own` message."""
+    """Build the next message of an async peer, float32 [1, m]: the `mixed` vector, but with the
+    values of its `own` message in the ranges `not_additive`.
+    """
     return replaced(mixed, not_additive, take(own, not_additive)) if not_additive else mixed

@@ -1,16 +1,22 @@
-"""Compressed gossip for a job with a plan whose peers mix only with their neighbours.
+"""Compressed gossip for slow networks in which each peer averages only with its neighbours.
 
-Theory of operation. A peer and all its neighbours keep a *copy* of its weights. Its message has
-compressed changes of that copy, or is whole and replaces it. Then the peer adds the mean of the
-copies to its model, minus its own copy (CHOCO-SGD, Koloskova et al., 2019). So what compression has
-left out is sent later, and the mean of all models stays. The rest of the round is that of a joint
-model (`learner.algorithms.joint`), with the mean of the copies in its place.
+`learner.exchange.planned` calls this module when the peers do not all exchange with each other, and
+so cannot keep one *joint model*. The *base* of a joint model is the weights from which changes are
+measured. A *whole* message is an uncompressed one.
+
+Theory of operation. A peer and all its neighbours keep a *copy* of that peer's weights. The peer's
+message either has compressed changes of the copy, or is whole and replaces the copy. Each peer then
+adds to its model the mean of all copies, minus its own copy (CHOCO-SGD, Koloskova et al., 2019). So
+what compression has left out is sent later, and the mean of all models is preserved. The rest of
+the round is as in `learner.algorithms.joint`, with the mean of the copies in place of the joint
+model.
 
 Rules kept here:
-- a copy's *name* is a checksum of the messages that have made it. A peer sends changes only of a
-  copy whose name all its partners have told, and otherwise its whole message;
-- the base of a joint model, such as the first weights, can stand for any copy of that name;
-- only the copies of the last round's senders are kept. Any other one has missed a message.
+- a copy's *name* is a checksum of the messages that have made it. A peer sends changes only if all
+  its partners have reported the same name for its copy, and otherwise its whole message;
+- the base of a joint model, such as the initial weights, can stand for any copy whose name is the
+  base's digest;
+- only the copies of the last round's senders are kept. Any other copy has missed a message.
 """
 
 from __future__ import annotations
@@ -33,13 +39,12 @@ from learner.protocol.rounds import OWN_COPY
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A `sender`'s message and its mixing `weight`. The payload has changes of the copy named
-    `base`, or the whole message if `base` is ''."""
+    """One peer's message in a round."""
 
     sender: str
-    payload: Buffer
-    base: str
-    weight: float
+    payload: Buffer  # compressed changes, or the whole message
+    base: str  # the name of the copy to which the changes refer; '' for a whole message
+    weight: float  # its weight in the average
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +73,9 @@ class NeighbourCopies:
         self._copies = {}
 
     def encode(self, message: Vector, bits: float, *, base: str, joint_base: str) -> bytes | None:
-        """Encode a message as changes of this peer's copy; None if that is not named `base`."""
+        """Encode a message as changes of this peer's copy, with about `bits` bits for each weight.
+        Return None if this peer has no copy with the name `base`.
+        """
         copy = self._find(OWN_COPY, base, joint_base)
         if copy is None:
             return None
@@ -79,8 +86,12 @@ class NeighbourCopies:
     def apply(
         self, sent: Sequence[Sent], *, round: int, joint_base: str, judged: int | None = None
     ) -> Completed:
-        """Apply a round's messages, of which the first is this peer's. `judged` is an index into
-        them. Changes of a copy that this peer does not have get no weight."""
+        """Update the copies and the model from a round's messages, of which the first is this
+        peer's.
+
+        `judged` is the index of the message whose effect will be measured, if any. Changes of a
+        copy that this peer does not have get no weight.
+        """
         messages: list[Message | None] = []
         weights: list[float] = []
         models: list[Tensor | None] = []
@@ -107,19 +118,24 @@ class NeighbourCopies:
         return Completed(distance, mean.shares, mean.rejected, share)
 
     def _find(self, sender: str, name: str, joint_base: str) -> _Copy | None:
+        """Return the sender's copy if it has this name, or a new copy of the joint base, or
+        None.
+        """
         copy = self._copies.get(sender)
         if copy is not None and copy.name == name:
             return copy
         if name and name == joint_base:
-            return _Copy(self._whole(Computed(self._joint.round.base)), name)
+            return _Copy(self._to_tensor(Computed(self._joint.round.base)), name)
         return None
 
     def _updated(self, sent: Sent, message: Message, joint_base: str) -> _Copy | None:
-        """Return the sender's copy after its message, which may have overwritten the old one."""
+        """Apply a message to its sender's copy, perhaps in place, and return the new copy. Return
+        None if the changes refer to a copy that this peer does not have.
+        """
         name = f"{zlib.crc32(sent.payload, zlib.crc32(sent.base.encode())):08x}"
         if not sent.base:
             self._copies.pop(sent.sender, None)  # to free its memory first
-            return _Copy(self._whole(message.weights), name)
+            return _Copy(self._to_tensor(message.weights), name)
         if (copy := self._find(sent.sender, sent.base, joint_base)) is None:
             return None
         for part in pieces(0, self._count):
@@ -127,7 +143,7 @@ class NeighbourCopies:
         return _Copy(copy.weights, name)
 
     @torch.inference_mode()
-    def _whole(self, vector: Vector) -> Tensor:
+    def _to_tensor(self, vector: Vector) -> Tensor:
         weights = torch.empty(self._count)
         for part in pieces(0, self._count):
             weights[part] = vector[part]

@@ -1,9 +1,15 @@
-"""Encodes a peer's message in each round of gossip, and mixes it with the neighbours' messages.
+"""Encodes a peer's message in each round of gossip, and averages (*mixes*) it with the neighbours'
+messages.
 
-A round copies its message once: it is encoded into the memory that the daemon sends it from. The
-neighbours' messages are read where the daemon has received them, and mixed as `apply` reads them.
+A *message* is the vector of m values that the algorithm sends in a round, usually the model. The
+learner's session calls this module; the daemon does the sending. With top-k compression, peers send
+only changes and keep *copies* of each other's messages (`copies`). An *idle* sender is a neighbour
+that is not training. An *attacker*, which exists for tests, sends forged messages but mixes like an
+honest peer.
 
-An attacker (for tests) sends forged messages, but mixes like an honest peer.
+A round copies its message only once: it is encoded into the shared memory from which the daemon
+sends it. The neighbours' messages are read where the daemon has received them, and are mixed piece
+by piece as `apply` reads them.
 """
 
 from __future__ import annotations
@@ -47,29 +53,28 @@ logger = logging.getLogger("learner")
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A round's `message`, float32 [m]. `seen` is the message as its receivers decode it, or None
-    if the encoding is exact."""
+    """This peer's message in the current round."""
 
     round: int
-    message: Vector
-    seen: Vector | None = None
-    lie_to: tuple[str, ...] = ()
+    message: Vector  # float32 [m]
+    seen: Vector | None = None  # the message as its receivers decode it; None if that is exact
+    lie_to: tuple[str, ...] = ()  # for an attacker: the neighbours that get forged messages
 
     @property
     def lasting(self) -> Vector:
-        """The message in a form that `apply` does not change. A lazily computed one reads the
-        model, and so would change."""
+        """The message in a form that `apply` does not change. A lazily computed message reads the
+        model, and so would change with it.
+        """
         return self.message if self.seen is None or isinstance(self.message, Tensor) else self.seen
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A round's mixture. `distance`: see `messages.Mixed`. `judged`: the share of the sender that
-    the command names."""
+    """A round's weighted average, before it is applied to the model."""
 
     mixture: Mixture
-    distance: float | None
-    judged: Share | None
+    distance: float | None  # how far the models are apart, relative to their norm
+    judged: Share | None  # the contribution of the sender that `Mix.judged` names
 
 
 class GossipExchange:
@@ -145,12 +150,15 @@ class GossipExchange:
         return self._algorithm.savepoint(mixes=False)
 
     def snapshot(self, round: int) -> Vector:
-        """Take the round's steps. The message, float32 [1, m], may be the model itself, so
-        `hand_over` has to follow before that changes."""
+        """Take the round's steps, and return the message, float32 [1, m]. It may be the model
+        itself, so call `hand_over` before the model changes.
+        """
         return self._round.snapshot(round, copy=not self._keeps_only_payload)
 
     def hand_over(self, message: Vector, command: RunLocal, steps: int) -> memoryview:
-        """`send` the message. In an async job, it is kept, and sent after the mixing."""
+        """Encode the message with `send`. An async job only keeps it here, and sends after the
+        mixing.
+        """
         if not self.is_async:
             return self.send(message, command.round, command.lie_to)
         self._sent = Sent(command.round, first_row(message), lie_to=command.lie_to)
@@ -177,8 +185,9 @@ class GossipExchange:
         return payload
 
     def apply(self, command: Mix, payload: Received) -> Completed:
-        """Mix the messages in `payload` with the one that was sent, and give the algorithm the
-        mixture. After an error, the model is the one that was sent."""
+        """Mix the messages in `payload` with this peer's message, and pass the result to the
+        algorithm. After an error, the model is again as it was sent.
+        """
         sent = self._sent
         if sent is None or command.round != sent.round:
             raise LearnerError(
@@ -215,8 +224,8 @@ class GossipExchange:
 
     def _mix(self, sent: Sent, command: Mix, payload: Received) -> Outcome:
         """Check the messages, and choose their weights. This does not change the model."""
-        averaged = len(command.weights) - self._idle_sender_count(command)
-        row_weights = command.weights[:averaged]
+        averaged_count = len(command.weights) - self._idle_sender_count(command)
+        row_weights = command.weights[:averaged_count]
         check_weights(command.own_weight, row_weights, push=self._algorithm.traits.pushes)
         own = sent.message
         seen = sent.seen
@@ -225,15 +234,18 @@ class GossipExchange:
             self._mixer.mix, own_weight=command.own_weight, weights=row_weights, round=sent.round
         )
         if self.copies is None:
-            mixture = mix(own, received[:averaged], seen=seen)
-            idle = zip(command.weights[averaged:], received[averaged:], earlier, strict=True)
+            mixture = mix(own, received[:averaged_count], seen=seen)
+            idle = zip(
+                command.weights[averaged_count:], received[averaged_count:], earlier, strict=True
+            )
             for weight, idle_message, own_earlier in idle:
                 difference = Difference(idle_message, own_earlier, self._not_additive)
                 mixture = with_sender(mixture, difference, weight, self._size)
         else:
             assert seen is not None
             mixture = self.copies.mix(mix(seen, received), command.senders)
-            mixture = with_step(mixture, Difference(own, seen, ()))  # what was not sent yet
+            # Add the changes that compression has not sent yet.
+            mixture = with_step(mixture, Difference(own, seen, ()))
         for step in steps:
             if is_finite(step, self._size):
                 mixture = with_step(mixture, step)
@@ -250,7 +262,7 @@ class GossipExchange:
         judged = None
         rows = [row for row in range(len(received)) if row not in mixture.rejected]
         if (
-            command.judged in command.senders[:averaged]
+            command.judged in command.senders[:averaged_count]
             and (row := command.senders.index(command.judged)) in rows
         ):
             judged = Share(received[row], weights[row])
@@ -260,16 +272,22 @@ class GossipExchange:
         return Outcome(mixture, self._distance(compared), judged)
 
     def _idle_sender_count(self, command: Mix) -> int:
-        """Count the idle senders of a sync round. They come last, and their messages are compared
-        with earlier ones of this peer. Those follow the senders' messages in the payload and in
-        `sizes`."""
+        """Count the idle senders of a sync round.
+
+        Idle senders come last. Each of their messages is compared with an earlier message of this
+        peer. These earlier messages follow the senders' messages, both in the payload and in
+        `sizes`.
+        """
         return 0 if self.is_async else len(command.sizes[len(command.weights) :])
 
     def _decode(
         self, command: Mix, payload: Received, own: Vector
     ) -> tuple[Sequence[Vector], Sequence[Vector], Sequence[Vector]]:
-        """Return the neighbours' messages, the own ones with which the last of them are compared,
-        and the steps that are added without a weight (see `Mix`)."""
+        """Split the payload into three lists (see `Mix`):
+        - the neighbours' messages;
+        - this peer's earlier messages, with which the idle senders' messages are compared;
+        - the steps that are added to the model without a weight.
+        """
         if self.copies is not None:
             return self.copies.receive(command, payload), (), ()
         count = len(command.weights)
@@ -289,7 +307,7 @@ class GossipExchange:
         """The consensus distance of the models in these messages."""
         algorithm = self._algorithm
         part = self._algorithm.part(1)
-        if algorithm.only_averages or not part.is_whole:  # they begin with their models
+        if algorithm.only_averages or not part.is_whole:  # these messages begin with the model
             return consensus_distance(messages, part.lead)
         models = [algorithm.models(message[slice(0, part.size)][None])[0] for message in messages]
         return consensus_distance(models, len(models[0]))

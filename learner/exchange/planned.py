@@ -1,14 +1,14 @@
-"""The learner's exchange in a job that may have a plan (`learner.job.planning`).
+"""Exchanges models in a job for which gossipd may choose a plan (`learner.job.planning`).
 
-A *plan* is the compression and overlap that gossipd chooses for slow lines. With it, a message may
-have only changes of a *base* that the receivers have too: the joint model (`joint_model`), or their
-copy of this peer's weights (`neighbour_copies`).
+On a slow network, a *plan* compresses the messages and overlaps them with training. A compressed
+message has only the changes from a *base*, weights that the receivers have too. There are two kinds
+of base:
+- if all peers exchange with each other, it follows from their common *joint model* (`joint_model`);
+- otherwise it is the *copy* of this peer's weights that its neighbours keep (`neighbour_copies`).
 
-A planned round keeps its message until the members have agreed on its form:
-
-    RunLocal(is_planned), Encode, Mix
-
-A round without a joint model or copies of the neighbours is that of `GossipExchange`.
+In a planned round, the daemon sends the commands RunLocal(is_planned), Encode and Mix. The learner
+keeps its message from RunLocal until Encode, while the peers agree on how to encode it. A round
+that uses neither kind of base runs as in `GossipExchange`.
 """
 
 from __future__ import annotations
@@ -33,9 +33,11 @@ from learner.protocol.rounds import OWN_COPY, Encode, Mix, RunLocal
 
 
 class PlannedExchange(GossipExchange):
-    """See `learner.exchange.interface.Exchange`."""
+    """A `GossipExchange` that can also run planned rounds. `learner.exchange.interface.Exchange`
+    describes the methods.
+    """
 
-    _span = 1
+    _span = 1  # the number of rounds that the current steps cover
     _message: Vector | None = None  # from the round's steps until `encode`
     _payload = NO_PAYLOAD  # from `encode` until the mixing
     _sent_base = ""  # the base of the changes in the payload
@@ -53,12 +55,12 @@ class PlannedExchange(GossipExchange):
 
     @property
     def copy_names(self) -> dict[str, str]:
-        """See `Mixed`."""
+        """The name (a checksum) of each kept copy, by its sender."""
         return self._copies.names
 
     @property
     def base(self) -> str:
-        """The digest of what changes refer to; '' if there is no joint model."""
+        """The digest of the joint model's base; '' if there is no joint model."""
         return self._joint.digest if self._may_be_joint else ""
 
     def prepare(self, command: RunLocal) -> None:
@@ -103,7 +105,9 @@ class PlannedExchange(GossipExchange):
         return NO_PAYLOAD
 
     def encode(self, command: Encode) -> tuple[str, memoryview]:
-        """Return the name of the base if the payload has changes, and the payload."""
+        """Encode the round's message. Return the name of its base ('' if it is not compressed), and
+        the payload.
+        """
         message = self._message
         if message is None:
             raise LearnerError("job", f"round {command.round} has no message to encode")
@@ -126,6 +130,9 @@ class PlannedExchange(GossipExchange):
         return self._sent_base, self._payload
 
     def apply(self, command: Mix, payload: Received) -> Completed:
+        """Average the round's messages: with the joint model if the command has `own_place`, with
+        the neighbours' copies if it has `bases`, and otherwise as plain gossip.
+        """
         if command.own_place is None and command.bases is None:
             completed = super().apply(command, payload)
             if self._may_be_joint or self.copy_names:
@@ -167,6 +174,7 @@ class PlannedExchange(GossipExchange):
         self._may_be_joint = command.bases is None
         self.forget()
         self._algorithm.trainer.check()
+        # The daemon expects indices among the received messages, so remove this peer's own entry.
         assert completed.weights is not None
         return replace(
             completed,

@@ -1,11 +1,16 @@
-"""The messages of a job with a plan: compressed *changes* of weights that the receivers have, or
-whole messages. `joint_model` and `neighbour_copies` say what those weights are.
+"""Encodes, decodes and averages the messages of a job with a *plan*: the compression that gossipd
+chooses for a slow network.
+
+A message is either *whole* (uncompressed), or has compressed *changes* from a *base*, weights that
+the receivers have too. `joint_model` and `neighbour_copies` use this module, and define the base.
+With the algorithm `scaffold`, a message also has a *tracker*, the sender's mean gradient plus its
+correction, and ends its scalars with "has a tracker" (1 or 0) and the tracker's log norm.
 
 Rules kept here:
-- averaged buffers and scalars are exact;
-- a weight that has become zero is marked, so that it becomes exactly zero at the receivers;
-- a message that no honest peer sends is left out of the mean;
-- sums are the same on every processor.
+- buffers, such as BatchNorm statistics, and scalars are sent exactly;
+- a weight that has become zero gets a *mark*, so that it becomes exactly zero at the receivers;
+- a message that no honest peer would send is left out of the mean;
+- sums have the same bits on every processor.
 """
 
 from __future__ import annotations
@@ -28,36 +33,36 @@ from learner.exchange.wire_format import WireFormat
 from learner.job.fields import MEAN_GRADIENT
 from learner.protocol.channel import Buffer
 
-TRACKER_SHARE = 1 / 3  # of a message's bits
+TRACKER_SHARE = 1 / 3  # the fraction of a message's bits that the tracker gets
 
 
 class Changes(msgspec.Struct, array_like=True, frozen=True):
-    """A compressed message, in msgpack. `exact` has the averaged buffers and the scalars, float32.
-    Only a run's last changes have `bounds`: each tensor's smallest value, and then each one's
-    largest, float32."""
+    """A compressed message as it is sent, in msgpack."""
 
-    exact: bytes
-    weights: Coded
-    tracker: Coded | None
+    exact: bytes  # the buffers and the scalars, float32
+    weights: Coded  # the changes of the weights
+    tracker: Coded | None  # None if the message has no tracker
+    # Empty, except in a run's last message. There it has the smallest value of each tensor, and
+    # then the largest value of each tensor, float32.
     bounds: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A member's message as it was sent. Its `weights` are `Decoded` if they are changes."""
+    """A decoded message."""
 
-    weights: Vector
-    exact: Tensor
+    weights: Vector  # a `Decoded` if these are changes; otherwise the weights themselves
+    exact: Tensor  # the buffers and the scalars
     tracker: Vector | None
-    bounds: Floats | None = None
+    bounds: Floats | None = None  # in a run's last message: [2, tensors], minima and maxima
 
     @property
     def has_marks(self) -> bool:
-        """Whether it has changes, and says that some weights have become zero."""
+        """Whether the message has changes and marks some weights as having become zero."""
         return isinstance(self.weights, Decoded) and self.weights.has_marks
 
     def change(self, part: slice, base: Tensor) -> Tensor:
-        """Return what its changes add to this piece of their base, float32 [k]."""
+        """Return what the message adds to the slice `part` of its base, float32 [k]."""
         assert isinstance(self.weights, Decoded)
         if not self.has_marks:
             return self.weights[part]
@@ -81,8 +86,9 @@ class MessageCode:
     def encode(
         self, message: Vector, base: Callable[[slice], Tensor], bits: float, *, is_last: bool
     ) -> bytes:
-        """Encode how a message differs from a base,
-        with about `bits` bits for each weight in all."""
+        """Encode how a message differs from a base, with about `bits` bits for each weight in
+        total.
+        """
 
         def new_zeros(part: slice, change: Floats) -> Integers:
             places = numpy.flatnonzero(message[part].numpy() == 0)
@@ -124,7 +130,8 @@ class MessageCode:
                 bounds = _floats(changes.bounds, len(changes.weights.units) // 2).reshape(2, -1)
             tracker = None if changes.tracker is None else self.sparse.decode(changes.tracker)
             weights = self.sparse.decode(changes.weights)
-        except (ValueError, msgspec.DecodeError, RecursionError):  # the last for deep nesting
+        # Deep nesting causes a RecursionError.
+        except (ValueError, msgspec.DecodeError, RecursionError):
             return None
         return Message(weights, torch.from_numpy(exact), tracker, bounds)
 
@@ -177,7 +184,9 @@ class Mean:
 
 
 def weighted_sum(terms: Iterable[tuple[float, Tensor]]) -> Tensor:
-    """Multiply and add in two operations: only some processors would fuse them."""
+    """Sum factor · tensor over the terms. Multiplication and addition are separate operations,
+    because only some processors would fuse them, and results would then differ.
+    """
     (first_share, first), *others = terms
     total = first * first_share
     for share, values in others:
@@ -186,13 +195,17 @@ def weighted_sum(terms: Iterable[tuple[float, Tensor]]) -> Tensor:
 
 
 def weighted_mean(terms: Sequence[tuple[float, Tensor]]) -> Tensor:
-    """Return the mean by shares that add up to 1. Where all values are equal, it is that value."""
+    """Return the weighted mean, for weights that sum to 1. Where all terms are equal, the result is
+    exactly their value.
+    """
     first = terms[0][1]
     return weighted_sum((share, values - first) for share, values in terms).add_(first)
 
 
 def _floats(data: bytes, count: int) -> Floats:
-    """Raises ValueError unless these are `count` finite numbers."""
+    """Parse `count` float32 numbers. Raises ValueError for another number, or if one is not
+    finite.
+    """
     values = numpy.frombuffer(data, dtype="<f4").copy()
     if len(values) != count or not numpy.isfinite(values).all():
         raise ValueError("not the finite numbers of this model")

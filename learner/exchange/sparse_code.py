@@ -1,17 +1,20 @@
-"""Encode a vector of several tensors in about a given number of bits a value, such as 1 to 8.
+"""Compresses a vector of several tensors to about a given number of bits for each value, such as 1
+to 8. `planned_messages` uses this for model updates on slow networks.
 
-Theory of operation. Each value is rounded to a whole number of steps, its *level*. With few bits
-most levels are zero, so only the others are written: a byte for the gap since the last one, and a
-byte for the level. Huffman codes (zlib) shorten both streams. A tensor's step is a common multiple
-of its mean magnitude, so tensors of any scale get their share of the bits. That multiple is chosen
-on a sample, which makes the size inexact by about a tenth.
+Theory of operation. Each value is quantized: it is rounded to an integer multiple of its tensor's
+*step*, and that integer is its *level*. With few bits, most levels are zero, so only the nonzero
+levels are written: one byte for the *gap* since the previous nonzero level, and one byte for the
+level. Huffman codes (zlib) shorten both streams. Each tensor's step is the same multiple of its
+mean magnitude, so tensors of any scale get their fair part of the bits. That multiple is chosen on
+a sample, so the size is inexact by about a tenth. The caller can also *mark* single values, with a
+special level.
 
 Rules kept here:
 - the smallest tensors, such as biases and norms, get the finest step;
-- the sender fits each tensor's `unit`, the size of one level, to the rounded values. So the decoded
-  vector is never further from the true one than zero is;
+- a level is decoded with its tensor's `unit`, which the sender fits by least squares. So the
+  decoded vector is never further from the true vector than zero is;
 - decoding gives the same bits on every processor: one multiplication for each value;
-- a vector is read and decoded piece by piece, and never copied.
+- a vector is read and decoded in short slices (*pieces*), and never copied.
 """
 
 from __future__ import annotations
@@ -34,32 +37,32 @@ Integers = NDArray[numpy.int64]
 
 MAX_LEVEL = 127
 MARK = -128  # the level of a marked value, which decodes as zero
-MAX_GAP = 256  # a longer one is bridged by levels of zero
-# A magnitude is rounded up from this fraction of a step on. Above a half, that saves more bits than
-# it adds error. It varies, so that of equal magnitudes, as after Adam's first step, a part is sent.
+MAX_GAP = 256  # a longer gap is bridged by writing levels of zero
+# A magnitude is rounded up from this fraction of a step on. A threshold above one half saves more
+# bits than it adds error. The threshold varies by position, so that some values are sent even if
+# all magnitudes are equal, as after Adam's first step.
 ROUND_UP = numpy.random.default_rng(0).uniform(0.55, 0.65, PIECE_VALUES).astype(numpy.float32)
-SMALL_SHARE = 0.005  # of all values: the smallest tensors, up to this share
+SMALL_SHARE = 0.005  # the smallest tensors, up to this fraction of all values, count as small
 SAMPLE_VALUES = 1 << 14
 MAX_UNIT = 1e30  # so that no sum of decoded values is infinite
 
 
 class Coded(msgspec.Struct, array_like=True, frozen=True):
-    """A vector as it is sent. `units` are float32, one for each tensor. `counts` are uint32: how
-    many levels each piece has. `gaps` (uint8, less one) and `levels` (int8) are deflated."""
+    """A compressed vector as it is sent."""
 
-    units: bytes
-    counts: bytes
-    gaps: bytes
-    levels: bytes
+    units: bytes  # float32, for each tensor: the value of level 1
+    counts: bytes  # uint32, for each piece: how many levels are written
+    gaps: bytes  # uint8, deflated: the number of skipped values before each written level
+    levels: bytes  # int8, deflated
 
 
 @dataclass(frozen=True, slots=True)
 class _Piece:
-    """A range of the vector, the `tensors` in it, and how many of its values each one has."""
+    """A slice of the vector, and the tensors that it overlaps."""
 
-    part: slice
-    tensors: slice
-    lengths: Integers
+    part: slice  # the indices of its values
+    tensors: slice  # the indices of those tensors
+    lengths: Integers  # how many of its values belong to each tensor
 
     @property
     def starts(self) -> Integers:
@@ -82,7 +85,8 @@ class SparseCode:
         self._is_small = numpy.empty(len(sizes), dtype=bool)
         self._is_small[by_size] = numpy.cumsum(self._sizes[by_size]) <= SMALL_SHARE * self.values
         count = min(self.values, SAMPLE_VALUES)
-        # At random, because even distances could meet only some columns of a matrix.
+        # The sample is random, because evenly spaced values might hit only some columns of a
+        # matrix.
         places = numpy.random.default_rng(0).integers(self.values, size=count)
         self._sampled = numpy.arange(count) if count == self.values else numpy.sort(places)
         self._sampled_tensors = numpy.cumsum(self._sizes).searchsorted(self._sampled, "right")
@@ -95,14 +99,14 @@ class SparseCode:
     ) -> Coded:
         """Encode a finite vector. `marked(part, values)` returns the places in a piece that get a
         mark in place of their level."""
-        per_step = (1 / self._steps(vector, bits)).astype(numpy.float32)
+        inverse_steps = (1 / self._steps(vector, bits)).astype(numpy.float32)
         products = numpy.zeros(len(self._sizes))
         squares = numpy.zeros(len(self._sizes))
         all_gaps = []
         all_levels = []
         for piece in self._pieces:
             values = vector[piece.part].numpy()
-            in_steps = numpy.abs(values) * piece.spread(per_step)
+            in_steps = numpy.abs(values) * piece.spread(inverse_steps)
             is_sent = in_steps >= ROUND_UP[: len(values)]
             marks = () if marked is None else marked(piece.part, values)
             if len(marks):
@@ -122,6 +126,7 @@ class SparseCode:
             gaps, tokens = _with_gaps(places, levels.astype(numpy.int8))
             all_gaps.append(gaps)
             all_levels.append(tokens)
+        # Least squares: unit = Σ level·value / Σ level².
         units = (products / numpy.maximum(squares, 1)).clip(max=MAX_UNIT)
         return Coded(
             units.astype("<f4").tobytes(),
@@ -164,7 +169,9 @@ class SparseCode:
         return torch.from_numpy(by_tensor.repeat(numpy.diff(ends, prepend=part.start)))
 
     def _steps(self, vector: Vector, bits: float) -> NDArray[numpy.float64]:
-        """Choose each tensor's step."""
+        """Choose each tensor's step, by bisection, so that the sample needs `bits` bits for each
+        value.
+        """
         totals = numpy.zeros(len(self._sizes))
         largest = numpy.zeros(len(self._sizes))
         samples = []
@@ -252,15 +259,15 @@ def _bits_of(in_steps: NDArray[numpy.float64]) -> float:
     if not (sent := int(counts.sum())):
         return 0.0
     density = sent / len(in_steps)
-    of_gap = max(1.0, math.log2(math.e / density) - density)
-    of_size = -float((counts / sent * numpy.log2(counts / sent)).sum())
-    return density * (of_gap + max(1.5, 1.1 + of_size))
+    gap_bits = max(1.0, math.log2(math.e / density) - density)
+    magnitude_bits = -float((counts / sent * numpy.log2(counts / sent)).sum())
+    return density * (gap_bits + max(1.5, 1.1 + magnitude_bits))
 
 
 def _with_gaps(
     places: Integers, levels: NDArray[numpy.int8]
 ) -> tuple[NDArray[numpy.uint8], NDArray[numpy.int8]]:
-    """Return the two streams of a piece."""
+    """Return the gaps and the levels of a piece, with extra zero levels that bridge long gaps."""
     gaps = numpy.diff(places, prepend=-1) - 1
     remainders = gaps.astype(numpy.uint8)
     if not len(long := numpy.flatnonzero(gaps >= MAX_GAP)):

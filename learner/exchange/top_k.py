@@ -1,20 +1,22 @@
-"""Top-k compression: send only the largest changes of a message (`gossip.wire = "topk"` and
-`"sparse"`).
+"""Top-k compression: send only the largest changes of a model (`gossip.wire = "topk"` and
+`"sparse"`). `learner.exchange.copies` calls this module.
 
-Theory of operation. Every peer has a public copy of its message, which its neighbours hold too. In
-a round it sends the k values that differ most from the copy, and all holders add the differences to
-the copy. What was not sent is still missing in the copy, so it is sent later (CHOCO-SGD:
-Koloskova, Stich & Jaggi, ICML 2019; for deep learning: Koloskova, Lin, Stich & Jaggi, ICLR 2020).
+Theory of operation. A peer's *message* is the vector of m values that it would send uncompressed.
+Every peer has a *public copy* of its message, which its neighbours hold too. In a round, the peer
+sends the k values that differ most from the copy, and all holders add these differences to the
+copy. What was not sent is still missing in the copy, so it is sent later (CHOCO-SGD: Koloskova,
+Stich & Jaggi, ICML 2019; for deep learning: Koloskova, Lin, Stich & Jaggi, ICLR 2020).
 
-Then a peer moves towards the weighted mean of the copies. CHOCO-SGD does this with one small step
-size γ for all values, because most values of the copies are old: one that is sent in every
+Then each peer moves towards the weighted mean of the copies (it *mixes*). CHOCO-SGD uses one small
+step size γ for all values, because most values of the copies are old: a value that is sent in every
 hundredth round would be pulled a hundred times to the same old mean. The right γ depends on
-`fraction`, and training diverges if it is too large. Here two neighbours mix a value fully in a
-round in which one of them has sent it, and otherwise with the step size OLD_STEP · fraction. Both
-make opposite steps, which keeps the mean of all models.
+`fraction`, and training diverges if γ is too large. This module uses two step sizes instead. Two
+neighbours mix a value fully in a round in which one of them has sent it, and otherwise with the
+step size OLD_STEP · fraction. Both make opposite steps, which keeps the mean of all models.
 
-Changes are a vector of 32-bit words: the exact values (float32), and the others as in `changes`. A
-whole copy is its values (float32) and the last changes.
+Encoded changes are a vector of 32-bit *words*: first the values that are always sent exactly
+(float32), and then the top k as in the module `changes`. An encoded whole copy has all values
+(float32), and then the last changes. A *place* is an index into the message.
 """
 
 from __future__ import annotations
@@ -49,16 +51,18 @@ class TopK:
     """Finds the changes of copies of one size, adds them, and mixes the copies."""
 
     def __init__(self, values: int, *, exact: int, fraction: float, wire: str = "topk") -> None:
-        """`values` is m. The last `exact` values are sent whole every time: averaged buffers,
-        because a variance that is a little wrong can be negative. Of the others, `fraction` are
-        sent. `wire` is "topk" or "sparse"."""
+        """`values` is the message's length m. Its last `exact` values are sent uncompressed in
+        every round. These are buffers such as BatchNorm statistics, where a small error could make
+        a variance negative. Of the other values, the given `fraction` is sent. `wire` is "topk" or
+        "sparse".
+        """
         self._values = values
         self.compared = values - exact
         self._count = min(self.compared, max(1, round(fraction * self.compared)))
         self._old_step = OLD_STEP[wire] * fraction
         form = Signs if wire == "sparse" else Pairs
         self._form: Form = form(self.compared, self._count)
-        self._sizes = [exact, self._form.words]  # of the parts, in words
+        self._sizes = [exact, self._form.words]  # the words of the exact values, and of the top k
 
     @property
     def changes_bytes(self) -> int:
@@ -115,6 +119,7 @@ class TopK:
         mixed[own.places] = mean[own.places]
         is_mixed = torch.zeros(self._values, dtype=torch.bool)
         is_mixed[own.places] = True
+        # Values that only a neighbour has sent: complete the small step towards that neighbour.
         for weight, copy in neighbours:
             places = copy.places[~is_mixed[copy.places]]
             difference = copy.values[places] - own.values[places]

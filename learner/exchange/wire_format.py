@@ -1,7 +1,12 @@
-"""A message as it crosses the network: its fields, one after the other, without a header.
+"""Converts a message to the bytes that cross the network, and back.
+
+A *message* is the vector of m values that a peer sends in a round. It consists of *fields*, such as
+the weights, the BatchNorm buffers or a scalar; a `Part` lists them. The bytes are these fields, one
+after the other, without a header. A *payload* is the bytes of one or more messages, as the daemon
+passes them to the learner.
 
 A field has its own codec (`learner.exchange.codecs`), or else the job's `gossip.wire`. Successive
-fields with the same codec are encoded as one, so a block of int8 can span two of them.
+fields with the same codec are encoded together, so one block of int8 can span two fields.
 """
 
 from __future__ import annotations
@@ -53,7 +58,9 @@ class WireFormat:
         round: int,
         out: memoryview | None = None,
     ) -> memoryview:
-        """Write messages of the peer with this `part` to `out`, or to new memory."""
+        """Encode messages into `out`, or into new memory. `part` is the sender's index in the data
+        partition; together with `round`, it seeds the random rounding.
+        """
         if out is None:
             out = memoryview(bytearray(len(messages) * self.size_bytes))
         origin = Origin(self._seed, part, round)
@@ -84,8 +91,9 @@ class WireFormat:
 
 
 def split(payload: Received, sizes: Sequence[int]) -> list[Buffer]:
-    """The vectors in a payload, which have these sizes in bytes, without a copy. Raises
-    LearnerError (layout) if its length is wrong."""
+    """Split a payload into views with these sizes in bytes. Raises LearnerError (layout) if its
+    length is wrong.
+    """
     parts = payload if isinstance(payload, tuple) else (payload,)
     if len(parts) == 1 and len(parts[0]) == sum(sizes):
         view = memoryview(parts[0])

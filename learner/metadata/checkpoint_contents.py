@@ -1,8 +1,10 @@
-"""Check a checkpoint's tensors, and remove those that only further training needs. No torch.
+"""Shrinks a checkpoint by removing the tensors that only further training needs, such as the
+optimizer's state. The model stays. No torch, so the daemon can call this.
 
-A checkpoint of format 2 has a CRC-32 of each tensor and of its `CheckpointMetadata`. Format 1, up
-to gossipd 0.5.0, has one SHA-256 of everything. That takes three times as long, and without a key
-it also detects only accidents. Such files are read, and never rewritten.
+A checkpoint is a safetensors file: the header's length, a JSON header, and the tensors' bytes.
+There are two formats. Format 2 has a CRC-32 of each tensor and of the `CheckpointMetadata`. Format
+1, up to gossipd 0.5.0, has one SHA-256 of everything. SHA-256 takes three times as long, and
+without a key it too detects only accidents. Files of format 1 can be read, but are never rewritten.
 """
 
 from __future__ import annotations
@@ -22,15 +24,18 @@ from learner.metadata.checkpoint_metadata import MAX_HEADER_BYTES, PREFIX_BYTES,
 CHECKSUMS = "checksums"
 MODEL_ONLY = "model_only"
 METADATA = "__metadata__"  # safetensors' name in the header, which no tensor can have
-# The tensors of the algorithm, of the optimizer, and of a round that has begun.
+# Name prefixes of the tensors of the algorithm, of the optimizer, and of an unfinished round.
 TRAINING_STATE = ("memory.", "optimizer.", "ahead.", "correction.")
 PIECE_BYTES = 1 << 20
 ALIGNMENT_BYTES = 8
 
 
 def drop_training_state(path: Path) -> None:
-    """Replace a checkpoint of format 2 by one without TRAINING_STATE, in one step. It keeps its
-    time, by which runs are ordered. Raises NoCheckpoint or OSError, and then changes nothing."""
+    """Atomically replace a checkpoint of format 2 by a copy without the TRAINING_STATE tensors.
+
+    The file keeps its modification time, by which runs are ordered. Raises NoCheckpoint or OSError,
+    in which case nothing has changed.
+    """
     try:
         header, start = _read_header(path)
         metadata = header.pop(METADATA)
@@ -52,7 +57,9 @@ def _without_state(entries: dict[str, Any]) -> dict[str, Any]:
 
 
 def _rewrite(path: Path, kept: dict[str, Any], metadata: dict[str, str], start: int) -> None:
-    """Copy the `kept` tensors in their order, which aligns them, and check them on the way."""
+    """Rewrite the file with only the `kept` tensors, and verify their checksums while copying.
+    Keeping their order keeps them aligned. `start` is the offset of the tensors in the old file.
+    """
     checksums = _without_state(json.loads(metadata[CHECKSUMS]))
     header = {METADATA: metadata | {CHECKSUMS: json.dumps(checksums), MODEL_ONLY: "true"}}
     places = sorted((entry["data_offsets"], name) for name, entry in kept.items())
@@ -62,7 +69,7 @@ def _rewrite(path: Path, kept: dict[str, Any], metadata: dict[str, str], start: 
         offset += end - begin
     text = json.dumps(header, separators=(",", ":")).encode()
     text += b" " * (-len(text) % ALIGNMENT_BYTES)
-    saved = path.stat()
+    old_stat = path.stat()
     with whole_path(path) as unfinished:
         with path.open("rb") as source, open(unfinished, "xb", opener=open_private) as target:
             target.write(len(text).to_bytes(PREFIX_BYTES, "little") + text)
@@ -74,7 +81,7 @@ def _rewrite(path: Path, kept: dict[str, Any], metadata: dict[str, str], start: 
                     target.write(piece)
                 if crc != checksums[name]["crc32"]:
                     raise ValueError(f"the checksum of {name} does not fit")
-        os.utime(unfinished, ns=(saved.st_atime_ns, saved.st_mtime_ns))
+        os.utime(unfinished, ns=(old_stat.st_atime_ns, old_stat.st_mtime_ns))
 
 
 def _pieces(file: BinaryIO, size_bytes: int) -> Iterator[bytes]:

@@ -16,15 +16,16 @@ from typing import Any
 MAX_HEADER_BYTES = 100_000_000
 PREFIX_BYTES = 8
 MAX_ROUNDS = 2**52  # more than a peer can send to its neighbours
-# The key of a checkpoint's *meaning*: the description of the model's inputs and outputs that an
-# exported file has. The columns are left out, because the job has them. With it, an earlier run's
-# model can be exported without its data.
+# The key of a checkpoint's *meaning*: the description of the model's inputs and outputs, as in an
+# exported file. It lets an earlier run's model be exported without the data. The table's columns
+# are left out, because the job has them.
 MEANING = "gossipd.meaning"
-# Beside a run's checkpoints: which records it holds out (`learner.data.held_out.history`).
+# A file beside a run's checkpoints that says which records are held out
+# (`learner.data.held_out.history`).
 RECORDS = "records.npz"
-SPLIT = "split.npz"  # the same without hashes, which backups and deletions keep
+SPLIT = "split.npz"  # the same without hashes of records; backups and deletions keep it
 _NAME = re.compile(r"checkpoint-(\d{8,})\.safetensors")
-FREEZING = "freezing"  # in the meaning: the version of model.freezing, where it counts
+FREEZING = "freezing"  # a key in the meaning: the version of model.freezing, if that matters
 
 
 class NoCheckpoint(ValueError):
@@ -33,14 +34,12 @@ class NoCheckpoint(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class CheckpointMetadata:
-    """A checkpoint's metadata. `round`: completed rounds of its run. `job`: the run's job as it was
-    posted (JSON). `layout`: the digest of the model's layout. `trained`: in how many rounds the
-    model was trained, earlier runs included."""
+    """A checkpoint's metadata. A *run* is one training of a job."""
 
-    round: int
-    job: str
-    layout: str
-    trained: int
+    round: int  # the completed rounds of the checkpoint's run
+    job: str  # the run's job as it was submitted, in JSON
+    layout: str  # a digest of the names, shapes and dtypes of the model's tensors
+    trained: int  # the rounds that have trained the model, earlier runs included
 
     def to_json(self) -> str:
         """The form in a checkpoint's metadata."""
@@ -100,6 +99,8 @@ def checkpoint_files(directory: Path) -> list[Path]:
 
 
 def number(path: Path) -> int:
-    """The number in the file name. It always grows, whereas the round can fall with another job."""
+    """Return the sequence number in a checkpoint's file name. It always grows, whereas the round
+    can decrease when the job changes.
+    """
     match = _NAME.fullmatch(path.name)
     return int(match[1]) if match else 0

@@ -1,11 +1,15 @@
 """Decides whether a model beats the *constant answer*, and if not, names the likely cause and fix.
 
-The constant answer is the baseline that predicts the class frequencies, or the mean, for every
-record. A model's *lead* is its advantage over it, in standard errors.
+The constant answer is a baseline that ignores the inputs: it predicts the class frequencies, or the
+mean, for every record. A model's *lead* is its advantage over that baseline, in standard errors.
+`Scores` has the metrics of both on the held-out records.
 
-A model is ahead if its outputs follow the targets more closely than chance explains, and its
-answers are better too: a network that is nearly dead can rank records and still give all the
-same answer. Daemon and laboratory use the same rule. No torch.
+A model is *ahead* if its outputs follow the targets more closely than chance explains, and its loss
+or accuracy is better too. The second condition is needed because a nearly dead network can rank the
+records correctly and still give them all the same answer.
+
+Each message has two wordings: one for the command line, and one (`page=`) for the study's page in
+the browser. Live peers and simulations use the same rule. No torch.
 """
 
 from __future__ import annotations
@@ -20,19 +24,19 @@ if TYPE_CHECKING:
     from learner.job.settings import Job
     from learner.protocol.messages import Scores
 
-# The lead from which a model is ahead. A useless model reaches it in one of 1,000 evaluations. It
-# is so strict because a run has many evaluations.
+# The lead from which a model is ahead. A useless model reaches it in one of 1,000 evaluations. The
+# limit is so strict because a run has many evaluations.
 LEAD = 3.09
 LIKELY = 1.96  # from this lead on, a single 95 % interval may show that the model is better
-# Relative differences from the constant answer's loss: a noticeable one, and a large one.
+# Relative differences from the constant answer's loss: LOWER is noticeable, and FAR is large.
 LOWER = 0.01
 FAR = 0.1
-DEAD = 0.9  # the fraction of inactive units in a dead layer; healthy ones have up to half
+DEAD = 0.9  # a layer is dead if this fraction of its units is inactive; up to half is healthy
 # With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
 FEW = 35
-FEW_EVENTS = 15  # the same for a C-index of 0.75
+FEW_EVENTS = 15  # the same limit for the number of events, with a C-index of 0.75
 STEP = 4  # the factor by which the advice changes optimizer.penalty or privacy.clip
-MOSTLY_ONE_CLASS = 0.8  # the constant answer's accuracy, if the other classes are rare
+MOSTLY_ONE_CLASS = 0.8  # from this accuracy of the constant answer on, other classes are rare
 NO_SIGNAL = "the inputs may say nothing about the target"
 LESS_NOISE = "the study needs more records, or a larger ε"
 
@@ -50,9 +54,10 @@ def is_ahead(scores: Scores) -> bool:
 def shortfall(
     scores: Scores, training_loss: float | None, job: Job, *, mixing_cost: float = 0.0
 ) -> Message:
-    """Say that a model is not ahead, with the likely cause and what to change.
-
-    `mixing_cost`: how much accuracy it has lately lost in each mixing."""
+    """Build the warning that a model is not ahead, with the likely cause and what to change.
+    `mixing_cost` is the accuracy that the model has recently lost in each averaging with the
+    neighbours.
+    """
     verdict = "the model is no better than"
     if is_unclear(scores) or LIKELY <= scores.lead < LEAD:
         verdict = "the model is not shown to be better than"
@@ -82,7 +87,9 @@ def shortfall(
 
 
 def _because(cause: str, change: str, *, page: str = "tell the study's founder") -> Remedy:
-    """Join a cause and what to change. The page cannot change the settings of training."""
+    """Join a cause and what to change. `page` replaces the change on the study's page, whose users
+    cannot change the settings of training.
+    """
     return Remedy(f"{cause}: {change}", page=f"{cause}: {page}")
 
 
@@ -96,26 +103,27 @@ def is_unclear(scores: Scores) -> bool:
 
 def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
     """Find the most likely reason why the model is not ahead."""
-    held_out = _excess_loss(scores.all.get("loss"), scores)
-    training = _excess_loss(training_loss, scores)
-    rate, decay, more = _advice(job)
+    held_out_excess = _excess_loss(scores.all.get("loss"), scores)
+    training_excess = _excess_loss(training_loss, scores)
+    lower_rate, more_decay, more_records = _advice(job)
     more_on_page = "add records"
     if job.study.evaluation != "none":
-        more = more_on_page = (
+        more_records = more_on_page = (
             "the study's answer, after training, rests on the records of all sites"
         )
-    if not job.data.task.has_own_losses:  # the loss of a batch is not that of all records
-        training = math.nan
+    # Cox's loss on a batch cannot be compared with the loss on all records.
+    if not job.data.task.has_own_losses:
+        training_excess = math.nan
     if job.data.task.has_events and (events := scores.counts["all"][-1]) < FEW_EVENTS:
         cause = f"{events} held-out records or groups with an event are too few to tell"
-        return _because(cause, more, page=more_on_page)
+        return _because(cause, more_records, page=more_on_page)
     if not job.trains_script and not job.optimizer.lr:
         return _because("its learning rate is 0", "set optimizer.lr")
     if scores.dead >= DEAD:
         return _because(
             f"{100 * scores.dead:.0f} % of a layer's units are dead, which mostly comes from a"
             " learning rate that is too high",
-            rate,
+            lower_rate,
         )
     is_rare = scores.constant.get("accuracy", 0.0) >= MOSTLY_ONE_CLASS
     if job.privacy.active and is_rare and "loss" in scores.all and not is_unclear(scores):
@@ -126,24 +134,29 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
             " outweighs the records: raise privacy.epsilon",
             page=LESS_NOISE,
         )
-    if "loss" not in scores.all or (training > FAR and held_out > FAR and scores.groups >= FEW):
+    if "loss" not in scores.all or (
+        training_excess > FAR and held_out_excess > FAR and scores.groups >= FEW
+    ):
         if job.privacy.active:
             cause = "the noise of privacy outweighs the records"
-            return _because(cause, f"{rate}, or raise privacy.epsilon", page=LESS_NOISE)
-        if not job.trains_script or "loss" not in scores.all:  # its training loss may be any other
+            return _because(cause, f"{lower_rate}, or raise privacy.epsilon", page=LESS_NOISE)
+        # A script's training loss may be another function.
+        if not job.trains_script or "loss" not in scores.all:
             return _because(
-                "its training loss is higher too, so the learning rate is too high", rate
+                "its training loss is higher too, so the learning rate is too high", lower_rate
             )
     if is_unclear(scores):
         kind = "records" if scores.groups == scores.all.get("records") else "groups"
         cause = f"{scores.groups} held-out {kind} are too few to tell"
-        return _because(cause, more, page=more_on_page)
+        return _because(cause, more_records, page=more_on_page)
     if scores.main == "loss" and job.data.task.main_figure(2) != "loss":
-        return _because("all held-out records have the same target", more, page=more_on_page)
-    if (training < -FAR or not job.data.task.has_own_losses) and held_out > 0:
+        return _because(
+            "all held-out records have the same target", more_records, page=more_on_page
+        )
+    if (training_excess < -FAR or not job.data.task.has_own_losses) and held_out_excess > 0:
         return _because(
             "it learns its training records by heart (overfitting)",
-            f"{decay}, or take a smaller model. If that does not help, {NO_SIGNAL}",
+            f"{more_decay}, or take a smaller model. If that does not help, {NO_SIGNAL}",
             page=f"add records. If that does not help, {NO_SIGNAL}",
         )
     if job.privacy.active:
@@ -152,7 +165,7 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
     other = "try ten times the rate"
     if job.optimizer.penalty and not job.trains_script:
         other = f"set optimizer.penalty = {job.optimizer.penalty / STEP:g}"
-    change = f"{rate}, or {other}. If neither helps, {NO_SIGNAL}"
+    change = f"{lower_rate}, or {other}. If neither helps, {NO_SIGNAL}"
     return _because("it has learnt hardly anything", change, page=NO_SIGNAL)
 
 
@@ -164,12 +177,12 @@ def _advice(job: Job) -> tuple[str, str, str]:
             "give the script's optimizer more weight decay",
             "let the script's evaluate use more records",
         )
-    decay = f"weight_decay = {max(0.01, 10 * job.optimizer.weight_decay):.3g}"
+    more_decay = f"weight_decay = {max(0.01, 10 * job.optimizer.weight_decay):.3g}"
     if job.optimizer.penalty:
-        decay = f"penalty = {STEP * job.optimizer.penalty:g}"
+        more_decay = f"penalty = {STEP * job.optimizer.penalty:g}"
     return (
         f"set optimizer.lr = {job.optimizer.lr / 10:.3g} and submit the job with --fresh",
-        f"set optimizer.{decay}",
+        f"set optimizer.{more_decay}",
         "add records, or raise data.holdout",
     )
 

@@ -1,7 +1,12 @@
-"""The final weights of a script's run as bytes, for a peer that has missed the run. No torch.
+"""Reads and stores the final weights of a run as plain bytes, for a peer that has missed the run.
 
-They are float32 values in the order of the model's layout. A peer that has received them keeps them
-in a file beside its runs' folders: a line with the layout's digest, and then the values.
+A *run* is one training of a job. If a run of the owner's training script ends while a peer is away,
+that peer fetches the final weights from a neighbour. The neighbour's daemon reads them from its
+checkpoint with this module, which needs no torch.
+
+The weights are float32 values in the order of the model's *layout* (the list of its tensors). The
+receiving peer keeps them in a file beside its runs' folders: one line with the layout's digest, and
+then the values.
 """
 
 from __future__ import annotations
@@ -21,7 +26,7 @@ from learner.metadata.checkpoint_metadata import (
     read_checkpoint_metadata,
 )
 
-RECEIVED = "received-"  # the beginning of such a file's name
+RECEIVED = "received-"  # the prefix of the name of a file with received weights
 WEIGHTS_KEY = "x"  # in a checkpoint
 VALUE_BYTES = 4
 PIECE_BYTES = 1 << 20
@@ -45,7 +50,7 @@ def has_final_weights(folder: Path, sha256: str, ranges: Ranges) -> bool:
     if path is None:
         return False
     try:
-        read_checkpoint_metadata(path)  # which checks the header
+        read_checkpoint_metadata(path)  # validates the header
         with path.open("rb") as file:
             _seek_weights(file)
             return _sha256(file, ranges) == sha256
@@ -62,7 +67,9 @@ def sha256_of(weights: memoryview, ranges: Ranges) -> str:
 
 
 def _seek_weights(file: BinaryIO) -> int:
-    """Go to the weights of a checkpoint, and return their bytes. Raises NoCheckpoint."""
+    """Move the file's position to the weights of a checkpoint, and return their size in bytes.
+    Raises NoCheckpoint.
+    """
     header_bytes = int.from_bytes(file.read(PREFIX_BYTES), "little")
     tensors = json.loads(file.read(header_bytes))
     if WEIGHTS_KEY not in tensors:

@@ -6,6 +6,9 @@ say on which records the model was chosen (`chosen_on`):
 - OTHER: it was chosen on one half of them, and the figures are of the other half;
 - SAME: it was chosen on the records of the figures. This happens only with a script's own numbers,
   which gossipd cannot split in halves, and with best models of earlier releases.
+
+The *constant answer* is a baseline that ignores the inputs. A *script* is the owner's own training
+program. A *group* is the records of one person.
 """
 
 from __future__ import annotations
@@ -29,9 +32,15 @@ BEST = "best"
 EXPORTED = "gossipd.inputs"  # the key of an exported file's metadata, as `gossipd.load` reads it
 TOO_GOOD = "it was chosen on the records that report it, so its figures are too good"
 
-# `round`; `figures`, and those of the `constant` answer, by name; the name of the `main` one; how
-# many `records` and `groups` they are of (0: not known); `chosen_on`; `event` and `unit` for
-# titles and values; and the main figure's `title` and a `text` for people.
+# A model's metrics, with these keys:
+# - "round": the rounds that the model has completed;
+# - "figures": its metrics, by name;
+# - "constant": the constant answer's metrics, by name;
+# - "main": the name of the most important metric, and "title": its title;
+# - "records", "groups": on how many the metrics were measured; 0 if unknown;
+# - "chosen_on": see above;
+# - "event": the positive class, and "unit": the unit of the predicted column;
+# - "text": a summary for people.
 Figures = dict[str, Any]
 
 
@@ -55,7 +64,9 @@ def model_figures(round: int, figures: Mapping[str, float | None], **more: Any) 
 
 
 def _text(model: Figures) -> str:
-    """'AUROC 0.871 (constant answer 0.500), accuracy 81.0 % (54.0 %) on 61 held-out records'."""
+    """Write a summary, such as 'AUROC 0.871 (constant answer 0.500), accuracy 81.0 % (54.0 %) on 61
+    held-out records'.
+    """
     figures = model["figures"]
     constant = model["constant"]
     unit = model["unit"]
@@ -77,8 +88,10 @@ def _text(model: Figures) -> str:
 
 
 def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> ExportNotes:
-    """Read from an exported file `which` model it has, and add a `note` for its owner if needed.
-    `wanted` is LAST or BEST; `not_chosen` says why the run has no best model, if that is known."""
+    """Report whether an exported file has the last or the best model, with a note for its owner if
+    needed. `wanted` is LAST or BEST. `not_chosen` says why the run has no best model, if that is
+    known.
+    """
     try:
         if path.is_file():
             metadata = {**json.loads(read_metadata(path)[EXPORTED])}

@@ -1,8 +1,12 @@
-"""The texts that tell an owner what a study's *totals* reveal to the other sites.
+"""The texts that tell a data owner what a study's *totals* reveal to the other sites.
 
-A total is an exact sum over all sites, from which a study's statistics are computed. The study
-package computes totals. These texts are in the core, because they are part of what an owner
-approves (docs/totals.md). No numpy.
+A *study* is a job among named data owners, its *sites*. A total is an exact sum over all sites,
+from which the study's statistics and evaluation (its *answer*) are computed. With three or more
+sites, random *masks* hide each site's part of a total. *Table 1* describes the patients, by outcome
+or by treatment *arm*. The *threshold* is the fewest records on which a shared number may rest.
+
+The study package computes the totals. These texts are in the core, because an owner reads them
+before approving a job (docs/totals.md). No numpy.
 """
 
 from __future__ import annotations
@@ -10,8 +14,8 @@ from __future__ import annotations
 from learner.job.analysis import Analysis, why_too_many_terms
 from learner.job.settings import Job
 
-# A site does not name a treatment arm with fewer patients. Such a rare value could be a free-text
-# remark about them.
+# A site does not reveal the name of a treatment arm with fewer patients than this. Such a rare
+# value could be a free-text remark about those patients.
 MIN_IN_NAMED_ARM = 3
 
 MASKED = "Your part of each total is masked. All other sites together could work it out."
@@ -94,31 +98,31 @@ def revealed_by_statistics(job: Job) -> list[str]:
     """Say what the totals of the job's statistics show to the other sites."""
     if not job.has_statistics:
         return []
-    asked = job.statistics
+    statistics = job.statistics
     sentences = [IN_GENERAL]
     is_masked = len(job.study.expected) > 2
     if not job.study.closed:
         consequence = "only the masks protect you" if is_masked else "your site then stops instead"
         sentences.append(BESIDE_OLD_SITES.format(consequence=consequence))
-    if asked.table_one:
-        sentences.append(OF_TABLE_ONE.format(by=asked.compare or "outcome"))
-    if asked.regression != "none":
+    if statistics.table_one:
+        sentences.append(OF_TABLE_ONE.format(by=statistics.compare or "outcome"))
+    if statistics.regression != "none":
         sentences.append(OF_REGRESSION)
         if warning := why_too_many_terms(job):
             sentences.append(f"However, {warning.text}.")
-        if asked.compare:
-            sentences.append(OF_OUTCOMES_BY_ARM.format(column=asked.compare))
+        if statistics.compare:
+            sentences.append(OF_OUTCOMES_BY_ARM.format(column=statistics.compare))
         if is_masked or not job.study.closed:
             sentences.append(OF_INCOMPLETE_ROWS)
         if not job.privacy.secure_aggregation:
             sentences.append(OF_IDLE_SITES)
-        if asked.site_effects and asked.regression != "cox":
+        if statistics.site_effects and statistics.regression != "cox":
             sentences.append(OF_SITE_EFFECTS)
-    if asked.curves:
-        step = f" in steps of {asked.time_step:g}" if asked.time_step else ""
+    if statistics.curves:
+        step = f" in steps of {statistics.time_step:g}" if statistics.time_step else ""
         if step and (not job.data.columns or Analysis.of(job).allows_exact_times):
             step += " (exactly, if the threshold is 1)"
-        column = asked.curves_by or asked.compare
+        column = statistics.curves_by or statistics.compare
         by = f", by {column}" if column else ""
         sentences.append(OF_CURVES.format(step=step, by=by))
         sentences.append(OF_FOLLOW_UP)
@@ -163,8 +167,9 @@ def revealed_by_evaluation(job: Job) -> list[str]:
 
 
 def why_none_left_out(job: Job, sites: int) -> str:
-    """Return why the job forbids a sum that leaves out one of its `sites`,
-    or '' if it allows that."""
+    """Return why the job forbids training without one of its sites, or '' if it allows that.
+    `sites` is the number of sites.
+    """
     least = max(3, job.training.min_peers)
     if job.privacy.secure_aggregation and sites <= least:
         return f"secure aggregation allows no sum of fewer than {least} sites"
@@ -177,13 +182,15 @@ def asked_threshold(job: Job) -> int:
 
 
 def revealed_by_threshold(job: Job, own: int) -> str:
-    """Say what the job's threshold reveals to an owner whose `own` is higher."""
-    asked = asked_threshold(job)
-    group = "a single patient" if asked == 1 else f"as few as {asked} patients"
+    """Say what the job's threshold would reveal, for an owner whose own threshold `own` is
+    higher.
+    """
+    statistics = asked_threshold(job)
+    group = "a single patient" if statistics == 1 else f"as few as {statistics} patients"
     text = (
-        f"The study asks to lower your threshold for small numbers from {own} to {asked}. The other"
+        f"The study asks to lower your threshold for small numbers from {own} to {statistics}. The other"
         f" sites, and all who read the answer, could then see the values and outcomes of {group}"
     )
-    if job.statistics.curves and asked == 1:
+    if job.statistics.curves and statistics == 1:
         text += ", and the time of each event"
     return f"{text}."

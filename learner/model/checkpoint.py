@@ -55,14 +55,13 @@ _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """One peer's training; `tensors` are an algorithm's state. `meaning`: what its model's inputs
-    and outputs mean, {} in files of earlier releases. `is_model_only`: the state of the algorithm
-    and the optimizer has been removed."""
+    """One peer's training state."""
 
     metadata: CheckpointMetadata
-    tensors: dict[str, Tensor]
+    tensors: dict[str, Tensor]  # the model, and the state of the optimizer and the algorithm
+    # What the model's inputs and outputs mean; {} in files of earlier releases.
     meaning: dict[str, Any] = field(default_factory=dict)
-    is_model_only: bool = False
+    is_model_only: bool = False  # true if the algorithm's and the optimizer's state was removed
 
 
 def save(directory: Path, checkpoint: Checkpoint) -> Path:
@@ -88,9 +87,9 @@ def save(directory: Path, checkpoint: Checkpoint) -> Path:
                 Remedy("those of earlier runs can go: gossipctl model list", page=""),
             ),
         ) from error
-    # Hidden files are temporaries, ours and safetensors'.
+    # Hidden files are temporary files, of this module or of safetensors.
     for old in [*checkpoint_files(directory)[KEPT:], *directory.glob(".*")]:
-        # One that cannot be removed costs space, nothing else.
+        # A file that cannot be removed only costs space.
         with contextlib.suppress(OSError):
             old.unlink()
     return path
@@ -99,10 +98,11 @@ def save(directory: Path, checkpoint: Checkpoint) -> Path:
 def load_newest(
     directory: Path, into: Mapping[str, Tensor] | None = None
 ) -> tuple[Checkpoint | None, list[str]]:
-    """The newest intact checkpoint in a run's folder, and warnings about damaged ones.
+    """Load the newest intact checkpoint in a run's folder. Raises nothing.
 
-    None when there is none. Raises nothing. `into`: contiguous CPU tensors by name, which become
-    the checkpoint's if their types and shapes fit, so that a large model is in memory once.
+    Returns the checkpoint, or None if there is none, and warnings about damaged checkpoints. `into`
+    has contiguous CPU tensors by name. If their types and shapes fit, the values are read into
+    these tensors, so that a large model is in memory only once.
     """
     warnings: list[str] = []
     for path in checkpoint_files(directory):
@@ -136,7 +136,7 @@ def sha256(model: nn.Module) -> str:
 def export_tensors(
     path: Path, state: Mapping[str, Any], description: Mapping[str, Any] | None
 ) -> int:
-    """As `export`, of a state_dict."""
+    """Like `export`, but for a state_dict."""
     tensors = {name: tensor for name, tensor in state.items() if isinstance(tensor, Tensor)}
     try:
         metadata = {METADATA: json.dumps(description)} if description else {}
@@ -160,7 +160,7 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
             del tensors[name]  # it is a view of the file, whose pages count as memory
             _read_tensor(path, name, out)
             tensors[name] = out
-    if MAPPING_HOLDS_FILE:  # later checkpoints must be able to delete this one
+    if MAPPING_HOLDS_FILE:  # on such a system, a mapped file could not be deleted later
         for name, tensor in tensors.items():
             if tensor is not into.get(name):
                 tensors[name] = tensor.clone()
@@ -183,7 +183,9 @@ def _read_tensor(path: Path, name: str, out: Tensor) -> None:
 
 
 def _checksums(text: str, tensors: dict[str, Tensor]) -> dict[str, Any]:
-    """What format 2 checks of the metadata and of each tensor (`checkpoint_contents`)."""
+    """Compute the checksums of format 2, for the metadata and each tensor
+    (`checkpoint_contents`).
+    """
     checksums: dict[str, Any] = {checkpoint_contents.METADATA: zlib.crc32(text.encode())}
     for name, tensor in sorted(tensors.items()):
         form = f"{tensor.dtype} {tuple(tensor.shape)}"
@@ -212,15 +214,16 @@ def _newest_number(directory: Path) -> int:
 def _write(
     path: Path, tensors: dict[str, Tensor], metadata: dict[str, str], *, private: bool
 ) -> int:
-    """Put a safetensors file under `path` in one step, and return its bytes. Raises OSError, with
-    nothing left behind."""
+    """Write a safetensors file atomically, and return its size in bytes. Raises OSError, and then
+    leaves no file behind.
+    """
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
     with whole_path(path, unfinished=temporary):
         open(temporary, "xb", opener=open_private if private else None).close()
         permissions = stat.S_IMODE(temporary.stat().st_mode)  # safetensors ignores the umask
         _save_file(_without_overlaps(tensors), temporary, metadata)
         _sort_metadata(temporary)
-        with contextlib.suppress(PermissionError):  # confined, or FAT: it stays private
+        with contextlib.suppress(PermissionError):  # in a sandbox or on FAT, the file stays private
             temporary.chmod(permissions)
         return temporary.stat().st_size
 
@@ -239,7 +242,9 @@ def _without_overlaps(tensors: dict[str, Tensor]) -> dict[str, Tensor]:
 
 
 def _save_file(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str]) -> None:
-    """safetensors' function, which names the system's error in its text alone. Raises OSError."""
+    """Call safetensors' `save_file`, and convert its errors to OSError. safetensors gives the
+    system's error number only in the text of its exception.
+    """
     try:
         safetensors.torch.save_file(tensors, path, metadata)
     except safetensors.SafetensorError as error:
@@ -258,7 +263,7 @@ def _sort_metadata(path: Path) -> None:
         begin = text.find(METADATA_KEY) + len(METADATA_KEY)
         metadata, end = json.JSONDecoder().raw_decode(text, begin)
         ordered = json.dumps(metadata, sort_keys=True, ensure_ascii=False, separators=(",", ":"))
-        if len(ordered) == end - begin:  # else it escapes characters in another way
+        if len(ordered) == end - begin:  # otherwise safetensors escapes characters differently
             file.seek(PREFIX_BYTES)
             file.write(f"{text[:begin]}{ordered}{text[end:]}".encode())
 

@@ -1,14 +1,17 @@
-"""The part of a model that a round exchanges (`gossip.fragments`).
+"""Computes which values of a model a round exchanges (`gossip.fragments`).
 
-A large model can be cut into F *fragments*, of which each round exchanges one.
+The model is a flat vector: first the trained weights, then any frozen (*fixed*) weights, and then
+the *buffers* that peers average, such as BatchNorm statistics. A large model can be cut into F
+*fragments*, of which each round exchanges one.
 
 Rules kept here:
-- round r exchanges fragment number (r − 1) mod F, so every value is exchanged in F rounds;
-- a fragment is a range of the trained values and a range of the averaged buffers behind them. So
-  each message ends with the same number of buffers, which are sent exactly (`wire_format`);
-- all fragments have the same size. To reach it, the last ones begin earlier and overlap;
-- frozen values are in none, if they are `fixed`: all peers have the same;
-- `personal` values are in none either: they are never sent. Such a model has one fragment.
+- round r exchanges fragment number (r − 1) mod F, so every value is exchanged once in F rounds;
+- a fragment is one range of the trained weights and one range of the buffers. So each message ends
+  with the same number of buffers, which are sent without rounding (`wire_format`);
+- all fragments have the same size. To achieve that, the last fragments begin earlier and overlap;
+- fixed weights are in no fragment, because all peers have the same values;
+- *personal* layers, which each peer keeps to itself, are in no fragment either. A model with
+  personal layers has only one fragment.
 """
 
 from __future__ import annotations
@@ -25,18 +28,19 @@ Ranges = tuple[slice, ...]
 
 @dataclass(frozen=True, slots=True)
 class Fragments:
-    """The fragments of a vector with `trained` values, `fixed` ones, and then `buffers`; with
-    `count` = 1 there is one."""
+    """How a model's vector is cut into fragments."""
 
-    count: int
-    trained: int
-    buffers: int
-    fixed: int = 0
-    personal: Ranges = ()
+    count: int  # the number of fragments, F
+    trained: int  # the number of trained weights
+    buffers: int  # the number of buffer values
+    fixed: int = 0  # the number of frozen weights that are never sent
+    personal: Ranges = ()  # where the personal layers are in the vector
 
     @classmethod
     def of(cls, layout: Layout, count: int, *, but_fixed: bool = False) -> Fragments:
-        """Those of a model with this layout, perhaps without its fixed values."""
+        """Cut a model with this layout into `count` fragments. If `but_fixed` is true, leave out
+        its frozen weights.
+        """
         fixed = layout.fixed if but_fixed else 0
         buffers = layout.dimension - layout.trained
         return cls(count, layout.trained - fixed, buffers, fixed, layout.personal)
@@ -109,4 +113,5 @@ def _length(ranges: Ranges) -> int:
 
 
 def _start(values: int, size: int, number: int) -> int:
+    """Return where fragment `number` begins among `values` values, if each fragment has `size`."""
     return min(number * size, values - size)

@@ -16,7 +16,8 @@ from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakIdKeyDictionary
 
-# With these, a weight of several dimensions is a bias or a scale, and no layer's matrix.
+# In these element-wise operations, a weight with several dimensions is a bias or a scale, and does
+# not count as a layer's matrix.
 BY_ELEMENT = ("add", "sub", "mul", "div", "true_divide")
 
 
@@ -47,6 +48,9 @@ class _Watch(TorchFunctionMode):
         arguments = [
             self.origins[tensor] for tensor in _tensors([args, kwargs]) if tensor in self.origins
         ]
+        # If this operation applies a weight matrix, the head begins anew here: the weights of
+        # earlier layers are forgotten. Any other operation passes on the weights of all its
+        # arguments.
         applied = [source for source in arguments if not source.has_inputs]
         is_by_element = getattr(func, "__name__", "").strip("_") in BY_ELEMENT
         if is_by_element or not any(source.has_matrix for source in applied):
@@ -71,8 +75,10 @@ def _tensors(nested: Any) -> Iterator[Tensor]:
 
 
 def head_of(model: nn.Module, x: Tensor) -> frozenset[str]:
-    """The names of the head's parameters, for a model that takes the inputs x [n, …]. Empty if the
-    pass does not show them, as in TorchScript. The model is left in evaluation mode."""
+    """Return the names of the head's parameters, by running the model on the inputs x [n, …]. The
+    result is empty if the forward pass cannot be traced, as in TorchScript. The model is left in
+    evaluation mode.
+    """
     model.eval()
     watch = _Watch(model, x)
     with torch.no_grad(), watch:

@@ -1,4 +1,8 @@
-"""Read a model from an untrusted file, and check all of it before using any of it.
+"""Reads a model from an untrusted file, and checks all of it before using any of it.
+
+The file is either a state_dict or a checkpoint of gossipd. A model's *layout* lists the tensors in
+its flat *vector*; *kept* buffers are those outside the vector. A *base* is a pretrained encoder,
+and *additions* are LoRA adapters (`learner.model.trained_part`).
 
 Rules kept here:
 - safetensors only, a JSON header and raw numbers: nothing is ever unpickled;
@@ -59,24 +63,26 @@ _FLOATS = ("F64", "F32", "F16", "BF16")
 VECTOR = "x"
 KEPT = "gradients.kept."
 
-# What a tensor is, of a file or of the model: its type's code and its shape.
+# A tensor's dtype, as its code in safetensors, and its shape.
 Form = tuple[object, object]
 Damaged = Callable[[Path, str], LearnerError]
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A file's model: its vector, float32 [d], the buffers that are not in it, and how many rounds
-    it was trained (1 where the file does not tell: it is no initial model in any case)."""
+    """The model that was read from a file."""
 
-    vector: Tensor
-    kept: dict[str, Tensor]
+    vector: Tensor  # float32 [d]
+    kept: dict[str, Tensor]  # the buffers that are not in the vector
+    # The number of rounds that have trained it. It is 1 if the file does not say, because an
+    # imported model never counts as untrained.
     trained: int
 
 
 def read(path: Path, model: nn.Module, layout: Layout) -> Found:
-    """The model in a checkpoint or in a safetensors file of a state_dict, if it is one like `model`
-    with this `layout`. Raises LearnerError as `load` does."""
+    """Read a checkpoint, or a safetensors file of a state_dict. The file must fit `model`, whose
+    layout is `layout`. Raises LearnerError as `load` does.
+    """
     stored_metadata = checkpoint_metadata(path)
     if stored_metadata is None:
         tensors = with_additions(model, _own_state(path, model, layout))
@@ -89,10 +95,12 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
 
 
 def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor]:
-    """The model's `own_state` in a file, which may have its `effective_state` instead."""
+    """Read the model's state_dict (`own_state`) from a file. Files of earlier releases may have the
+    `effective_state` instead, which is converted.
+    """
     own = own_state(model)
     effective = effective_state(model)
-    if layout.own_names:  # of a script, only what is exchanged is needed
+    if layout.own_names:  # for a training script, only the exchanged tensors are needed
         return load(path, {name: own[name] for name in layout.names}, may_have_more=True)
     if own.keys() != effective.keys() and not has_base_with_adapters(model):
         with _reading(path) as file:
@@ -110,12 +118,14 @@ def kept_in(tensors: Mapping[str, Tensor], model: nn.Module, layout: Layout) -> 
 def load(
     path: Path, expected: Mapping[str, Tensor], *, may_have_more: bool = False
 ) -> dict[str, Tensor]:
-    """The tensors of the safetensors file `path`, with the names, shapes and dtypes of `expected`,
-    a module's state_dict. The file may have another floating-point type, and the prefixes of
-    wrappers in its names. `may_have_more`: `expected` is not all of the user's model.
+    """Read the tensors of the safetensors file `path`, with the names, shapes and dtypes of
+    `expected`, a module's state_dict.
 
-    Raises LearnerError: disk (it cannot be read), model (it is no safetensors file, or holds values
-    that are not finite), layout (it is another model's).
+    The file may have another floating-point type, and its names may have prefixes such as
+    `module.`. If `may_have_more` is true, the file may have further tensors.
+
+    Raises LearnerError of the kind disk (the file cannot be read), model (it is not a safetensors
+    file, or has values that are not finite), or layout (it belongs to another model).
     """
     with _reading(path) as file:
         header = _parse_header(_read_header_bytes(file, path), path)
@@ -180,8 +190,10 @@ def base_in(path: Path) -> Base | None:
 def load_checkpoint(
     path: Path, expected: Mapping[str, Tensor], *, layout: str
 ) -> dict[str, Tensor]:
-    """Of the checkpoint `path` the tensors in `expected`, with their shapes and dtypes; the model's
-    layout must have the digest `layout`. Raises LearnerError as `load` does."""
+    """Read the tensors that `expected` names from the checkpoint `path`, with the same shapes and
+    dtypes. The checkpoint's layout must have the digest `layout`. Raises LearnerError as `load`
+    does.
+    """
     stored_metadata = checkpoint_metadata(path)
     if stored_metadata is None or stored_metadata.layout != layout:
         file_kind = (
@@ -238,7 +250,7 @@ def _no_checkpoint(path: Path, reason: str) -> LearnerError:
 
 @contextmanager
 def _reading(path: Path) -> Iterator[IO[bytes]]:
-    """The opened file, with what goes wrong in reading as LearnerError (disk)."""
+    """Open the file, and turn any error in reading it into LearnerError (disk)."""
     try:
         with _opened(path) as file:
             yield file
@@ -247,7 +259,7 @@ def _reading(path: Path) -> Iterator[IO[bytes]]:
 
 
 def _opened(path: Path) -> IO[bytes]:
-    """The plain file there, opened without following a link or waiting for a pipe's writer."""
+    """Open a regular file, without following a symbolic link or waiting for a pipe's writer."""
     try:
         descriptor = open_no_link(path, os.O_RDONLY)
     except FileNotFoundError:
@@ -278,7 +290,9 @@ def _is_plain(descriptor: int) -> bool:
 
 
 def _refuse_gaps(path: Path, header: Mapping[str, Any], size: int) -> None:
-    """The tensors must fill the file's `size` bytes of values, without a gap or an overlap."""
+    """Raise LearnerError unless the tensors fill exactly `size` bytes, without a gap or an
+    overlap.
+    """
     places = [entry.get("data_offsets") for entry in header.values()]
     if not all(isinstance(place, list) and [*map(type, place)] == [int, int] for place in places):
         raise _no_safetensors(path, "its header does not fit its tensors")
@@ -368,10 +382,10 @@ def _refuse_values(
         raise LearnerError("model", f"{path} holds NaN, infinity or more than float32 in {names}")
     leaders: dict[tuple[int, torch.Size], str] = {}
     for name, tensor in expected.items():
-        leader = leaders.setdefault((tensor.data_ptr(), tensor.shape), name)
-        if not torch.equal(tensors[leader], tensors[name]) and tensor.numel():
+        first_name = leaders.setdefault((tensor.data_ptr(), tensor.shape), name)
+        if not torch.equal(tensors[first_name], tensors[name]) and tensor.numel():
             raise LearnerError(
-                "layout", f"{path}: {leader} and {name} are one tensor in the job's model, but two"
+                "layout", f"{path}: {first_name} and {name} are one tensor in the job's model, but two"
                 " different ones there",
             )  # fmt: skip
 

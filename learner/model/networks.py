@@ -1,12 +1,16 @@
-"""Build the job's neural network. The job's seed determines its initial weights.
+"""Builds the job's neural network. The job's seed determines its initial weights.
+
+A *base* is a pretrained encoder. The *head* is the layers that compute the outputs, and the *body*
+is the rest. A `part` is a peer's index in the data partition. A model's *layout* lists its tensors
+in the order of its flat vector.
 
 Rules kept here:
 - equal (model, input shape, classes, seed) give bit-identical weights on every peer; torch's global
   random state is neither used nor changed;
-- options are checked by name and type; a misspelt one is an error;
-- a new model is tried on two zero samples, so that a wrong shape is reported when a job starts and
-  not at its first step;
-- a body that is frozen must not be random, except in runs of earlier releases (`model.freezing`).
+- options are checked by name and type; a misspelt option is an error;
+- a new model is tried on two samples of zeros, so that a wrong shape is reported when a job starts
+  and not at its first step;
+- a frozen body must not have random weights, except in runs of earlier releases (`model.freezing`).
 """
 
 from __future__ import annotations
@@ -55,7 +59,7 @@ __all__ = [
     "mlp",
     "table",
     "values",
-]  # own models are made of them
+]  # users build their own models from these
 
 logger = logging.getLogger("learner")
 
@@ -80,11 +84,11 @@ def build(
     columns: Columns | None = None,
     bases_dir: str = "",
 ) -> nn.Module:
-    """A module [n, *input_shape] float32 -> logits [n, classes], in training mode.
+    """Build a module that maps float32 [n, *input_shape] to logits [n, classes], in training mode.
 
     `input_shape` is (features,) or (channels, height, width). Only the model `values` depends on
-    the part, and only built-in networks and a fine-tuned base on the job's `columns`.
-    `bases_dir`: where the base is, as in `encoder_of`.
+    `part`. Only built-in networks and a fine-tuned base use `columns`, the job's table columns.
+    `bases_dir` is the folder of pretrained models (see `encoder_of`).
 
     Raises LearnerError (kind model) for an unknown name, an invalid option, a module with other
     input or output shapes, or a frozen body of random weights.
@@ -138,8 +142,10 @@ def layout_of(module: nn.Module, model: job.Model, input_shape: Shape) -> Layout
 
 
 def _begin_at_typical_amounts(module: nn.Module, columns: Columns) -> None:
-    """Start the output biases of amounts at their typical values. Amounts are not centred, so from
-    a bias of 0 the other weights would have to make up for their mean."""
+    """Start the output biases of *amounts* (targets that are never negative) at their typical
+    values. Amounts are not centred, so with a bias of 0 the other weights would have to make up for
+    their mean.
+    """
     typical = [
         max(KNEE, column.get("typical", 0.0) / column.get("spread", 1.0)) - KNEE
         for _, column in sorted(columns.items())
@@ -151,7 +157,9 @@ def _begin_at_typical_amounts(module: nn.Module, columns: Columns) -> None:
 
 
 def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Callable[..., Any]:
-    """The factory of a job with a base: of the head alone, if the data are features."""
+    """Return the function that builds the model of a job with a base. If the base is not
+    fine-tuned, the inputs are its features, and the function builds only the head.
+    """
     if not model.pinned:
         raise LearnerError(
             "job", Message(f"the base {model.base} is not pinned", "submit the job's file")
@@ -169,7 +177,8 @@ def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Cal
 
 def _freeze_base(module: nn.Module, model: job.Model) -> None:
     """Freeze a pretrained base as `model.trained` says; all other layers are the head. Embeddings
-    get no adapters, because those of a vocabulary would be most of a message."""
+    get no adapters, because the adapter of a vocabulary would make up most of a message.
+    """
     if not (body := of_base(module)):
         message = f"{model.name} must put base.body into its module, so that the base is trained"
         raise LearnerError("model", Message(message, 'or set model.trained = "head"'))
@@ -188,19 +197,26 @@ def _freeze_base(module: nn.Module, model: job.Model) -> None:
 def _refuse_random(
     module: nn.Module, again: nn.Module, model: job.Model, head: Collection[str]
 ) -> None:
-    """Raise LearnerError (model) if most frozen weights are random: they differ in `again`, the
-    same module built with other random numbers. Code that sets its own seed passes."""
+    """Raise LearnerError (model) if most frozen weights are random. A weight is random if it
+    differs in `again`, the same module built with other random numbers. Code that sets its own seed
+    passes this check.
+    """
     others = dict(again.named_parameters())
     weights = dict(module.named_parameters())
     body = {name: weight for name, weight in weights.items() if name not in head and head}
-    drawn = [n for n, weight in body.items() if n in others and not torch.equal(weight, others[n])]
-    if 2 * sum(body[name].numel() for name in drawn) > sum(
+    random_names = [
+        n for n, weight in body.items() if n in others and not torch.equal(weight, others[n])
+    ]
+    if 2 * sum(body[name].numel() for name in random_names) > sum(
         weight.numel() for weight in body.values()
     ):
-        raise LearnerError("model", model.random_body(f" ({drawn[0]} changes with the seed)"))
-    if drawn:
+        raise LearnerError(
+            "model", model.random_body(f" ({random_names[0]} changes with the seed)")
+        )
+    if random_names:
         logger.warning(
-            "%s is frozen, but random: only the layer that gives the outputs is trained", drawn[0]
+            "%s is frozen, but random: only the layer that gives the outputs is trained",
+            random_names[0],
         )
 
 
@@ -263,7 +279,8 @@ def _build_module(
         ) from error
     if not isinstance(module, nn.Module):
         raise LearnerError("model", f"{model.name} must return a torch Module, not {module!r:.80}")
-    if any(is_lazy(weight) for weight in module.parameters()):  # they get their shapes now
+    # A forward pass gives lazy layers their shapes.
+    if any(is_lazy(weight) for weight in module.parameters()):
         _try_out(module, model.name, input_shape, classes)
     return module
 

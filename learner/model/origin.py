@@ -1,8 +1,10 @@
 """Builds the metadata that say where an exported model comes from: its job, run and versions.
 
-Rules kept here:
-- the section `data` of the job is left out: it can name files of an owner;
-- the figures of a private job are left out, because the held-out records have not become private.
+A *run* is one training of a job, and *figures* are the model's metrics. Two things are left out,
+because the file may be passed on:
+- the job's section `data`, which can name files of an owner;
+- the metrics of a job with differential privacy, because its noise does not protect the held-out
+  records.
 """
 
 from __future__ import annotations
@@ -33,9 +35,14 @@ def origin(
     which: str = LAST,
     chosen_on: str = "",
 ) -> dict[str, Any]:
-    """Describe a model after `round` rounds of `run`, and `trained` rounds with those of earlier
-    runs. Return {} if `run` is no run of a network. `figures` has the model's metrics on this
-    peer's held-out records; `which` and `chosen_on` are as in `learner.metadata.model_figures`."""
+    """Return the metadata, or {} if `run` is not the name of a run on a real network.
+
+    - `round`: the rounds that the model has completed in this run.
+    - `trained`: its rounds including earlier runs.
+    - `figures`: the metadata with its metrics on this peer's held-out records.
+    - `which`: whether it is the run's last or best model.
+    - `chosen_on`: which records chose it (`learner.metadata.model_figures`).
+    """
     if RUN.fullmatch(run) is None:
         return {}
     settings = json.loads(job.to_json())

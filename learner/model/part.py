@@ -1,13 +1,14 @@
-"""Selects the *part* of a message that a round sends: all values, a fragment of each vector, or
-only the trained weights.
+"""Selects the *part* of a message that a round sends.
 
-The part is a sequence of *fields* (`learner.job.fields`), such as the model or a scalar. A field's
-kind decides how it is encoded.
+An algorithm's *message* has one or more vectors of the model's length, followed by scalars. A round
+sends all its values, or one *fragment* (a slice) of each vector, or only the trained weights. The
+part is a sequence of *fields* (`learner.job.fields`), such as the model or a scalar. A field's kind
+decides how it is encoded; an *exact* field is never rounded.
 
 Rules kept here:
 - `Algorithm.local` and `mix` make and read whole messages, and know nothing of parts;
 - the part follows from the job and the round, so its receivers know it, too;
-- a vector's averaged buffers are an exact field of their own;
+- a vector's averaged buffers, such as BatchNorm statistics, are an exact field of their own;
 - the order of the fields is part of the protocol.
 """
 
@@ -26,17 +27,18 @@ BUFFERS = exact("buffers")
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The `ranges` of a message with `size` values. They travel as `fields`, each with its number
-    of values. The first `lead` ones belong to the message's first vector."""
+    """Which values of a message are sent, and as which fields."""
 
-    ranges: Ranges
-    size: int
-    fields: tuple[tuple[Field, int], ...]
-    lead: int
+    ranges: Ranges  # where the sent values are in the whole message
+    size: int  # the length of the whole message
+    fields: tuple[tuple[Field, int], ...]  # each field that is sent, with its number of values
+    lead: int  # how many of the first sent values belong to the message's first vector
 
     @classmethod
     def of(cls, fragments: Fragments, round: int, fields: Sequence[Field]) -> Part:
-        """A round's fragment of each vector: the weights of all, their buffers, and the scalars."""
+        """Build the part with a round's fragment of each vector. The order is: the weights of all
+        vectors, then their buffers, then the scalars.
+        """
         vectors = [field for field in fields if field.kind is not Kind.EXACT]
         scalars = fields[len(vectors) :]
         length = fragments.trained + fragments.fixed + fragments.buffers
@@ -61,7 +63,7 @@ class Part:
 
     @classmethod
     def whole(cls, fragments: Fragments, fields: Sequence[Field]) -> Part:
-        """All values in the message's own order."""
+        """Build the part that sends all values, in the message's own order."""
         weights = fragments.trained + fragments.fixed
         sized = []
         for field in fields:
@@ -73,7 +75,9 @@ class Part:
 
     @classmethod
     def packed(cls, fragments: Fragments, fields: Sequence[Field]) -> Part:
-        """A message that has only what travels. Only its first vector, the model, has buffers."""
+        """Build the part for a message that already has only the values to send. Only its first
+        vector, the model, has buffers.
+        """
         weights = fragments.values - fragments.exact
         sized = [(field, 1 if field.kind is Kind.EXACT else weights) for field in fields]
         sized.insert(1, (BUFFERS, fragments.exact))
@@ -85,7 +89,7 @@ class Part:
         return cls((slice(0, size),), size, tuple(fields), lead)
 
     def spans(self) -> Iterator[tuple[Field, slice]]:
-        """Yield the fields that have values, each with its place among those that travel."""
+        """Yield each field that is not empty, with its position among the sent values."""
         start = 0
         for field, count in self.fields:
             if count:
@@ -99,15 +103,18 @@ class Part:
 
     @property
     def not_additive(self) -> Ranges:
-        """The sent values that are no state, so that a delayed difference of them
-        is meaningless."""
+        """The sent values for which a difference between two rounds has no meaning, such as
+        gradients or buffers.
+        """
         return _joined([span for field, span in self.spans() if field.kind is not Kind.STATE])
 
     momentary = not_additive  # its name up to 0.5.0, for derived algorithms
 
     @property
     def coarse(self) -> int:
-        """How many values at the end of a message are sent with few bits in every job."""
+        """The number of values at the end of a message that are always sent with few bits: the mean
+        gradient of `scaffold`.
+        """
         return sum(count for field, count in self.fields if field == MEAN_GRADIENT)
 
     @property
@@ -125,7 +132,7 @@ class Part:
         return messages if self.is_whole else take(messages, self.ranges)
 
     def put(self, messages: Tensor, values: Tensor) -> Tensor:
-        """Messages [n, size] with other values in this part."""
+        """Return messages [n, size] in which this part is replaced by `values`."""
         return values if self.is_whole else replaced(messages, self.ranges, values)
 
 

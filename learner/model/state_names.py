@@ -14,13 +14,16 @@ from gossipd.script.names import WRAPPERS, compared_name
 # opacus and Lightning Fabric have wrappers, too.
 PREFIXES = (*WRAPPERS, "_module.", "_forward_module.")
 # How many models an AveragedModel has seen. It is no tensor of the model.
+# The buffer in which torch's AveragedModel counts the averaged models. It is not a model tensor.
 COUNTER = "n_averaged"
 
 
 def names_in_file(stored: Collection[str], wanted: Collection[str]) -> dict[str, str]:
-    """The name in the file for each wanted tensor that it has."""
+    """Map each `wanted` tensor name to its name among the `stored` names of a file. Tensors that
+    the file lacks are left out.
+    """
     best: dict[str, str] = {}
-    for known in _readings(stored, wanted):
+    for known in _candidate_mappings(stored, wanted):
         names = {name: known[name] for name in wanted if name in known}
         if len(names) > len(best) or not best:
             best = names
@@ -29,7 +32,9 @@ def names_in_file(stored: Collection[str], wanted: Collection[str]) -> dict[str,
     return best
 
 
-def _readings(stored: Collection[str], wanted: Collection[str]) -> Iterator[Mapping[str, str]]:
+def _candidate_mappings(
+    stored: Collection[str], wanted: Collection[str]
+) -> Iterator[Mapping[str, str]]:
     """Yield mappings from a possible model name to the name in the file, the most literal first."""
     known = {name: name for name in stored if name != COUNTER}
     yield known
@@ -38,7 +43,8 @@ def _readings(stored: Collection[str], wanted: Collection[str]) -> Iterator[Mapp
             return
         known = {name.removeprefix(prefix): there for name, there in known.items()}
         yield known
-    # Wrapped layers inside the model, and exports of scripts with earlier releases.
+    # Last, ignore prefixes anywhere in a name. That matches wrapped layers inside the model, and
+    # scripts' models that earlier releases have exported.
     short = {compared_name(name): name for name in stored}
     own = {compared_name(name) for name in wanted}
     if len(short) == len(stored) and len(own) == len(wanted):

@@ -1,7 +1,14 @@
 """Freezes the weights that a job does not train (`model.trained`), and finds its personal layers.
 
-A job trains all weights, only the head, or small *additions* to frozen weights (LoRA adapters).
-*Personal* layers (`model.personal`) are trained, but never sent. A *base* is a pretrained encoder.
+A job trains all weights, only the *head* (the layers that compute the outputs), or small
+*additions* to frozen weights (LoRA adapters). *Personal* layers (`model.personal`) are trained, but
+never sent. A *base* is a pretrained encoder. A *still* layer does not update its running
+statistics.
+
+This module also converts between three forms of a state_dict:
+- the module's real state_dict, with additions as torch parametrizations;
+- the *own* state, which fits the user's model without additions. Exported files have this form;
+- the *effective* state, with every parametrized weight computed. Earlier releases exported it.
 
 Rules kept here:
 - frozen weights stay as the model's code makes them;
@@ -29,7 +36,9 @@ from gossipd.messages import Message
 from learner.errors import LearnerError
 
 HEAD = "head"
+# The layers that can get additions.
 EXTENDED = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d, nn.Embedding)
+# The layers that mix the records of a batch.
 OVER_BATCH = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.SyncBatchNorm)
 # A parametrized layer may need several forward passes to reproduce a weight that was assigned to
 # it. These are their number, and the relative error that may remain.
@@ -43,19 +52,21 @@ def freeze(
     head: Collection[str] = (),
     extended: tuple[type[nn.Module], ...] = EXTENDED,
 ) -> None:
-    """Freeze what `trained`, the setting model.trained, leaves out. `head`: the names of the head's
-    parameters; `extended`: the layers that get additions. These are drawn from torch's
-    generator."""
+    """Freeze the weights that `trained`, the setting model.trained, does not train.
+
+    `head` has the names of the head's parameters. `extended` has the types of layers that get
+    additions, which are initialized from torch's global generator.
+    """
     if trained == "all":
         return
     layers = [module for module in model.modules() if any(True for _ in module.parameters(False))]
-    kept = {id(model.get_parameter(name)) for name in head}
+    head_ids = {id(model.get_parameter(name)) for name in head}
     for layer in layers if head else layers[:-1]:
-        has_head = any(id(weight) in kept for weight in layer.parameters())
+        has_head = any(id(weight) in head_ids for weight in layer.parameters())
         for own in layer.parameters(recurse=not head):
-            own.requires_grad_(own.requires_grad and id(own) in kept)
+            own.requires_grad_(own.requires_grad and id(own) in head_ids)
         if trained == "adapters" and isinstance(layer, extended) and not has_head:
-            layer.requires_grad_(False)  # with the tensors of the user's own parametrizations
+            layer.requires_grad_(False)  # also freezes the user's own parametrizations
             weight = cast("Tensor", layer.weight)
             parametrize.register_parametrization(layer, "weight", LowRank(weight))
 
@@ -63,21 +74,24 @@ def freeze(
 def personal_tensors(
     model: nn.Module, wanted: Sequence[str], head: Collection[str] = ()
 ) -> frozenset[str]:
-    """The names of the tensors in the layers that `wanted`, the setting model.personal, names.
-    The word `head` means the layers of the parameters `head`, if no layer has this name. Raises
-    LearnerError (model)."""
+    """Return the names of the tensors in the layers that `wanted` (the setting model.personal)
+    names. Unless a layer is really called "head", that word means the layers with the parameters in
+    `head`. Raises LearnerError (model).
+    """
     if not wanted:
         return frozenset()
     weights = [*model.named_parameters(remove_duplicate=False)]
     tensors = [*weights, *model.named_buffers()]
-    layers = [*dict.fromkeys(_layer(name) for name, _ in weights)]
+    layers = [*dict.fromkeys(_layer_name(name) for name, _ in weights)]
     personal: set[str] = set()
     for pattern in wanted:
-        chosen = _below(pattern, tensors)
+        chosen = _tensors_matching(pattern, tensors)
         if not chosen and pattern == HEAD:
-            own = {_layer(name) for name in head}
-            chosen = {name for name, _ in tensors if name in head or _layer(name) in own - {""}}
-            chosen = chosen or _below(layers[-1], tensors)
+            own = {_layer_name(name) for name in head}
+            chosen = {
+                name for name, _ in tensors if name in head or _layer_name(name) in own - {""}
+            }
+            chosen = chosen or _tensors_matching(layers[-1], tensors)
         if not chosen:
             raise LearnerError(
                 "model",
@@ -107,13 +121,15 @@ def personal_tensors(
     return frozenset(personal)
 
 
-def _layer(name: str) -> str:
+def _layer_name(name: str) -> str:
     """The layer that a tensor is in."""
     return name.rpartition(".")[0].partition(".parametrizations.")[0]
 
 
-def _below(pattern: str, tensors: Sequence[tuple[str, Tensor]]) -> set[str]:
-    """The tensors of the modules whose name fits the pattern, and of those in them."""
+def _tensors_matching(pattern: str, tensors: Sequence[tuple[str, Tensor]]) -> set[str]:
+    """Return the tensors of the modules whose names match the pattern, including their
+    submodules.
+    """
     return {
         name for name, _ in tensors
         if any(fnmatchcase(module, pattern) for module in accumulate(name.split(".")[:-1], _joined))
@@ -148,9 +164,10 @@ def has_base_with_adapters(model: nn.Module) -> bool:
 
 
 def still_layers(model: nn.Module) -> list[nn.Module]:
-    """Return the layers that must not learn statistics of the data: those whose weights are all
+    """Return the layers that must not update their running statistics: layers whose weights are all
     frozen, and the BatchNorm layers of a base. A few hundred records of some classes would give a
-    base worse statistics than it has, and different ones at each peer."""
+    base worse statistics than it has, and different statistics at each peer.
+    """
     layers = []
     for module in model.modules():
         weights = list(module.parameters())
@@ -176,14 +193,15 @@ def own_state(model: nn.Module) -> dict[str, Tensor]:
         return {name: tensor for name, tensor in state.items() if name not in pinned}
     for place, layer in _parametrized(model):
         if _has_additions(layer):
-            # With additions, a weight may have become one that the others cannot give.
+            # With additions, the user's own parametrizations may be unable to produce this weight.
+            # It is then stored directly.
             weight = layer.weight.detach()
             state = _replaced(state, place, _originals(layer, weight) or {"weight": weight})
     return state
 
 
 def with_additions(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """The inverse of `own_state`: additions that add nothing, to these weights."""
+    """The inverse of `own_state`: return a state_dict with these weights and additions of zero."""
     state = {name: own.get(name, tensor) for name, tensor in model.state_dict().items()}
     if has_base_with_adapters(model):
         return state
@@ -219,7 +237,7 @@ def from_effective(model: nn.Module, effective: Mapping[str, Tensor]) -> dict[st
 
 
 def _parametrized(model: nn.Module) -> list[tuple[str, Any]]:
-    """The layers whose weight is computed from other tensors, with the prefix of their tensors."""
+    """List the layers whose weight is parametrized, as (prefix of their tensor names, layer)."""
     modules = model.named_modules()
     layers = [(name, m) for name, m in modules if parametrize.is_parametrized(m, "weight")]
     return [(f"{name}." if name else "", module) for name, module in layers]
@@ -230,7 +248,9 @@ def _has_additions(layer: Any) -> bool:
 
 
 def _replaced(state: dict[str, Tensor], place: str, own: dict[str, Tensor]) -> dict[str, Tensor]:
-    """A state_dict in which the weight of the layer at `place` consists of the tensors `own`."""
+    """Return a state_dict in which the tensors `own` replace the parametrized weight of the layer
+    whose names begin with `place`.
+    """
     others = {n: tensor for n, tensor in state.items() if not n.startswith(f"{place}{ORIGINALS}")}
     return others | {f"{place}{name}": tensor for name, tensor in own.items()}
 

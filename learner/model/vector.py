@@ -1,4 +1,8 @@
-"""Convert a module to one flat float32 vector and back.
+"""Converts a module to one flat float32 vector and back.
+
+Peers train, exchange and average this vector. A `Layout` lists its tensors. *Personal* layers are
+trained but never sent to other peers. A *base* is a pretrained encoder. A *script* is the owner's
+own training program.
 
 Rules kept here:
 - the order is that of `named_parameters`, then the averaged buffers; a tied tensor occurs once; two
@@ -56,7 +60,7 @@ class Layout:
 
     entries: tuple[Entry, ...]
     parameters: int  # the number of entries that are parameters; buffers follow
-    fixed: int = 0  # the number of values of frozen parameters, if these are the last ones
+    fixed: int = 0  # the number of frozen values, if they are placed after the trained values
     personal: tuple[slice, ...] = field(default=(), compare=False)  # the values that are never sent
     has_other_head: bool = field(default=False, compare=False)
     """Whether earlier releases would choose other personal layers."""
@@ -76,11 +80,14 @@ class Layout:
         personal: Collection[str] = (),
         constant: Collection[str] = (),
     ) -> Layout:
-        """The layout of `model`; `buffers` is 'average' or 'keep' (see `job.Model.buffers`).
-        `personal`: the names of the tensors that are never sent; `constant`: of those that are
-        left out, because they never change.
+        """Build the layout of `model`.
 
-        Raises LearnerError (layout) if the model has no weights, or some that are not
+        - `buffers`: 'average' puts the statistics into the vector, and 'keep' does not.
+        - `frozen_last`: whether to place frozen parameters after the trained parameters.
+        - `personal`: the names of the tensors that are never sent.
+        - `constant`: the names of the tensors to leave out, because they never change.
+
+        Raises LearnerError (layout) if the model has no weights, or has weights that are not
         floating-point.
         """
         weights = {n: w for n, w in model.named_parameters() if n not in constant}
@@ -256,8 +263,9 @@ def _places(tensors: Mapping[str, Tensor], chosen: Collection[str]) -> tuple[sli
 
 
 def _averaged_buffers(model: nn.Module) -> dict[str, Tensor]:
-    """Return the buffers that are statistics. One with infinite values is a constant, such as an
-    attention mask."""
+    """Return the buffers that are statistics. A buffer with infinite values is a constant, such as
+    an attention mask.
+    """
     kept = model.state_dict().keys()
     return {
         name: buffer

@@ -1,13 +1,16 @@
-"""How much noise a job needs, and how many steps a budget affords.
+"""Privacy accounting for DP-SGD: how much noise a job needs, and how many steps a budget allows.
 
-Theory of operation. A step takes each record with the same small probability (the rate), clips its
-gradient, and adds noise. `opacus` computes what all steps together can tell about one record: ε at
-a given δ (Gopi, Lee & Wutschitz, "Numerical composition of differential privacy", NeurIPS 2021).
-Two limits hold: the job's own, and the owner's for these data over all jobs.
+Theory of operation. A step samples each record with the same small probability (the *rate*), clips
+each record's gradient, and adds noise. *Noise* here is the noise multiplier: a standard deviation
+relative to the clipping norm. `opacus` computes what all steps together can reveal about one
+record: ε at a given δ (Gopi, Lee & Wutschitz, "Numerical composition of differential privacy",
+NeurIPS 2021). Two limits hold: the job's own budget, and the owner's budget for these data over all
+jobs.
 
 Rules kept here:
-- a run keeps its noise. If steps were lost by a crash, the last rounds are not trained;
-- two data sets that differ in one record, which one has and the other has not, are neighbours.
+- a *run* (one training of a job) keeps its noise. If a crash has wasted steps, the budget ends
+  earlier, and the last rounds are not trained;
+- two data sets count as adjacent if one of them has one record more than the other.
 """
 
 from __future__ import annotations
@@ -23,11 +26,10 @@ from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.errors import LearnerError
 from learner.job.settings import Job, Privacy
 
-# Standard deviations of the noise, relative to the clipping norm. More than the largest one leaves
-# nothing to learn.
+# The range of the noise. More than MAX_NOISE leaves nothing to learn.
 MIN_NOISE = 0.3
 MAX_NOISE = 100.0
-PRECISION = 1.005
+PRECISION = 1.005  # a search for the noise ends when its bounds differ by less than this factor
 # Beyond these, the numerical composition would take gigabytes. Then ε is the bound by Rényi
 # divergences (Mironov, Talwar & Zhang, 2019), which is up to a fifth larger.
 MAX_STEPS = 20_000
@@ -104,9 +106,13 @@ def plan(
     of_others: Sequence[Steps] = (),
     owner: Budget | None = None,
 ) -> Plan:
-    """The noise with which `steps` more steps fit into the job's limit and, with all earlier steps
-    on these data (`of_run`, `of_others`), into the owner's. A run that has begun keeps its noise,
-    and may afford fewer steps, in multiples of `every`. Raises LearnerError (job)."""
+    """Find the smallest noise with which `steps` more steps fit both budgets.
+
+    `of_run` has this run's earlier steps, which count for both budgets. `of_others` has the steps
+    of other runs on these data, which count only for the `owner` budget (None for no limit). A run
+    that has begun keeps its noise, and may then afford fewer steps, in multiples of `every`. Raises
+    LearnerError (job).
+    """
 
     def fits(noise: float, count: int) -> bool:
         run = [*of_run, Steps(noise, rate, count)]
@@ -122,7 +128,7 @@ def plan(
         return Plan(noise, rate, every * rounds)
     if not fits(MAX_NOISE, steps):
         return Plan(MAX_NOISE, rate, 0)
-    high = MAX_NOISE  # from above, because small noise for many steps takes much memory
+    high = MAX_NOISE  # search from above, because small noise for many steps takes much memory
     while high > 2 * MIN_NOISE and fits(high / 2, steps):
         high /= 2
     low = max(MIN_NOISE, high / 2)
@@ -133,8 +139,7 @@ def plan(
 
 
 def planned(job: Job, records: int) -> Plan:
-    """The plan of a job for a peer with so many records, from its first step. Raises LearnerError
-    (job)."""
+    """Plan a whole job for a peer with this number of records. Raises LearnerError (job)."""
     training = job.training
     rate = min(1.0, training.batch_size / records)
     per_round = training.local_epochs * max(1, round(1 / rate)) or training.local_steps
@@ -161,7 +166,9 @@ def noise_of_one_step(epsilon: float, delta: float) -> float:
 
 
 def most(fits: Callable[[int], bool], limit: int) -> int:
-    """The largest number up to `limit` that fits, if all smaller ones do."""
+    """Return the largest number up to `limit` for which `fits` is true, by bisection. `fits` must
+    also be true for all smaller numbers.
+    """
     low = 0
     high = limit + 1
     while high - low > 1:

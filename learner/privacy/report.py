@@ -1,4 +1,9 @@
-"""Answer questions about privacy budgets, for `gossipctl privacy` and the report."""
+"""Answers questions about differential privacy budgets, for `gossipctl privacy` and the report.
+
+These functions run in a child process (`learner.programs`), because they need opacus. A *question*
+is the request that such a process gets. *Noise* is the noise multiplier of DP-SGD, and *rate* is
+the probability that a record is in a step's batch.
+"""
 
 from __future__ import annotations
 
@@ -7,13 +12,16 @@ from dataclasses import replace
 from learner.privacy.budget import MAX_NOISE, Budget, Steps, epsilon, most
 from learner.questions import AffordableRounds, SpentEpsilon
 
-NOISES = (1.0, 1.5, 2.0, 3.0, 5.0)
-FOR_ALL_RECORDS = (10.0, 20.0, 50.0, MAX_NOISE)  # steps without sampling need more
+NOISES = (1.0, 1.5, 2.0, 3.0, 5.0)  # the noise multipliers for which affordable rounds are listed
+# Added if every step uses all records, which needs more noise.
+FOR_ALL_RECORDS = (10.0, 20.0, 50.0, MAX_NOISE)
 MAX_ROUNDS = 1 << 20
 
 
 def spent(question: SpentEpsilon) -> list[float]:
-    """Compute the ε of each of the question's parts. Raises LearnerError (job)."""
+    """Compute the ε of each list of steps in `question.parts`, at its δ. Raises LearnerError
+    (job).
+    """
     return [epsilon([Steps(*entry) for entry in steps], delta) for steps, delta in question.parts]
 
 
@@ -27,7 +35,9 @@ def affordable_rounds(question: AffordableRounds) -> list[tuple[float, int]]:
 
 
 def affordable(round: Steps, limit: Budget) -> int:
-    """How many rounds with these steps stay within the limit. Raises LearnerError (job)."""
+    """Return how many rounds stay within the limit, if `round` has the steps of one round. Raises
+    LearnerError (job).
+    """
 
     def fits(rounds: int) -> bool:
         steps = replace(round, count=round.count * rounds)

@@ -1,8 +1,12 @@
-"""Frames on the private channel between the daemon and its learner.
+"""Reads and writes frames on the private socket between the daemon and its learner process.
 
-A frame is a prefix with three lengths, and then these: the payload's small parts as raw bytes, the
-message, and the notes on shared memory (`loans`), both in msgpack. Large parts are in shared
-memory, whose descriptors come with the prefix, so that no byte of a model passes through the
+A *frame* carries one message and its binary payload. It has four sections:
+- a prefix with the lengths of the next three sections;
+- the small parts of the payload, as raw bytes;
+- the message (the *header*), in msgpack;
+- the *notes*, in msgpack, which say where in shared memory the large parts are (`loans`).
+
+The descriptors of the shared memory come with the prefix. So no byte of a model passes through the
 daemon's event loop. This module has the framing and the learner's blocking I/O; the daemon reads
 and writes the same frames with Trio.
 """
@@ -55,17 +59,19 @@ def pack(
             close_all(descriptors)
             raise ConnectionError(f"cannot pass shared memory: {error}") from error
         notes = notes._replace(handles=handles)
-    noted = msgpack.packb(notes)
-    prefix = PREFIX.pack(sum(map(len, in_frame)), len(header), len(noted))
-    return b"".join([prefix, *in_frame, header, noted]), descriptors
+    packed_notes = msgpack.packb(notes)
+    prefix = PREFIX.pack(sum(map(len, in_frame)), len(header), len(packed_notes))
+    return b"".join([prefix, *in_frame, header, packed_notes]), descriptors
 
 
 def body_bytes(prefix: Payload) -> int:
     """How many bytes follow this prefix. Raises ValueError beyond the limits."""
-    payload, header, noted = PREFIX.unpack(prefix)
-    if header + noted > MAX_HEADER_BYTES or payload > MAX_PAYLOAD_BYTES:
-        raise ValueError(f"learner frame out of bounds: header {header + noted}, payload {payload}")
-    return int(payload + header + noted)
+    payload, header, packed_notes = PREFIX.unpack(prefix)
+    if header + packed_notes > MAX_HEADER_BYTES or payload > MAX_PAYLOAD_BYTES:
+        raise ValueError(
+            f"learner frame out of bounds: header {header + packed_notes}, payload {payload}"
+        )
+    return int(payload + header + packed_notes)
 
 
 def unpack(
@@ -135,7 +141,7 @@ class Channel:
     def next_is(self, kind: type[Message]) -> bool:
         """Peek at the next frame, and return whether it is of this kind and has no payload."""
         name = msgpack.packb(kind.__name__)
-        at = PREFIX.size + 1  # after a short array's length
+        at = PREFIX.size + 1  # the kind follows the first byte of the msgpack array
         try:
             return bool(self._socket.recv(at + len(name), socket.MSG_PEEK)[at:] == name)
         except ConnectionError:

@@ -1,7 +1,8 @@
 """The JSON messages between `gossipd local --compare` and the laboratory's process.
 
-The command trains a script in several *ways*, such as each owner alone or with all data pooled, and
-compares the results.
+The command trains one script in several *ways*, such as each data owner alone or with all data
+pooled, and compares the results. The *laboratory* does the training: it simulates all owners on one
+machine. It gets one Request, and replies with Progress and Result messages.
 """
 
 from __future__ import annotations
@@ -16,16 +17,15 @@ WAYS = ("alone", "fedavg", "gossipd", "pooled")  # in the order in which they ru
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """Compare the ways of a script or a Flower app in `file`, with the `job` as it was written.
-    `config` has the values of --set. `uplink_mbit` is each owner's, or 0."""
+    """Asks the laboratory to train a script in each way, once for each seed."""
 
-    file: str
-    arguments: tuple[str, ...]
-    config: dict[str, str]
-    job: dict[str, Any]
+    file: str  # the path of the training script or Flower app
+    arguments: tuple[str, ...]  # the script's command-line arguments
+    config: dict[str, str]  # the hyperparameters that were given with --set
+    job: dict[str, Any]  # the job's settings, as the user wrote them
     seeds: tuple[int, ...]
-    uplink_mbit: float = 0.0
-    wants_curves: bool = False
+    uplink_mbit: float = 0.0  # each owner's upload speed in Mbit/s; 0 if it is not given
+    wants_curves: bool = False  # whether the results should have learning curves
 
     @classmethod
     def from_json(cls, text: str) -> Request:
@@ -36,11 +36,11 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """The `share` of a run's rounds that are done; None while it starts."""
+    """How far the training of one way with one seed has come."""
 
     way: str
     seed: int
-    share: float | None
+    share: float | None  # the fraction of the rounds that is done; None while the run starts
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +49,16 @@ class Result:
 
     way: str
     seed: int
-    # Means over the owners; empty after a failure.
+    # The metrics by name, averaged over the owners. Empty after a failure.
     metrics: dict[str, float] = field(default_factory=dict)
-    main_metric: str = ""
-    failure: str = ""
+    main_metric: str = ""  # the name of the metric that matters most
+    failure: str = ""  # why the run failed; '' if it succeeded
     algorithm: str = ""
-    local_steps: int = 0
-    steps: list[int] = field(default_factory=list)  # of each owner
-    bytes_sent: int = 0  # the maximum over the owners
-    plan: dict[str, Any] = field(default_factory=dict)  # the job's [plan] section
+    local_steps: int = 0  # the optimizer steps between two exchanges of models
+    steps: list[int] = field(default_factory=list)  # the steps that each owner took
+    bytes_sent: int = 0  # by the owner that sent most
+    # The job's [plan] section: how messages are compressed, and overlapped with training.
+    plan: dict[str, Any] = field(default_factory=dict)
     step_s: float = 0.0  # the duration of one step
     estimated_s: float | None = None  # the run's duration with the request's uplink
     curve: list[tuple[int, dict[str, float]]] = field(default_factory=list)  # (steps, metrics)

@@ -1,4 +1,9 @@
-"""The learner's commands after the last round: merge the peers' models, and finish."""
+"""Commands that the daemon sends to its learner process after the last round, and their replies.
+
+Finish lets the algorithm do its final work. Then comes the *merge*: peers average their models with
+their neighbours' in several steps, until all have the same model. In each step, OfferMerge fetches
+the model to send, and Merge applies the models that were received.
+"""
 
 from __future__ import annotations
 
@@ -7,41 +12,43 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class OfferMerge:
-    """Return the model for exchange number `step` of the merge at the end of a job. Answered by
-    MergeOffered, with a payload as in LocalDone."""
+    """Return the model to send in one step of the merge. Answered by MergeOffered, whose payload is
+    the model, followed by any forged messages.
+    """
 
     step: int
+    # For a simulated attacker: the neighbours that get forged messages.
     lie_to: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class MergeOffered:
-    """The model's `sketch`, by which peers estimate their distance (`learner.exchange.merging`),
-    and the `digest` of its bits, which is '' if the merge cannot make the bits equal."""
+    """The reply to OfferMerge."""
 
+    # A few numbers that summarize the model. Peers estimate the distance between their models from
+    # these numbers (`learner.exchange.merging`).
     sketch: tuple[float, ...]
-    digest: str = ""
+    digest: str = ""  # a hash of the model's bits; '' if the merge cannot make the bits equal
 
 
 @dataclass(frozen=True, slots=True)
 class Merge:
-    """Average the model with those in the payload, one from each of `senders`. `own_weight` plus
-    the sum of `weights` is 1. Without senders, the step is over. If it `takes`, the only sender's
-    model replaces this one bit for bit. Answered by Merged."""
+    """Average this peer's model with the models in the payload. Answered by Merged."""
 
     step: int
-    own_weight: float
-    weights: tuple[float, ...]
+    own_weight: float  # the weight of this peer's model; with all `weights`, the sum is 1
+    weights: tuple[float, ...]  # one for each sender
+    # Whose models are in the payload; empty to end the step without a change.
     senders: tuple[str, ...]
-    takes: bool = False
+    takes: bool = False  # if true, the only sender's model replaces this peer's, bit for bit
 
 
 @dataclass(frozen=True, slots=True)
 class Merged:
-    """`distance` and `rejected` as in Mixed."""
+    """The reply to Merge."""
 
-    distance: float | None
-    rejected: tuple[int, ...]
+    distance: float | None  # how far the models were apart, relative to their norm; None if unknown
+    rejected: tuple[int, ...]  # the indices of the received models that have NaN or infinity
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +59,6 @@ class Finish:
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """If the hook `was_called` now, the model may have changed."""
+    """The reply to Finish."""
 
-    was_called: bool
+    was_called: bool  # whether the hook was called now, so that the model may have changed

@@ -1,4 +1,11 @@
-"""The learner's commands that use held-out records: to score the model, or a neighbour's effect."""
+"""Commands by which the daemon lets its learner process use the held-out records, and the replies.
+
+Evaluate measures the model. Judge measures whether a neighbour's messages help or harm the model.
+
+A *figure* is a metric. The *constant answer* is a baseline that ignores the inputs: it predicts the
+class frequencies, or the mean. A *group* is the records of one person, which are not independent. A
+*script* is the owner's own training program, which may report its own metrics.
+"""
 
 from __future__ import annotations
 
@@ -15,49 +22,55 @@ class Evaluate:
     """
 
     if_changed: bool = False
-    is_brief: bool = False  # accuracy and loss are enough
+    is_brief: bool = False  # true if accuracy and loss are enough
 
 
 @dataclass(frozen=True, slots=True)
 class Scores:
     """Metrics that gossipd computes from a model's outputs on the held-out records.
 
-    Each dictionary has `accuracy`, `loss` and the task's metrics, as far as its records allow them.
-    None has a script's own metrics.
+    Each dictionary of metrics has `accuracy`, `loss` and the task's metrics, as far as its records
+    allow them. A script's own metrics are not included.
     """
 
-    main: str  # the name of the figure that matters most
-    event: str = ""  # the class that sensitivity is about
-    unit: str = ""  # of the predicted column
-    groups: int = 0  # how many of the records are independent
-    all: dict[str, float] = field(default_factory=dict)  # with the number of `records`
-    constant: dict[str, float] = field(default_factory=dict)  # of the constant answer
-    # On the half of the records that chooses the best model, and on the half that reports it, with
-    # the number of `records`. All three are empty if the records are too few to be split.
+    main: str  # the name of the metric that matters most
+    event: str = ""  # the positive class, to which sensitivity refers
+    unit: str = ""  # the unit of the predicted column
+    groups: int = 0  # the number of groups; a record without a group counts as one
+    # The metrics on all held-out records. The key `records` has their number.
+    all: dict[str, float] = field(default_factory=dict)
+    constant: dict[str, float] = field(default_factory=dict)  # the constant answer's metrics
+    # The held-out records are split in two halves: `choosing` selects the best model, and
+    # `reporting` gives unbiased metrics of it. Each dictionary also has the key `records`. All
+    # three are empty if the records are too few to be split.
     choosing: dict[str, float] = field(default_factory=dict)
     reporting: dict[str, float] = field(default_factory=dict)
     reporting_constant: dict[str, float] = field(default_factory=dict)
-    # For "all", "choosing" and "reporting": the number of groups, and that of each class.
+    # For the keys "all", "choosing" and "reporting": the number of groups, followed by the number
+    # of groups in each class.
     counts: dict[str, tuple[int, ...]] = field(default_factory=dict)
-    lead: float = 0.0  # over the constant answer, in standard errors (`gossipd.tasks.lead`)
+    # How much better the model is than the constant answer, in standard errors
+    # (`gossipd.tasks.lead`).
+    lead: float = 0.0
     dead: float = 0.0  # the largest fraction of a layer's ReLU units that are 0 for all records
 
 
 @dataclass(frozen=True, slots=True)
 class Evaluated:
-    """A model after `round` rounds: accuracy (a fraction) and mean loss on so many samples, and
-    other figures: the task's metrics, or those of a training script."""
+    """The reply to Evaluate."""
 
-    round: int
-    accuracy: float | None
-    test_loss: float | None
-    samples: int
-    seconds: float = 0.0
+    round: int  # the number of rounds that the model has completed
+    accuracy: float | None  # a fraction; None if it was not measured
+    test_loss: float | None  # the mean loss; None if it was not measured
+    samples: int  # the number of evaluated records
+    seconds: float = 0.0  # how long the evaluation took
+    # The task's or a script's other metrics.
     figures: dict[str, float] = field(default_factory=dict)
     scores: Scores | None = None  # None for a script that gives no outputs
-    last: dict[str, Any] = field(default_factory=dict)  # as the owner gets them (`model_figures`)
+    # The metrics of this model as they are shown to the owner (`learner.metadata.model_figures`).
+    last: dict[str, Any] = field(default_factory=dict)
     not_chosen: str = ""  # why no best model can be chosen, '' if one can
-    counted: int = 0  # a script's own accuracy rests on at least so many records
+    counted: int = 0  # a lower bound on the number of records behind a script's own accuracy
 
     def __post_init__(self) -> None:
         if isinstance(decoded := cast("object", self.scores), dict):  # as it is decoded
@@ -66,29 +79,27 @@ class Evaluated:
 
 # The effect of a neighbour's message on this peer's loss on held-out samples.
 HELPS = "helps"
-OTHER_CLASSES = "other classes"  # the loss is worse, but only in some classes
-HARMS = "harms"  # it is worse, and better in no class
+OTHER_CLASSES = "other classes"  # the loss is higher, but only in some classes
+HARMS = "harms"  # the loss is higher, and lower in no class
 UNSURE = "unsure"
 
 
 @dataclass(frozen=True, slots=True)
 class Judge:
-    """Compare the model after a mixing with one without the message that Mix names. Answered by
-    Judged."""
+    """Compare the mixed model with the model that would result without one neighbour's message. The
+    preceding Mix names that neighbour in `judged`. Answered by Judged.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """The effect of the messages of `peer`, which is '' if there was nothing to compare.
+    """The reply to Judge: the effect of one neighbour's messages on this peer's model."""
 
-    `gain` is the increase in the probability of the right answer, averaged over `rounds` rounds.
-    For regression and training scripts, it is the relative decrease of the loss. `error` is half
-    the width of its 95 % interval.
-    """
-
-    peer: str = ""
+    peer: str = ""  # the neighbour; '' if there was nothing to compare
     verdict: str = UNSURE
+    # The mean increase in the probability of the right answer. For regression and for training
+    # scripts, it is the relative decrease of the loss.
     gain: float = 0.0
-    error: float = 0.0
-    rounds: int = 0
+    error: float = 0.0  # half the width of the gain's 95 % confidence interval
+    rounds: int = 0  # the number of rounds over which the gain is averaged
     seconds: float = 0.0

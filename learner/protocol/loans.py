@@ -1,17 +1,19 @@
-"""Passes the parts of a payload between the daemon and its learner in shared memory. No I/O.
+"""Passes large payloads between the daemon and its learner process in shared memory. No I/O.
 
-A *segment* is a block of shared memory, and a *pool* reuses segments (`shared_memory`). A part
-travels in one of three ways:
+`learner.protocol.channel` calls this module for each *frame*, one message on the socket. A frame's
+payload consists of *parts*, which are byte buffers. A *segment* is a block of shared memory with a
+file descriptor, and a *pool* reuses segments (`shared_memory`). A part travels in one of three
+ways:
 - a small part is copied into the frame;
 - a pool's segment is *lent*: the other process reads it, and keeps it mapped for the next loan;
-- any other part is copied to a new segment, which is *given* to the other process.
+- any other part is copied to a new segment, which is *given* to the other process for good.
 
 Rules kept here:
 - a lent segment stays out of its pool until the borrower's last view of it is gone. The borrower
-  says so in its next frame. So no process overwrites what the other one still reads;
+  reports that in its next frame. So no process overwrites what the other process still reads;
 - a segment's descriptor travels with its first loan only;
-- the borrower unmaps a segment when a frame says that its owner has closed it;
-- a learner may run a job's code, so frames are not trusted: an invalid one raises ValueError.
+- the borrower unmaps a segment when a frame says that the lender has closed it;
+- a learner may run a job's code, so frames are not trusted: an invalid frame raises ValueError.
 """
 
 from __future__ import annotations
@@ -31,26 +33,25 @@ from learner.protocol.shared_memory import (
     segment_of,
 )
 
-# More descriptors than fit into one message (SCM_MAX_FD is 253) are never sent. Further parts are
-# in the frame.
+# One socket message carries at most 253 descriptors (SCM_MAX_FD). Parts beyond this limit are
+# copied into the frame.
 MAX_DESCRIPTORS = 200
-# Each mapping takes a descriptor. Beyond so many, segments are copied instead of lent.
+# Each mapping uses up a descriptor. Beyond this number, segments are copied instead of lent.
 MAX_MAPPED = 256
 
-# Where a part is. It comes with a number: the part's size for the first two, else the segment's
-# number. A SHOWN part is in a segment that the sender has borrowed from the receiver.
+# How a part travels. For IN_FRAME and GIVEN, the frame also has the part's size in bytes; for the
+# others, it has the segment's number. FIRST_LENT is a loan that brings the descriptor. A SHOWN part
+# is in a segment that the sender has borrowed from the receiver.
 IN_FRAME, GIVEN, FIRST_LENT, LENT, SHOWN = range(5)
 
 
 class Notes(NamedTuple):
-    """What a frame says about memory: (where, number) of each part, the numbers of the receiver's
-    segments that are returned, and those of the sender's that are closed. On Windows,
-    `handles` stand for the frame's descriptors (`gossipd.system.channels`)."""
+    """What a frame says about shared memory."""
 
-    parts: Sequence[tuple[int, int]] = ()
-    returned: Sequence[int] = ()
-    closed: Sequence[int] = ()
-    handles: Sequence[int] = ()
+    parts: Sequence[tuple[int, int]] = ()  # for each part: (how it travels, size or segment)
+    returned: Sequence[int] = ()  # the receiver's segments that the sender no longer reads
+    closed: Sequence[int] = ()  # the sender's segments that it has closed
+    handles: Sequence[int] = ()  # on Windows, in place of descriptors (`gossipd.system.channels`)
 
 
 class Loans:
@@ -58,17 +59,21 @@ class Loans:
 
     def __init__(self) -> None:
         self._known: dict[int, Segment] = {}  # own segments that the other process has mapped
-        self._lent: dict[int, list[memoryview]] = {}  # a view for each loan of these
-        self._mapped: dict[int, Segment] = {}  # those of the other process
-        self._returned: deque[int] = deque()  # since the last frame; any thread appends
+        self._lent: dict[int, list[memoryview]] = {}  # for each lent segment, one view per loan
+        self._mapped: dict[int, Segment] = {}  # the other process's segments that are mapped here
+        # The borrowed segments that were released since the last frame. Any thread may append.
+        self._returned: deque[int] = deque()
 
     def has_to_copy(self, parts: Sequence[memoryview]) -> bool:
         """Whether `send` copies one of these parts, which takes time."""
         return any(self._place(part) == GIVEN for part in parts)
 
     def send(self, parts: Sequence[memoryview]) -> tuple[Notes, list[memoryview], list[int]]:
-        """The notes for the next frame, the parts that are in it, and its descriptors, which the
-        caller closes. Raises OSError without enough memory; the channel is then of no use."""
+        """Prepare the parts of the next frame.
+
+        Returns the frame's notes, the parts to copy into the frame, and the descriptors to send,
+        which the caller closes. Raises OSError without enough memory; the channel is then unusable.
+        """
         places: list[tuple[int, int]] = []
         in_frame: list[memoryview] = []
         descriptors: list[int] = []
@@ -107,8 +112,10 @@ class Loans:
     def receive(
         self, notes: Notes, in_frame: memoryview, descriptors: Sequence[int]
     ) -> list[memoryview]:
-        """The parts of a frame, which stay when its descriptors are closed. Raises ValueError if
-        the notes do not fit, OSError if memory cannot be mapped."""
+        """Return the parts of a received frame. They stay valid after the descriptors are closed.
+
+        Raises ValueError if the notes are invalid, OSError if memory cannot be mapped.
+        """
         parts = []
         unused = iter(descriptors)
         try:
@@ -131,12 +138,13 @@ class Loans:
         return parts
 
     def close(self) -> None:
-        """The other process has ended: all loans are over. Views of its segments stay valid."""
+        """End all loans, because the other process has ended. Views of its segments stay valid."""
         self._known = {}
         self._lent = {}
         self._mapped = {}
 
     def _place(self, part: memoryview) -> int:
+        """Decide how a part travels: IN_FRAME, GIVEN, FIRST_LENT, LENT or SHOWN."""
         if part.nbytes < SHARED_BYTES:
             return IN_FRAME
         if (segment := segment_of(part)) is None or not segment.is_lent:
@@ -148,6 +156,7 @@ class Loans:
         return FIRST_LENT if len(self._known) < MAX_MAPPED else GIVEN
 
     def _shared_part(self, place: int, number: int, descriptors: Iterator[int]) -> memoryview:
+        """Return a view of a received part that is in shared memory."""
         if place == SHOWN:
             return self._lent[number][-1]
         if place == GIVEN:

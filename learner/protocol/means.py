@@ -1,12 +1,16 @@
-"""The learner's commands for `average`: the arithmetic of a group sum without a model. No torch.
+"""The commands by which the daemon lets a learner process average tensors over a group of peers.
 
-In a group of n members, each cuts its values into n *shares*. Member j averages the j-th share of
-all members. The result is its *slice*, and the n slices together are the mean.
+They serve the feature `average`, which averages any tensors and needs no model. This module does
+not import torch.
 
-    CheckValues, MaskValues (only with masks), ReduceShares, OpenMean
+The method is a reduce-scatter followed by an all-gather. In a group of n members, each member cuts
+its values into n *shares*. Member j averages the j-th share of all members. The result is its
+*slice*, and the n slices together are the mean. With secure aggregation, members first add random
+*masks* that cancel in the sum. The commands come in this order: CheckValues, MaskValues (only with
+masks), ReduceShares, OpenMean.
 
-The *values* are a caller's tensors in a row, widest type first, and then PADDING_BYTES zeros. So a
-cut at a multiple of 8 bytes divides no number, and unmasked shares are views of the values.
+The *values* are the caller's tensors concatenated, widest type first, and then PADDING_BYTES zeros.
+So a cut at a multiple of 8 bytes divides no number, and unmasked shares are views of the values.
 
 The learner keeps nothing between these commands, so several averages can use one process. Each
 command is answered by MeanStepDone.
@@ -40,7 +44,8 @@ MAX_INTEGER = 2**53  # float64 has all integers up to this one
 # For each type of float, the bits of its last byte that are set in every NaN and infinity.
 EXPONENT_BITS = {"F64": 0x7F, "F32": 0x7F, "BF16": 0x7F, "F16": 0x7C}
 
-Runs = tuple[tuple[str, int], ...]  # the types in the values, each with its number of items
+# The layout of the values: (type, number of items) for each stretch of one type, in order.
+Runs = tuple[tuple[str, int], ...]
 
 
 def values_bytes(runs: Runs) -> int:
@@ -52,6 +57,7 @@ def slice_bytes(runs: Runs, members: int, *, is_masked: bool) -> int:
     """Return the size of each share and each slice. A masked number has 32 bits."""
     if is_masked:
         return sums.slice_bytes(4 * sum(count for _, count in runs), members)
+    # Divide by the number of members, and round up to a multiple of 8 bytes.
     return 8 * -(-values_bytes(runs) // (8 * members))
 
 
@@ -69,26 +75,31 @@ class MaskValues:
     reply's payload has a share for each member."""
 
     runs: Runs
-    group: tuple[Term, ...]
+    group: tuple[Term, ...]  # all members, with their public keys and weights
     secret: bytes
-    context: bytes
+    context: bytes  # identifies this sum; the masks depend on it
 
 
 @dataclass(frozen=True, slots=True)
 class ReduceShares:
-    """Compute the slice of the member at `place`. Payload: its values or all its masked shares, and
-    then a share of each other member. The reply's `invalid` is the place of a bad share."""
+    """Compute this peer's slice.
+
+    Payload: this peer's values (or all its masked shares), and then one share from each other
+    member. The reply's `invalid` is the index of a member whose share is bad.
+    """
 
     runs: Runs
     group: tuple[Term, ...]
     is_masked: bool
-    place: int
+    place: int  # this peer's index in the group
 
 
 @dataclass(frozen=True, slots=True)
 class OpenMean:
-    """Check all members' slices. The reply's `invalid` is the place of a bad one. With masks, its
-    payload is the mean. Without masks, the slices are the mean already."""
+    """Check the slices of all members. The reply's `invalid` is the index of a bad slice.
+
+    With masks, the reply's payload is the mean. Without masks, the slices are the mean already.
+    """
 
     runs: Runs
     group: tuple[Term, ...]
@@ -97,11 +108,12 @@ class OpenMean:
 
 @dataclass(frozen=True, slots=True)
 class MeanStepDone:
-    """`problem` says why a masked sum cannot be completed. `exponents` answer CheckValues with
-    masks: no float reaches 2 to the power of the first, and no integer 2 to that of the second."""
+    """The reply to each command of this module."""
 
-    invalid: int | None = None
-    problem: str = ""
+    invalid: int | None = None  # where the data are bad (see each command); None if all are valid
+    problem: str = ""  # why a masked sum cannot be completed; '' if it can
+    # The answer to CheckValues with masks: all floats are below 2**exponents[0] in magnitude, and
+    # all integers are below 2**exponents[1].
     exponents: tuple[int, int] = (0, 0)
 
 

@@ -144,17 +144,16 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Working:
-    """A progress report. The learner has done `done` of the `steps` batches of round `round`, and
-    waits for GoOn. If it waits for a training script, `no_script` says why.
+    """A progress report during long work. The learner then waits for GoOn.
 
-    Before Configured, it has computed the features of `done` of `steps` records, and needs `left_s`
-    seconds for the others.
+    Before Configured, the learner may be computing the features of records with a pretrained model.
+    Then `done` and `steps` count records, and `left_s` estimates the remaining seconds.
     """
 
-    round: int
-    done: int
-    steps: int
-    no_script: str = ""
+    round: int  # the round that is being trained
+    done: int  # the batches that are done so far
+    steps: int  # the batches of the whole round
+    no_script: str = ""  # if the learner waits for a training script: the reason; else ''
     left_s: float | None = None
 
 
@@ -167,8 +166,8 @@ class GoOn:
 class Failed:
     """The command failed and changed nothing. A traceback, if any, is in the learner's log."""
 
-    # Data, model, job, disk, layout, checkpoint, script or bug. Or anew, if a new learner can go on
-    # from the checkpoint.
+    # What failed: 'data', 'model', 'job', 'disk', 'layout', 'checkpoint', 'script', 'library' or
+    # 'bug'. The kind 'anew' asks for a new learner, which can continue from the checkpoint.
     kind: str
     message: OwnerMessage  # tells the owner what to do
     told: str = ""  # the reason code for other peers (`learner.job.reasons`)

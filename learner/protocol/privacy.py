@@ -1,4 +1,11 @@
-"""The learner's commands for differential privacy, and for the membership inference attack."""
+"""Commands about privacy that the daemon sends to its learner process, and the replies to them.
+
+PlanPrivacy and CountPrivacy serve a *private job*, which trains with differential privacy (DP-SGD).
+There, *noise* is the noise multiplier: a standard deviation relative to the clipping norm. *Rate*
+is the sampling rate: the probability that a record is in a step's batch.
+
+Attack measures what the model leaks, by a membership inference attack.
+"""
 
 from __future__ import annotations
 
@@ -10,64 +17,63 @@ from gossipd.messages import Message as OwnerMessage
 
 @dataclass(frozen=True, slots=True)
 class PlanPrivacy:
-    """Choose the noise of a private job's steps from round `round` on. Answered by PrivacyPlanned.
-
-    `taken` are the private steps on this peer's data so far: whether of this run, the noise, the
-    rate, and their number. `epsilon` and `delta` are the owner's limit over all jobs; with
-    `epsilon` 0 there is none. `declared` is an ε that this run has spent besides.
+    """Choose the noise of a private job's steps from round `round` on. Answered by
+    PrivacyPlanned.
     """
 
     round: int
+    # The private steps that have used this peer's data so far. Each entry is (whether the steps
+    # belong to this run, noise, rate, number of steps).
     taken: tuple[tuple[bool, float, float, int], ...]
-    epsilon: float
-    delta: float
-    declared: float = 0.0
+    epsilon: float  # the owner's limit over all jobs; 0 for no limit
+    delta: float  # the δ of that limit
+    declared: float = 0.0  # an ε that this run has spent in addition to the steps in `taken`
 
 
 @dataclass(frozen=True, slots=True)
 class PrivacyPlanned:
-    """The plan for private training. `noise` is a standard deviation, relative to the clipping
-    norm. `rate` is the probability of a record to be in a step. A round has `steps` steps, and the
-    limits allow `rounds` more rounds. If that is 0 although no ε was spent, `reason` tells the
-    owner why."""
+    """The reply to PlanPrivacy."""
 
     noise: float
     rate: float
-    steps: int
-    rounds: int
-    reason: OwnerMessage = NO_MESSAGE
+    steps: int  # the number of steps in a round
+    rounds: int  # how many more rounds the privacy limits allow
+    reason: OwnerMessage = NO_MESSAGE  # for the owner, if `rounds` is 0 although no ε was spent
 
 
 @dataclass(frozen=True, slots=True)
 class CountPrivacy:
-    """The ε of `steps` (noise, rate, number) at the job's δ. Answered by PrivacyCounted."""
+    """Compute the ε that some steps spend, at the job's δ. Answered by PrivacyCounted."""
 
-    steps: tuple[tuple[float, float, int], ...]
+    steps: tuple[tuple[float, float, int], ...]  # each entry is (noise, rate, number of steps)
 
 
 @dataclass(frozen=True, slots=True)
 class PrivacyCounted:
-    """See CountPrivacy."""
+    """The reply to CountPrivacy."""
 
     epsilon: float
 
 
 @dataclass(frozen=True, slots=True)
 class Attack:
-    """Run a membership inference attack on this peer's own model, to measure what it leaks. It is
-    sent twice: when the round's message is ready, and after the mixing (`is_mixed`). Answered by
-    Attacked."""
+    """Run a membership inference attack on this peer's own model. Answered by Attacked.
 
-    is_mixed: bool = False
+    The daemon sends this command twice in a round, because the attack compares two models: the
+    model that the peer sends, and the model after averaging with the neighbours (*mixing*).
+    """
+
+    is_mixed: bool = False  # false before the mixing, true after it
 
 
 @dataclass(frozen=True, slots=True)
 class Attacked:
-    """After the mixing, as in `learner.privacy.meter.Guesses`; `right` is None before it, and if
-    there is nothing to compare."""
+    """The reply to Attack (see `learner.privacy.meter`)."""
 
+    # The attack's AUC: how often it tells a training record from a held-out record. 0.5 is blind
+    # guessing. None before the mixing, and if there is nothing to compare.
     right: float | None = None
-    error: float = 0.0
-    members: int = 0
-    others: int = 0
-    messages: int = 0
+    error: float = 0.0  # the standard error of the AUC
+    members: int = 0  # the number of training records in the attack
+    others: int = 0  # the number of held-out records in the attack
+    messages: int = 0  # how many of this peer's messages the attack has seen

@@ -1,30 +1,34 @@
-"""The messages that compare a site's records with those behind its earlier totals.
+"""The messages that compare a site's current records with the records behind its earlier totals.
 
-If two totals differ by only a few records, their difference reveals those records. The daemon uses
-these messages to find that out before it shares a new total.
+A *site* is a data owner in a study, such as a hospital. A *total* is a sum over records from which
+the study's statistics are computed. If two totals differ by only a few records, their difference
+reveals those records. So before the daemon shares a new total, it asks its learner process for this
+comparison.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-# Table 1 has sums and sums of squares, from which the values of two records follow.
+# Table 1, which describes the patients, has sums and sums of squares. From these two equations, the
+# values of up to two records can be solved.
 MAX_SOLVABLE = 2
 
 
 @dataclass(frozen=True, slots=True)
 class NearTotal:
-    """A new total whose records differ from an earlier total's by only a few. The texts are for the
-    owner."""
+    """Describes a new total that covers almost the same records as an earlier total. The texts are
+    shown to the owner.
+    """
 
     records: int  # how many records differ
     subset: str  # describes the records that the total covers
-    earlier_subset: str
-    column: str = ""  # '' if the subset itself differs
-    earlier_column: str = ""
-    value: str = ""  # of the `column`, if the total counts it
+    earlier_subset: str  # the same for the earlier total
+    column: str = ""  # the column that the total is about; '' if the subset itself differs
+    earlier_column: str = ""  # the same for the earlier total
+    value: str = ""  # the value of `column` that the total counts, if it counts one
     shows: tuple[str, ...] = ()  # the columns in which the difference reveals those records' values
-    counts_new_records: bool = False  # whether they are all new, and the total only counts them
+    counts_new_records: bool = False  # true if these records are all new and are only counted
 
     def rank(self) -> tuple[bool, bool, int, int]:
         """Return a key by which the difference that reveals most is the smallest."""
@@ -33,13 +37,14 @@ class NearTotal:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """How a site's records and totals differ from earlier ones. A corrected record is both `new`
-    and `gone`. `is_same_source` if most records of the smaller table are in both."""
+    """How a site's records and totals differ from an earlier state. A corrected record counts both
+    as new and as gone.
+    """
 
-    new: int = 0
-    gone: int = 0
-    is_same_source: bool = True
-    near: NearTotal | None = None
+    new: int = 0  # the number of records that were added
+    gone: int = 0  # the number of records that were removed
+    is_same_source: bool = True  # whether most records of the smaller table are in both tables
+    near: NearTotal | None = None  # a total that would reveal a few records; None if none would
 
     @property
     def records(self) -> int:
@@ -49,21 +54,22 @@ class Difference:
 
 @dataclass(frozen=True, slots=True)
 class CompareRecords:
-    """Compare the records with earlier states, after Configure or ReadRows. Answered by
+    """Compare the records with earlier states of them, after Configure or ReadRows. Answered by
     RecordsCompared.
 
-    Payload: the two files of each earlier RecordsCompared, concatenated, with these sizes.
+    Payload: for each earlier state, the two files of hashes from its RecordsCompared, concatenated.
     """
 
-    sizes_bytes: tuple[tuple[int, ...], ...]
-    least_records: int  # the owner's threshold
+    sizes_bytes: tuple[tuple[int, ...], ...]  # the sizes of those files, for each state
+    least_records: int  # the fewest records on which the owner lets a shared number rest
 
 
 @dataclass(frozen=True, slots=True)
 class RecordsCompared:
-    """The difference to each earlier state of the records, None if that is damaged. Payload: the
-    hashes of the records now, which `digest` names: `rows_bytes` of rows, and then the cells'."""
+    """The reply to CompareRecords. Payload: two files with hashes of the current records, first of
+    the rows and then of the cells.
+    """
 
-    digest: str
-    differences: tuple[Difference | None, ...]
-    rows_bytes: int
+    digest: str  # identifies the current state of the records
+    differences: tuple[Difference | None, ...]  # for each earlier state; None if it is damaged
+    rows_bytes: int  # the size of the first file

@@ -1,4 +1,19 @@
-"""The learner's commands within a round: local steps, then mixing with the neighbours' models."""
+"""The commands that the daemon sends to its learner process in a round, and the replies to them.
+
+In a round, RunLocal takes the local training steps and returns this peer's *message*, usually its
+model. The daemon exchanges messages with the neighbours. Mix then replaces the model by a weighted
+average (*mixing*). `values` is the length of a message, and a *payload* is the raw bytes that
+travel beside a command's fields.
+
+Further terms:
+- a *script* is the owner's own training program, which can take the steps in place of the learner;
+- the *guard* discards steps that would wreck the model;
+- a *plan* adapts a script's exchanges to a slow network. It compresses messages, merges several
+  rounds into one exchange (the *span*), and lets the script train during the exchange (*overlap*);
+- a compressed message has only *changes*. They refer either to a *base*, which follows from the
+  *joint model* that all peers have in common, or to a *copy* of the sender's model that the
+  receiver keeps.
+"""
 
 from __future__ import annotations
 
@@ -22,39 +37,43 @@ class RunLocal:
     # (`learner.job.sizes`).
     records: int = 0
     sites: int = 0
-    # With training.round_s: as how many steps the round counts; 0 if unknown.
+    # With training.round_s, peers take different numbers of steps, and each scales its change as if
+    # it had taken this number. 0 if the number is not known.
     effective_steps: int = 0
-    is_planned: bool = False  # if so, LocalDone has no payload, and Encode follows
-    span: int = 1  # with a plan: a script takes the steps of so many rounds, ending with `round`
+    is_planned: bool = False  # true with a plan; then LocalDone has no payload, and Encode follows
+    span: int = 1  # with a plan: the script takes the steps of this many rounds, up to `round`
     overlap: int = 0  # with a plan: the steps that a script takes during the exchange
 
 
 @dataclass(frozen=True, slots=True)
 class LocalDone:
-    """The local work of a round is done.
+    """The reply to RunLocal: the local work of a round is done.
 
-    Payload: float32 [1 + len(lie_to), values], the message and then the forged ones. With
-    gossip.wire topk, it is the changes since the last message, or first the whole copy (see Mix).
-    Async jobs have no payload here, because their message follows the mixing.
+    Payload: float32 [1 + len(lie_to), values], the true message and then an attacker's forged
+    messages. With gossip.wire topk, the payload is the changes since the last message, or at first
+    the whole copy (see Mix). Async jobs have no payload here, because their message follows the
+    mixing.
     """
 
     round: int
     loss: float | None  # the mean training loss; None without training
-    steps: int  # without those that the guard has held back
-    seconds: float  # without the pauses
+    steps: int  # the number of steps, without the steps that the guard has discarded
+    seconds: float  # the working time, without pauses for other commands
     # The metrics that a training script reported.
     figures: dict[str, float] = field(default_factory=dict)
     ended: bool = False  # whether the script trains no further, so that later rounds only mix
     samples: int = 0  # a script's current number of training records; 0 for other trainers
-    effective_steps: int = 0  # with training.round_s: as how many steps the round counts
-    scale: float = 1.0  # the factor by which the change was multiplied for that
+    # With training.round_s: the number of steps that the change is scaled to.
+    effective_steps: int = 0
+    scale: float = 1.0  # the factor of that scaling
     outlier: OwnerMessage = NO_MESSAGE  # a warning of `training.guard`, for the owner
     can_evaluate: bool = True  # False for a script without `evaluate`
     steps_s: float = 0.0  # a script's seconds in all steps
     step_s: float = 0.0  # a script's seconds in a typical step
     follows_plan: bool = False  # whether the script supports plans with a span or an overlap
-    base: str = ""  # as in Mixed
-    copy_names: dict[str, str] = field(default_factory=dict)  # as in Mixed
+    base: str = ""  # the digest of the base of the next changes; '' without a joint model
+    # The names of the kept copies, by sender.
+    copy_names: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,8 +81,8 @@ class Encode:
     """Encode the message of a planned round. Answered by Encoded."""
 
     round: int
-    # Send changes of the joint model with about so many bits for each weight. With 0, send the
-    # whole message.
+    # Send changes of the joint model, with about this many bits for each weight. With 0, send the
+    # uncompressed message.
     bits: float = 0.0
     is_last: bool = False  # whether it is the run's last message
     # If set, send changes of this peer's copy with that name (`learner.exchange.neighbour_copies`).
@@ -72,9 +91,9 @@ class Encode:
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """Payload: the message. It has changes of the `base` with this digest, or is whole for ''."""
+    """The reply to Encode. Payload: the message."""
 
-    base: str
+    base: str  # the digest of the base to which the changes refer; '' for an uncompressed message
     seconds: float
 
 
@@ -92,46 +111,46 @@ class RanAhead:
 
 @dataclass(frozen=True, slots=True)
 class Mix:
-    """Mix round `round`. Payload: float32 [len(weights) + added, values].
+    """Average this peer's message with the neighbours' messages, and update the model.
 
-    `own_weight` plus the sum of `weights` is 1. In async jobs, each message was exchanged for an
-    earlier one of this peer; these follow them, as many again. The last `added`
-    vectors are steps that are added without a weight (`exchange.older_pairs`). Answered by Mixed;
-    in async jobs with the new message, as in LocalDone. `senders` are the peers of `weights`, for
-    attackers and copies. In sync jobs, further `sizes` are earlier messages of this peer. Those of
-    the last senders, which are idle, are compared with them, and their weights are outside the sum.
-
-    With gossip.wire topk, the payload has `sizes` bytes from each sender: its whole copy (float32
-    [values] and the last changes), or the changes of the last rounds, `message_bytes` each. The
-    learner keeps the other neighbours' copies that are in `copies`.
-
-    `counts`: the round is complete. Otherwise this peer is cut off from the others, and does the
-    round's work again. `judged`: the sender whose message a following Judge is about.
-
-    With an `own_place`, the mean is the next joint model (`learner.exchange.joint_model`). All
-    messages then have the form of this peer's, which comes at that index among the senders. With
-    `bases`, the learner keeps copies of its neighbours' weights: each message has changes of the
-    copy of that name, or is whole for ''.
+    Payload: float32 [len(weights) + added, values]. Answered by Mixed. Three cases differ:
+    - In async jobs, each received message was exchanged for an earlier message of this peer. These
+      own messages follow the received messages in the payload, in equal number. The reply's payload
+      is this peer's new message, as in LocalDone.
+    - In sync jobs, `sizes` may have further entries, for earlier messages of this peer. The
+      messages of the last senders, which are idle, are compared with these earlier messages. The
+      weights of idle senders are not part of the sum of 1.
+    - With gossip.wire topk, each sender's part of the payload is either its whole copy (float32
+      [values] and the last changes), or the changes of the last rounds, `message_bytes` each.
     """
 
     round: int
-    own_weight: float
-    weights: tuple[float, ...]
+    own_weight: float  # the weight of this peer's message; with all `weights`, the sum is 1
+    weights: tuple[float, ...]  # one for each received message
+    # The number of vectors at the end of the payload that are added to the model without a weight
+    # (`exchange.older_pairs`).
     added: int = 0
+    # The peer behind each weight; needed for attackers and for copies.
     senders: tuple[str, ...] = ()
-    sizes: tuple[int, ...] = ()
-    copies: tuple[str, ...] = ()
+    sizes: tuple[int, ...] = ()  # the size of each message in the payload, in bytes
+    copies: tuple[str, ...] = ()  # with gossip.wire topk: other neighbours whose copies stay kept
+    # True if the round is complete. False if this peer is cut off from the others, and will do the
+    # round's work again.
     counts: bool = True
-    judged: str = ""
+    judged: str = ""  # the sender whose message a following Judge is about; '' for none
+    # If set, the mean is the next joint model (`learner.exchange.joint_model`). All messages then
+    # have the same form as this peer's message, which is inserted at this index among the senders.
     own_place: int | None = None
+    # If set, the learner keeps copies of its neighbours' weights. For each message, this names the
+    # copy to which its changes refer, or has '' for an uncompressed message.
     bases: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Mixed:
-    """`round` rounds are complete. The *inbox* is the vectors in the payload of Mix."""
+    """The reply to Mix. The *inbox* is the vectors in the payload of Mix."""
 
-    round: int
+    round: int  # the number of completed rounds
     loss: float | None  # the mean training loss of steps after the mixing; None without any
     change: float | None  # the model's relative change in this round; None unless the job needs it
     seconds: float
@@ -150,17 +169,18 @@ class Mixed:
 @dataclass(frozen=True, slots=True)
 class Meet:
     """Complete an exchange with a neighbour that took several rounds: x ← x + (theirs − mine) / 2.
-    Payload: float32 [2, values], this peer's message and the neighbour's. With gossip.wire topk,
-    these are whole copies, and the learner keeps that of `peer`, of `round`. `share` replaces the
-    half, unless the algorithm is a class from outside. Answered by Met."""
 
-    peer: str = ""
-    round: int = 0
-    share: float = 0.5
+    Payload: float32 [2, values], this peer's message and the neighbour's message. With gossip.wire
+    topk, both are whole copies, and the learner keeps the neighbour's copy. Answered by Met.
+    """
+
+    peer: str = ""  # the neighbour
+    round: int = 0  # the round of the neighbour's copy
+    share: float = 0.5  # replaces the factor 1/2, unless the algorithm is a user's own class
 
 
 @dataclass(frozen=True, slots=True)
 class Met:
-    """`rejected`: a message had NaN or infinity, and the model did not change."""
+    """The reply to Meet."""
 
-    rejected: bool
+    rejected: bool  # true if a message had NaN or infinity, so that the model did not change

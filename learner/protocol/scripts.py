@@ -1,4 +1,8 @@
-"""The learner's commands for a job that the owner's training script trains."""
+"""Commands that the daemon sends to its learner process about a training script, and the replies.
+
+A *training script* is the owner's own PyTorch program. It *attaches* (connects) to the learner, and
+takes the local steps in place of the built-in trainer.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +36,7 @@ class TellScript:
 
 @dataclass(frozen=True, slots=True)
 class ScriptTold:
-    """The script has been told. After the word '', `is_attached` says whether there is one, and
-    `optimizer` has the settings of its optimizers."""
+    """The reply to TellScript. Its fields are filled in only for the word ''."""
 
-    is_attached: bool = False
-    optimizer: dict[str, str] = field(default_factory=dict)
+    is_attached: bool = False  # whether a script is attached
+    optimizer: dict[str, str] = field(default_factory=dict)  # the settings of its optimizers

@@ -38,28 +38,31 @@ _numbers = itertools.count(1)
 
 @dataclass(slots=True, eq=False)
 class Segment:
-    """Shared memory that is mapped in this process. It has no `descriptor` if the other process
-    owns it, or if it is closed."""
+    """A block of shared memory that is mapped in this process."""
 
     memory: mmap.mmap
-    descriptor: int | None = None
+    descriptor: int | None = None  # None if the other process owns the segment, or if it is closed
     number: int = field(default_factory=lambda: next(_numbers))  # unique in its own process
-    is_lent: bool = True  # else the other process gets it for good (`copy_to_give`)
+    is_lent: bool = True  # false if the other process gets the segment for good (`copy_to_give`)
 
 
 class Lease:
-    """The use of a segment: it ends with the last view of the memory."""
+    """Marks a buffer as one use of a segment. The use ends when the last view of the buffer is
+    gone.
+    """
 
     segment: Segment
 
 
 class Pool:
-    """Segments for messages: in the daemon those that neighbours send, in the learner its own.
-    While it is open, it keeps unused ones, and keeps them mapped: to map memory again takes as long
-    as to receive the data. So it has no more segments than were in use at the same time."""
+    """Reuses segments for messages: received messages in the daemon, own messages in the learner.
+
+    While the pool is open, it keeps unused segments mapped, because mapping memory again takes as
+    long as receiving the data. It never has more segments than were in use at the same time.
+    """
 
     def __init__(self) -> None:
-        self._free: list[Segment] = []  # the last one was used last
+        self._free: list[Segment] = []  # the most recently used segment is last
         self._users = 0
 
     @contextmanager
@@ -74,18 +77,18 @@ class Pool:
                 _close(self._free.pop())
 
     def allocate(self, size_bytes: int) -> memoryview:
-        """Writable memory, which may hold old data. Raises OSError without enough memory."""
+        """Return writable memory, which may hold old data. Raises OSError without enough memory."""
         if size_bytes < SHARED_BYTES:
             return memoryview(bytearray(size_bytes))
         for place in reversed(range(len(self._free))):
             if len(self._free[place].memory) == size_bytes:
                 return lease(self._free.pop(place), self._take_back)
-        if self._free:  # of another size, which is no longer used
+        if self._free:  # the free segments have other sizes, so drop the oldest
             _discard(self._free.pop(0))
         return lease(map_segment(new_segment(size_bytes), size_bytes), self._take_back)
 
     def copy(self, data: memoryview) -> memoryview:
-        """These bytes in memory of the pool. Raises OSError without enough memory."""
+        """Copy these bytes into memory of the pool. Raises OSError without enough memory."""
         memory = self.allocate(len(data))
         memory[:] = data
         return memory
@@ -107,8 +110,9 @@ class Pools:
 
     @contextmanager
     def new(self, run: Callable[[], str]) -> Iterator[Pool]:
-        """The pool for one learner, which gets the data of its current `run` until this block ends.
-        All its runs are of one job."""
+        """Yield a new pool for one learner. Until the block ends, `allocate` uses this pool for the
+        run whose name `run()` returns. All runs of one learner belong to the same job.
+        """
         entry = run, Pool()
         self._pools.append(entry)
         try:
@@ -146,21 +150,22 @@ def map_segment(descriptor: int, size_bytes: int) -> Segment:
 
 
 def _close(segment: Segment) -> None:
-    """The memory is freed as soon as no process refers to a mapping."""
+    """Close a segment's descriptor. The memory is freed once no process maps it any more."""
     assert segment.descriptor is not None
     os.close(segment.descriptor)
     segment.descriptor = None
 
 
 def _discard(segment: Segment) -> None:
-    """Free the pages at once: an idle learner hears only with its next command that the segment is
-    closed."""
+    """Close a segment and free its pages at once. An idle learner would keep them mapped until its
+    next command tells it that the segment is closed.
+    """
     discard_contents(segment.memory)
     _close(segment)
 
 
 def lease(segment: Segment, end: Callable[[Segment], None]) -> memoryview:
-    """The memory of a segment. `end` is called when its last view is gone, in any thread."""
+    """Return a view of a segment. `end` is called, in any thread, when the last view is gone."""
     memory = _lease_type(len(segment.memory)).from_buffer(segment.memory)
     memory.segment = segment
     weakref.finalize(memory, end, segment).atexit = False
@@ -174,7 +179,7 @@ def _lease_type(size_bytes: int) -> Any:
 
 
 def segment_of(view: memoryview) -> Segment | None:
-    """The segment, if this is a view of all of one."""
+    """Return the segment behind a view, or None unless the view covers exactly one segment."""
     memory = view.obj
     if isinstance(memory, Lease) and view.nbytes == len(memory.segment.memory):
         return memory.segment

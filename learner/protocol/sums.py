@@ -1,20 +1,23 @@
-"""The learner's commands for a masked sum (`privacy.secure_aggregation`). No torch.
+"""The commands by which the daemon lets its learner process take part in secure aggregation.
 
-Each of n members masks its update and cuts it into n *shares*. Member j adds the j-th share of all
-members, where the masks cancel. The result is its *slice*, and the n slices together are the sum.
+With `privacy.secure_aggregation`, a group of peers adds up its model updates so that no peer sees
+another peer's update. The *joint model* is the result of the last sum, and is equal at all members.
+An *update* is a peer's trained model (the algorithm's message) minus the joint model. It never
+leaves the learner unmasked, so LocalDone has no payload.
 
-The *joint model* is the result of the last sum. An *update* is the algorithm's message minus the
-joint model. It never leaves the learner, so LocalDone has no payload. A round is:
-
-    RunLocal, OfferSum, Mask, AddShares, OpenSum, Mix(round, 1.0, (), counts=True)
+Each of n members adds random *masks* to its update, and cuts it into n *shares*. Member j adds the
+j-th share of all members, where the masks cancel. The result is its *slice*, and the n slices
+together are the sum. A round has these commands: RunLocal, OfferSum, Mask, AddShares, OpenSum, and
+`Mix(round, 1.0, (), counts=True)`.
 
 Rules kept here:
 - `Mix(round, 1.0, (), counts=False)` may follow at any point after RunLocal. It discards the update
   and returns to the joint model; the next RunLocal trains on new batches. Mix has no payload;
-- what other members have sent never gives Failed. It gives a `problem`, a sentence for the owner,
-  after which only that discarding Mix is left;
+- bad data from other members never cause the reply Failed. The reply has a `problem` instead, a
+  sentence for the owner. After a problem, only the discarding Mix is allowed;
 - Snapshot, Export and SaveCheckpoint give the joint model, also in the middle of a round. Meet,
-  OfferMerge, Merge, RunAhead and Import fail, and Judge has nothing to compare.
+  OfferMerge, Merge, RunAhead and Import fail, and Judge has nothing to compare;
+- this module does not import torch.
 """
 
 from __future__ import annotations
@@ -23,11 +26,12 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 KEY_BYTES = 32  # X25519, RFC 7748
-MAX_WEIGHT = 2**40  # the minimum is 1
+MAX_WEIGHT = 2**40  # the largest weight of a member in a sum; the smallest is 1
 # An update of zeros has the minimum exponent. Up to the maximum, no sum can overflow a float32.
 MIN_EXPONENT = -64
 MAX_EXPONENT = 64
-CHECK_BYTES = 32  # eight zeros of 32 bits end each slice: masks that do not cancel show there
+# Each slice ends with eight zeros of 32 bits. If the masks do not cancel, these are not zero.
+CHECK_BYTES = 32
 
 
 def slice_bytes(message_bytes: int, members: int) -> int:
@@ -37,17 +41,19 @@ def slice_bytes(message_bytes: int, members: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """A member of a sum: its id, its `key` and `exponents` (see SumOffered), and its weight."""
+    """What the group knows about one member of a sum."""
 
-    member: str
-    key: bytes
-    weight: float
-    exponents: tuple[int, ...]
+    member: str  # the member's id
+    key: bytes  # its public key for this update
+    weight: float  # its weight in the mean
+    exponents: tuple[int, ...]  # bounds on the size of its update (see SumOffered)
 
 
 @dataclass(frozen=True, slots=True)
 class DescribeJoint:
-    """Name the joint model, between two rounds or during one. Answered by JointDescribed."""
+    """Return the digest of the joint model, between two rounds or during a round. Answered by
+    JointDescribed.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +67,9 @@ class JointDescribed:
 
 @dataclass(frozen=True, slots=True)
 class OfferSum:
-    """After RunLocal, say what the others need to know of the update. Answered by SumOffered; asked
-    again, it gives the same key."""
+    """After RunLocal, return what the other members need to know about this peer's update. Answered
+    by SumOffered. A repeated command gives the same key.
+    """
 
     round: int
 
@@ -76,12 +83,12 @@ class SumOffered:
     # buffers, and with scaffold one for the gradients.
     exponents: tuple[int, ...]
     digest: str  # of the joint model
-    # Whether the update comes from steps on this peer's records. The empty update of a resting peer
-    # or an ended script hides no other member's.
+    # Whether the update comes from steps on this peer's records. A resting peer or an ended script
+    # has an empty update, which does not help to hide the other members' updates.
     counts: bool
     # For the owner: why training the round again would give about the same update. Else ''.
     repeats: str = ""
-    is_held_back: bool = False  # it does not count, but training the round again may help
+    is_held_back: bool = False  # true if the update does not count, but training again may help
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,40 +109,45 @@ class Mask:
 
 @dataclass(frozen=True, slots=True)
 class Masked:
-    """Payload: a share of `slice_bytes` for each member of the group, in its order, this peer's own
-    among them. None after a `problem`: a term is invalid, or nearly the same update was in a sum of
-    other members."""
+    """The reply to Mask. Payload: one share of `slice_bytes` for each member, in the group's order
+    and including this peer. There is no payload if there is a problem.
+    """
 
+    # Set if a term is invalid, or if nearly the same update was already in a sum with other
+    # members.
     problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class AddShares:
-    """Add the shares of this peer's slice. Payload: those of the other members, in the group's
-    order. Answered by SharesAdded."""
+    """Add up the shares of this peer's slice. Payload: the other members' shares, in the group's
+    order. Answered by SharesAdded.
+    """
 
     round: int
 
 
 @dataclass(frozen=True, slots=True)
 class SharesAdded:
-    """Payload: this peer's slice of the sum, `slice_bytes`. None after a `problem`: the masks do
-    not cancel, or a share has another size."""
+    """The reply to AddShares. Payload: this peer's slice of the sum, unless there is a problem."""
 
-    problem: str = ""
+    problem: str = ""  # set if the masks do not cancel, or if a share has a wrong size
 
 
 @dataclass(frozen=True, slots=True)
 class OpenSum:
-    """Check the slices, and keep them for the Mix that follows. Payload: those of the other
-    members, in the group's order. The model does not change yet. Answered by SumOpened."""
+    """Check the slices, and keep them for the Mix that follows. Payload: the other members' slices,
+    in the group's order. The model does not change yet. Answered by SumOpened.
+    """
 
     round: int
 
 
 @dataclass(frozen=True, slots=True)
 class SumOpened:
-    """Without a `problem`, a Mix that counts makes the next joint model."""
+    """The reply to OpenSum. If there is no problem, a Mix with `counts=True` makes the sum the next
+    joint model.
+    """
 
     problem: str = ""
 

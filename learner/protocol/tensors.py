@@ -19,11 +19,11 @@ from gossipd.script import frozen
 
 # 100,000 tensors take about 5 MB.
 MAX_BYTES = 16 << 20
-MAX_LISTED = 5
-MAX_NAME = 80
+MAX_LISTED = 5  # the most differences that a message lists
+MAX_NAME = 80  # the most characters of a name or a value in that message
 # The prefix of optional facts, which a script's model may lack, such as its labels.
 OPTIONAL = "the model's "
-# A fact takes 18 characters of a `meaning`.
+# Limits of a `meaning`: the number of optional facts, and its characters. A fact takes 18.
 MAX_OPTIONAL = 24
 MAX_MEANING = 512
 
@@ -33,23 +33,24 @@ Facts = Mapping[str, Sequence[str]]
 
 
 def encode(tensors: Iterable[tuple[str, Sequence[int]]], facts: Facts | None = None) -> bytes:
-    """The tensors and the facts as JSON, in their order."""
+    """Encode the facts and the tensors' shapes as JSON, keeping their order."""
     known = [[name, list(words)] for name, words in (facts or {}).items() if words]
     return json.dumps([*known, *([name, list(shape)] for name, shape in tensors)]).encode()
 
 
 def digest(facts: Facts) -> str:
-    """16 hex digits that are equal for equal facts, '' if there are none. Optional facts do not
-    count."""
+    """Hash the required facts to 16 hex digits. Return '' if there are no required facts."""
     known = {name: list(words) for name, words in facts.items() if words and not _is_optional(name)}
     return _hash(known) if known else ""
 
 
 def meaning(facts: Facts, marks: Sequence[str]) -> str:
-    """Return a word 'name=value', in hex digits, for each optional fact, and one for all others.
+    """Hash each optional fact separately, and all required facts together.
 
-    Return '' for a script that has neither optional facts nor `marks`, the hashes of its frozen
-    weights. The marks replace the samples of those weights, which include unused weights.
+    The result has words 'name=value' in hex digits, separated by spaces. `marks` are the hashes of
+    a script's frozen weights. The result is '' if there are neither optional facts nor marks. The
+    fact with samples of the frozen weights is left out: it includes unused weights, and the marks
+    replace it.
     """
     parts = {name: _hash(list(words)) for name, words in facts.items() if _is_optional(name)}
     if (parts or marks) and digest(facts):
@@ -89,30 +90,34 @@ def decode(data: bytes | bytearray | memoryview) -> Tensors:
 
 
 def differences(here: Tensors, there: Tensors, where: str) -> str:
-    """The first facts and tensors in which a model here differs from that at `where`. Raises
-    ValueError for marks of frozen weights that cannot be read."""
+    """Describe the first differences between this peer's model and another model, for the owner.
+
+    `where` names the other model's place, such as "in the run". Raises ValueError if the hashes of
+    frozen weights cannot be read.
+    """
     marks = [[*map(str, model.get(frozen.HASHES_PROPERTY, ()))] for model in (here, there)]
-    in_values = frozen.difference(marks[0], marks[1], where) if all(marks) else ""
+    frozen_difference = frozen.difference(marks[0], marks[1], where) if all(marks) else ""
     skipped = (
         {frozen.HASHES_PROPERTY, frozen.SAMPLES_PROPERTY}
         if all(marks)
         else {frozen.HASHES_PROPERTY}
     )
     skipped |= set(filter(_is_optional, here.keys() ^ there.keys()))
-    wrong = []
+    findings = []
     for name in dict.fromkeys([*there, *here]):
         own_shape = _shape(here, name)
         other_shape = _shape(there, name)
         if own_shape != other_shape and name not in skipped:
             own_shape, other_shape = _different_part(own_shape, other_shape)
-            wrong.append(f"{name[:MAX_NAME]} is {own_shape} here and {other_shape} {where}")
-    if in_values:
-        wrong.append(in_values)
-    more = f"; and {len(wrong) - MAX_LISTED} more" if len(wrong) > MAX_LISTED else ""
-    return "; ".join(wrong[:MAX_LISTED]) + more or "the tensors have another order or type"
+            findings.append(f"{name[:MAX_NAME]} is {own_shape} here and {other_shape} {where}")
+    if frozen_difference:
+        findings.append(frozen_difference)
+    more = f"; and {len(findings) - MAX_LISTED} more" if len(findings) > MAX_LISTED else ""
+    return "; ".join(findings[:MAX_LISTED]) + more or "the tensors have another order or type"
 
 
 def _shape(tensors: Tensors, name: str) -> str:
+    """Return a tensor's shape, or a fact's words, as text."""
     if name not in tensors:
         return "missing"
     words = [value for value in tensors[name] if isinstance(value, str)]

@@ -18,7 +18,7 @@ from typing import Any
 # The versions of the computation. Each has its own order and layout of totals, and its own keys in
 # the answer. So the sites use the newest version that all of them know.
 FIRST_TOTALS = 1  # release 0.3.0
-CHECKED_PARTS = 2  # 0.4.0: the sites agree on coarser totals if a site's part has few records
+CHECKED_PARTS = 2  # 0.4.0: the sites agree on coarser totals if one site adds few records
 FEWEST_WITHHELD = 3  # 0.5.0: only needed cells are withheld; bands; the median follow-up
 TOTALS_VERSION = FEWEST_WITHHELD
 
@@ -27,8 +27,9 @@ TOTALS_VERSION = FEWEST_WITHHELD
 class ReadRows:
     """Load the table of a job without a model. Replaces `Configure`. Answered by `RowsRead`."""
 
-    job: str
-    source: str
+    job: str  # the job as JSON
+    source: str  # this peer's data source
+    # The owner's settings for reading the table (`learner.job.columns.OwnTable`).
     own: dict[str, Any]
 
 
@@ -44,10 +45,12 @@ class Compute:
     The fields are those of `gossipd_study.statistics.computation.Group`.
     """
 
-    sites: tuple[str, ...]
+    sites: tuple[str, ...]  # the names of all sites, in the same order at every site
     own: int  # this site's index in `sites`
     least_records: int  # the fewest records on which a shared figure may rest
     version: int = TOTALS_VERSION
+    # For each earlier table of patient characteristics (*Table 1*) that this site has computed with
+    # other sites: its number of records, and then the number in each of its groups.
     earlier_tables: tuple[tuple[int, ...], ...] = ()
 
 

@@ -1,4 +1,12 @@
-"""The learner's commands that read or replace the whole model: for joining peers, and in files."""
+"""Commands that read or replace the whole model, and the replies to them.
+
+The daemon sends these commands to its *learner*, the process that holds the model. Snapshot and
+Bootstrap copy a model to a peer that joins a run. Export, Import and SaveCheckpoint use files. A
+message's *payload* is the raw bytes that travel beside its fields.
+
+A large model can be copied in several *fragments*, which are numbered from 1. `dimension` is the
+length of the whole model as a flat vector.
+"""
 
 from __future__ import annotations
 
@@ -8,62 +16,66 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Bootstrap:
-    """Replace the model by the weighted average of the payload and continue at `round`.
+    """Replace the model by the weighted average of other peers' models, and reset the optimizer.
 
-    Payload: float32 [len(weights), dimension], models only; `weights` are positive and need not
-    sum to 1. `earlier`: the rounds that they were trained in earlier runs. Resets the optimizer.
-    With `fragment` > 0, the payload has this fragment of the models, and the last one of them
-    `is_last`. Answered by Bootstrapped.
+    Payload: the models, float32 [len(weights), dimension], or one fragment of each model. Answered
+    by Bootstrapped.
     """
 
-    round: int
-    weights: tuple[float, ...]
-    earlier: int = 0
-    fragment: int = 0
-    is_last: bool = True
+    round: int  # the number of completed rounds, after which this peer continues
+    weights: tuple[float, ...]  # one positive weight for each model; the sum need not be 1
+    earlier: int = 0  # the number of rounds that trained these models in earlier runs
+    fragment: int = 0  # the fragment that is in the payload; 0 for whole models
+    is_last: bool = True  # true for the final fragment, which completes the model
 
 
 @dataclass(frozen=True, slots=True)
 class Bootstrapped:
-    """The averaged model's own held-out accuracy (a fraction) and loss, before any local step."""
+    """The reply to Bootstrap: the averaged model's metrics on this peer's held-out data, before any
+    local step.
+    """
 
     round: int
-    accuracy: float | None
-    test_loss: float | None
+    accuracy: float | None  # a fraction; None if it was not measured
+    test_loss: float | None  # None if it was not measured
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Return the current model. Answered by SnapshotTaken with payload float32 [dimension].
+    """Return the current model. Answered by SnapshotTaken, with the payload float32 [dimension]."""
 
-    With `fragment` > 0, the payload is that part of the model; parts that are requested one after
-    the other are of the same round. With `sent`, which needs gossip.wire topk, it is this peer's
-    public copy after the last message (see Mix), and the reply has that message's round.
-    """
-
+    # The fragment to return, or 0 for the whole model. Fragments that are requested one after the
+    # other all come from the same round.
     fragment: int = 0
+    # If true, return the model as the neighbours know it from this peer's last message (its *public
+    # copy*). Only jobs with gossip.wire topk keep such a copy.
     sent: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotTaken:
-    round: int
+    """The reply to Snapshot. Its payload is the model or the fragment."""
+
+    round: int  # the round of this model; for a public copy, the round of the last message
 
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """Write the current model to `path` as safetensors: as the last one, or as the best one if it
-    was `chosen_on` records (`model_figures`). Answered by Exported."""
+    """Write the current model to `path`, as a safetensors file. Answered by Exported."""
 
     path: str
+    # '' marks the file as the run's last model. Any other value marks it as the best model, and
+    # says which held-out records chose it (see `learner.metadata.model_figures`).
     chosen_on: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Exported:
+    """The reply to Export."""
+
     path: str
     size_bytes: int
-    figures: dict[str, Any] = field(default_factory=dict)  # of this model, if they are known
+    figures: dict[str, Any] = field(default_factory=dict)  # the model's metrics; {} if unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,46 +85,52 @@ class HashModel:
 
 @dataclass(frozen=True, slots=True)
 class ModelHashed:
-    """`sha256`: see `learner.metadata.model_hash`. `shared_sha256`: of the values that peers
-    exchange, without personal layers and counters. These are the `shared_ranges` of its vector."""
+    """The reply to HashModel."""
 
-    sha256: str
+    sha256: str  # the hash of all tensors (`learner.metadata.model_hash`)
+    # The hash of only the values that peers exchange. It leaves out counters, and personal layers,
+    # which each peer keeps to itself.
     shared_sha256: str
+    # Where the exchanged values are in the model's flat vector, as (start, stop).
     shared_ranges: tuple[tuple[int, int], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Import:
-    """Replace the model by that of the safetensors file `path`, a state_dict or a checkpoint. Keeps
-    the round and resets the optimizer. Answered by Imported."""
+    """Replace the model by the weights in the safetensors file `path`, which is a state_dict or a
+    checkpoint. This keeps the round and resets the optimizer. Answered by Imported.
+    """
 
     path: str
 
 
 @dataclass(frozen=True, slots=True)
 class Imported:
-    """The file's model on the held-out data, before any local step, and as in Configured how many
-    rounds count as `trained` from now on."""
+    """The reply to Import: the new model's metrics on the held-out data, before any local step."""
 
     path: str
-    round: int
-    trained: int
-    accuracy: float | None
-    test_loss: float | None
+    round: int  # the completed rounds of this run
+    trained: int  # the rounds that count as the model's training from now on, earlier runs included
+    accuracy: float | None  # a fraction; None if it was not measured
+    test_loss: float | None  # None if it was not measured
 
 
 @dataclass(frozen=True, slots=True)
 class SaveCheckpoint:
-    """Write a checkpoint, atomically. In the middle of a round, a resumed learner does the
-    remaining batches. Answered by CheckpointSaved or Failed('disk', …). `evaluates`: first, so that
-    the model's figures are known."""
+    """Write a checkpoint, atomically. Answered by CheckpointSaved or Failed('disk', …).
 
-    evaluates: bool = False
+    If the checkpoint is written in the middle of a round, a learner that resumes from it trains on
+    the remaining batches of that round.
+    """
+
+    evaluates: bool = False  # whether to evaluate first, so that the model's metrics are known
 
 
 @dataclass(frozen=True, slots=True)
 class CheckpointSaved:
+    """The reply to SaveCheckpoint."""
+
     path: str
     round: int
-    seconds: float
-    figures: dict[str, Any] = field(default_factory=dict)  # as in Exported
+    seconds: float  # how long the command took
+    figures: dict[str, Any] = field(default_factory=dict)  # the model's metrics; {} if unknown

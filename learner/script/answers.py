@@ -1,4 +1,8 @@
-"""Read the metrics and predictions that a training script sends."""
+"""Reads the metrics and predictions that a training script sends to the learner.
+
+A *training script* is the owner's own program, which trains and evaluates in another process. Its
+messages can hold anything, so this module limits them. They call metrics *figures*.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,9 @@ MAX_NAME_LENGTH = 60
 
 
 def finite_metrics(metrics: dict[str, float]) -> dict[str, float]:
-    """Keep a bounded number of finite values, which every reader of the metrics can use."""
+    """Keep the first MAX_METRICS finite metrics, and shorten their names. Later code can then store
+    and show them without further checks.
+    """
     kept = {
         name[:MAX_NAME_LENGTH]: value for name, value in metrics.items() if math.isfinite(value)
     }
@@ -23,11 +29,15 @@ def finite_metrics(metrics: dict[str, float]) -> dict[str, float]:
 
 
 def evaluation_of(answer: Message, task: Task) -> tuple[Evaluation, str]:
-    """Read the result of a script's `evaluate`. Also return why its outputs cannot be used, or
-    ''."""
+    """Convert a script's answer to the request `evaluate`.
+
+    Returns the evaluation, and a text that says why its predictions cannot be used ('' if they can,
+    or if it has sent none).
+    """
     metrics = finite_metrics(answer["figures"])
     evaluation = Evaluation(metrics.pop("accuracy", None), metrics.pop("loss", None), 0, metrics)
     if "predictions" not in answer:
+        # A lower bound on the number of records behind the script's own accuracy.
         counted = answer.get("counted")
         return replace(evaluation, counted=counted if type(counted) is int else 0), ""
     try:

@@ -1,8 +1,12 @@
 """Admits a training script to this learner, and keeps the script's copy of the model up to date.
 
-Scripts come and go during a run. This module checks each new one, and remembers which changes of
-the shared model the script has not received yet. `learner.script.trainer` gives the script its
-*turns*: the local steps between two exchanges.
+A *script* is the owner's own training program, in another process. It introduces itself with a
+*hello*, and gets a *welcome* with the descriptors of the *shared model*: the weights in shared
+memory. Scripts come and go during a run. This module checks each new script, and remembers which
+changes of the shared model the script has not loaded yet.
+
+The caller is `learner.script.trainer`, which gives the script its *turns*: the local steps between
+two exchanges. A model *grows* when a script trains more layers than before.
 """
 
 from __future__ import annotations
@@ -55,8 +59,9 @@ class AttachedScript:
         self._part = part
         self._run = run
         self._model_version = 0
-        self._replaces_model = True  # whether the script has to drop its own steps
-        self._finish_reason = ""  # once the job is finished
+        # Whether the script must drop its own steps when it loads the model.
+        self._replaces_model = True
+        self._finish_reason = ""  # set once the job is finished
         self._last_evaluation_problem = ""
         self.server = ScriptServer(
             path, self._greet, self._keep_archive, run=run.name, give_earlier=self._give_earlier
@@ -72,7 +77,7 @@ class AttachedScript:
         while not server.is_attached or not model.has_weights or model.growth is not None:
             server.serve()
             if not server.is_attached:
-                model.growth = None  # before the call, during which another script may attach
+                model.growth = None  # first, because another script may attach during `on_waiting`
                 refusal = server.refusal
                 on_waiting(
                     f"{NO_SCRIPT}; the last one was refused: {refusal}" if refusal else NO_SCRIPT
@@ -100,7 +105,7 @@ class AttachedScript:
         needs_weights = has_grown or not self._model.has_weights
         welcome = self._welcome(hello, self._run.name, self._model, needs_weights=needs_weights)
         descriptors = [memory.descriptors[name] for name in welcome.segment_names]
-        if has_grown:  # the script attaches again, to the learner that begins with these layers
+        if has_grown:  # the learner will restart with the new layers, and the script attaches again
             return welcome, descriptors
         self.hello = hello
         self.samples = hello.samples
@@ -139,7 +144,9 @@ class AttachedScript:
             model.close()
 
     def _keep_archive(self, descriptor: int) -> None:
-        """Store how the script's library saves its model, for exports."""
+        """Store the script's zip file of model configuration, which exports as a folder need
+        (`learner.script.folder`).
+        """
         growth = self._model.growth
         memory = self._model.memory if growth is None else growth.memory
         try:
@@ -167,8 +174,9 @@ class AttachedScript:
     # Messages.
 
     def send_with_model(self, kind: str, **fields: object) -> None:
-        """Send a message with the version of the model that it needs. Raises LearnerError (script)
-        without a script."""
+        """Send the script a message, and tell it which version of the shared model to load first.
+        Raises LearnerError (script) if no script is attached.
+        """
         changed = [(part.start, part.stop) for part in self.changed_ranges]
         self.server.send(
             kind, model=self._model_version, replace=self._replaces_model, changed=changed, **fields
@@ -192,7 +200,7 @@ class AttachedScript:
         if kind == "finish":
             self._finish_reason = reason
         if self.server.is_attached:
-            with contextlib.suppress(LearnerError):  # it has just ended
+            with contextlib.suppress(LearnerError):  # the script has just ended
                 self.send_with_model(kind, reason=reason)
         if kind == "refuse":
             self.server.drop(refusal=reason)

@@ -1,9 +1,14 @@
-"""Scales a script's steps in a job whose rounds have a fixed duration (`training.round_s`).
+"""Scales a training script's updates in a job whose rounds have a fixed duration.
 
-A *turn* is the script's local steps between two exchanges. The script ends it when the time is over
-(`gossipd.script.by_clock`). Its change is then scaled as if all peers had taken the same number of
-steps (`learner.job.pace`). A turn that was cut short, for example by the script's end, is scaled no
-more than a whole one. So it counts by the work that was done.
+A *script* is the owner's own training program, and a *turn* is its local steps between two
+exchanges of models. With `training.round_s`, the script ends its turn when the time is over
+(`gossipd.script.by_clock`), so a fast peer takes more steps than a slow peer. To balance this,
+`ScriptTrainer` multiplies each turn's change of the weights by a factor that this module computes.
+The result is as if all peers had taken the same number of steps, the *effective steps*
+(`learner.job.pace`).
+
+A turn can be cut short, for example when the script ends. Its factor is then limited to the factor
+of a full-length turn, so that a few steps are not blown up to a whole round's update.
 """
 
 from __future__ import annotations
@@ -18,50 +23,57 @@ from gossipd.script.protocol import Message
 from learner.errors import LearnerError
 from learner.job import pace
 
-FIXED_STEPS = "submit the job without training.round_s"
-TOO_OLD = OwnerMessage(
+FIXED_STEPS_HINT = "submit the job without training.round_s"
+SCRIPT_TOO_OLD = OwnerMessage(
     "the job has training.round_s, and the script's gossipd is too old to end a turn by the clock",
-    f"upgrade gossipd in the script's environment, or {FIXED_STEPS}",
+    f"upgrade gossipd in the script's environment, or {FIXED_STEPS_HINT}",
 )
-WHOLE_TURNS = OwnerMessage(
+FLOWER_IGNORES_CLOCK = OwnerMessage(
     "the job has training.round_s, but the fit of a Flower client cannot be ended by the clock",
-    f'{FIXED_STEPS}; with training.mode = "async", no client waits for another',
+    f'{FIXED_STEPS_HINT}; with training.mode = "async", no client waits for another',
 )
 
 
 def check_follows_clock(hello: Hello) -> None:
     """Raise LearnerError (script) if a script cannot end its turns by the clock."""
     if hello.follows_clock is None:
-        raise LearnerError("script", TOO_OLD)
+        raise LearnerError("script", SCRIPT_TOO_OLD)
     if not hello.follows_clock:
-        raise LearnerError("script", WHOLE_TURNS)
+        raise LearnerError("script", FLOWER_IGNORES_CLOCK)
 
 
 @dataclass(frozen=True, slots=True)
 class Scaling:
-    """The learner multiplies a turn's change by `stretch`. For `carry` and `counts`, see
-    `gossipd.script.momentum.QuasiGlobalMomentum.rescale`."""
+    """How one turn is scaled. The defaults change nothing."""
 
-    stretch: float = 1.0
+    stretch: float = 1.0  # the learner multiplies the turn's change of the weights by this factor
+    # The last two fields are for a script with quasi-global momentum m
+    # (`gossipd.script.momentum.QuasiGlobalMomentum.rescale`). Before the stretch, the script moves
+    # its weights by −carry · m · (the sum of the turn's learning rates).
     carry: float = 0.0
-    counts: float = 1.0
+    counts: float = 1.0  # how many effective steps each real step stands for
 
 
 class TurnClock:
-    """Computes how a script's turns are scaled. `effective`, `counted` and `scale` are those of
-    `learner.algorithms.by_clock.RoundClock`."""
+    """Computes the scaling of each turn, and remembers how many steps recent turns had.
+
+    Attributes:
+    - `effective`: the effective steps, which the caller sets before each round; 0 if unknown;
+    - `counted`: the number of steps that the last turn was scaled to; 0 if there was no turn;
+    - `scale`: the total factor of that scaling.
+    """
 
     def __init__(self) -> None:
         self.effective = 0
         self.counted = 0
         self.scale = 1.0
-        self._momentum = 0.0  # of the script's optimizer, if it begins anew in each round
+        self._momentum = 0.0  # the optimizer's momentum coefficient, if it restarts in each round
         self._turns = pace.ScriptTurns()
         self._whole_turn_steps: deque[int] = deque(maxlen=pace.RECENT)
 
     @property
     def usual_steps(self) -> int:
-        """The steps of a whole turn, 0 before the first one."""
+        """The median number of steps of recent full-length turns; 0 before the first such turn."""
         return median_high(self._whole_turn_steps) if self._whole_turn_steps else 0
 
     @property
@@ -75,22 +87,38 @@ class TurnClock:
         self.scale = 1.0
 
     def end_turn(self, done: Message) -> Scaling:
-        """Compute the scaling of a turn with at least one step, from the script's `done`."""
+        """Compute the scaling of a turn with at least one step.
+
+        `done` is the script's report of the turn. These keys are used:
+        - "steps": the number of steps that it took;
+        - "momentum": its momentum coefficient β, or 0 if the momentum does not restart in each
+          round;
+        - "ends": whether the script trains no further;
+        - "share": the factor that it applied to its learning rate (`rate_share`).
+        """
         steps = done["steps"]
         beta = done["momentum"]
         self._momentum = beta
-        is_whole = self._turns.add(steps)
+        is_full_length = self._turns.add(steps)
         self.counted = self.effective or steps
         self.scale = pace.scale(steps, self.counted, beta)
-        if done["ends"] or not is_whole:
+        if done["ends"] or not is_full_length:
             self.scale = min(self.scale, self._usual_scale())
         else:
             self._whole_turn_steps.append(steps)
+        # The changed learning rate has done a part of the scaling already.
         stretch = self.scale / done["share"]
-        missing = pace.carried(self.counted, beta) - self.scale * pace.carried(steps, beta)
-        return Scaling(stretch, carry=missing / stretch / steps, counts=self.counted / steps)
+        # A part of the change comes from the momentum with which the turn began. After scaling,
+        # that part must be the same at all peers: as large as after `counted` steps. The script
+        # adds what is missing. It does so before the stretch and in units of all its steps, hence
+        # the two divisions.
+        missing_momentum = pace.carried(self.counted, beta) - self.scale * pace.carried(steps, beta)
+        return Scaling(
+            stretch, carry=missing_momentum / stretch / steps, counts=self.counted / steps
+        )
 
     def _usual_scale(self) -> float:
+        """Return the factor that a full-length turn would get; 1 if that is not known yet."""
         if not (self._whole_turn_steps and self.effective):
             return 1.0
         return pace.scale(self.usual_steps, self.effective, self._momentum)

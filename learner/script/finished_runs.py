@@ -1,7 +1,13 @@
-"""Loads the final model of an earlier run, for a script that asks for that run.
+"""Loads the final model of a finished run, for a training script that asks for that run.
 
-The daemon has told the script which version of the job that is (`daemon.job.scripts.finding`).
-If its last checkpoint was lost, `repair` writes one with a partner's weights.
+A *script* is the owner's own training program, and a *run* is one training of a job. A script can
+make several runs, such as the folds of a cross-validation. If it asks for a run that has ended, it
+gets the final model in place of training. The script names the run in its *hello*, its first
+message; the daemon has told it the name (`daemon.job.scripts.finding`).
+
+The model comes from the run's last checkpoint. If the run ended without this peer, it comes from a
+file that a neighbour has sent, whose name begins with RECEIVED. If the last checkpoint was lost,
+`repair` writes a new checkpoint with another peer's weights.
 """
 
 from __future__ import annotations
@@ -35,8 +41,11 @@ DELETED = (
 
 
 def load_finished_run(job: Job, checkpoints: Path, hello: Hello) -> tuple[RunModel, str]:
-    """Return the model of `hello.run`, and why that run is finished. `checkpoints` has the folders
-    of all runs. Raises LearnerError if there is no such model, or the script's is another one."""
+    """Return the model of the run `hello.run`, and a text that says why the run is finished.
+
+    `checkpoints` is the directory with the folders of all runs. Raises LearnerError if the model is
+    not stored, or if the script has a different model.
+    """
     if not re.fullmatch(r"[\w-]+", hello.run):
         raise LearnerError("script", f"{hello.run[:64]!r} is no run")
     path = checkpoints / hello.run
@@ -59,20 +68,22 @@ def load_finished_run(job: Job, checkpoints: Path, hello: Hello) -> tuple[RunMod
 
 
 def repair(question: RepairCheckpoint) -> bool:
-    """Write a final checkpoint with a partner's weights, and return whether they cover the whole
-    model. Other weights, such as personal layers, come from the newest intact checkpoint. Raises
-    LearnerError, OSError."""
+    """Write a final checkpoint with the weights that another peer has sent.
+
+    Returns whether these weights cover the whole model. The remaining weights, such as layers that
+    are never exchanged, come from the newest intact checkpoint. Raises LearnerError, OSError.
+    """
     folder = Path(question.folder)
     saved, _ = checkpoint.load_newest(folder)
     if saved is None:
         raise LearnerError("checkpoint", f"{folder} has no checkpoint that can be read")
     _, received = read_received(Path(question.received))
-    final = torch.frombuffer(bytearray(received), dtype=torch.float32)
+    final_weights = torch.frombuffer(bytearray(received), dtype=torch.float32)
     weights = saved.tensors[WEIGHTS_KEY].clone()
-    if len(final) != weights.shape[1]:
+    if len(final_weights) != weights.shape[1]:
         raise LearnerError("checkpoint", f"the checkpoint in {folder} is of a smaller model")
     for start, stop in question.ranges:
-        weights[0, start:stop] = final[start:stop]
+        weights[0, start:stop] = final_weights[start:stop]
     tensors = {
         name: tensor
         for name, tensor in saved.tensors.items()
@@ -84,10 +95,13 @@ def repair(question: RepairCheckpoint) -> bool:
     checkpoint.save(
         folder, checkpoint.Checkpoint(metadata, tensors | {WEIGHTS_KEY: weights}, meaning)
     )
-    return sum(stop - start for start, stop in question.ranges) == len(final)
+    return sum(stop - start for start, stop in question.ranges) == len(final_weights)
 
 
 def _load_received(job: Job, path: Path, hello: Hello) -> RunModel:
+    """Load a model that a neighbour has sent. If it does not fit the script's model or is not
+    finite, delete the file and raise LearnerError.
+    """
     try:
         digest, weights = read_received(path)
     except (OSError, ValueError) as error:

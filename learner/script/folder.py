@@ -1,10 +1,12 @@
-"""Exports a script's model as a folder that transformers or PEFT can load.
+"""Exports a training script's model as a folder that transformers or PEFT can load.
 
-The folder combines the exported weights with an *archive*: a zip file from the script, with the
-library's configuration files and a list of the tensors (`gossipd.exports.archive`).
+The learner has only the weights; the rest of the model is known to the owner's script. So the
+script sends an *archive*: a zip file with the library's configuration files and a *recipe*, which
+lists the tensors to save (`gossipd.exports.archive`). `keep` stores the archive in the run's
+folder. `assemble` later combines it with a file of exported weights.
 
-A run has one archive for each layout, because its best model may be from before layers were
-unfrozen.
+A run has one archive for each *layout* (the names and shapes of the exchanged tensors), because the
+run's best model may date from before more layers were unfrozen.
 """
 
 from __future__ import annotations
@@ -47,7 +49,11 @@ def keep(descriptor: int, run: Path, layout: str) -> None:
 
 
 def assemble(file: Path, run: Path, folder: Path) -> list[str]:
-    """Write the folder, and return the names in it. Raises LearnerError."""
+    """Write `folder` from the exported weights in `file` and an archive in the run's folder `run`.
+
+    Uses the newest archive that fits the weights. Returns the names of the written files. Raises
+    LearnerError.
+    """
     archives = sorted(run.glob(ARCHIVE_NAME.format("*")), key=lambda path: -path.stat().st_mtime_ns)
     problems: list[LearnerError] = []
     for path in archives:
@@ -71,6 +77,7 @@ class _OtherLayout(Exception):
 
 
 def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
+    """Write the folder from one archive. Raises _OtherLayout if the archive does not fit `file`."""
     if archive.getinfo(RECIPE).file_size > MAX_BYTES:
         raise ValueError("its list of tensors is too long")
     recipe = json.loads(archive.read(RECIPE))
@@ -101,7 +108,9 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
 def _frozen_tensor(
     archive: zipfile.ZipFile, name: str, dtype: torch.dtype, shape: list[int]
 ) -> Tensor:
-    """A tensor that peers do not exchange. Raises _OtherLayout, ValueError."""
+    """Read from the archive a tensor that peers do not exchange. Raises _OtherLayout,
+    ValueError.
+    """
     try:
         member = archive.getinfo(TENSORS + name)
     except KeyError:
@@ -117,5 +126,5 @@ def _frozen_tensor(
 
 
 def answer(question: ScriptFolder) -> list[str]:
-    """`assemble` for the daemon."""
+    """Answer the daemon's request for a folder, by calling `assemble`."""
     return assemble(Path(question.file), Path(question.run), Path(question.folder))

@@ -1,6 +1,12 @@
-"""Answers a training script's hello according to the job: refuses it, or welcomes it with warnings.
+"""Decides whether a training script may take part in a job, and builds the answer to it.
 
-`learner.script.run_model` checks the script's model, and `gossipd.script.handshake` has the fields.
+A *script* is the owner's own training program. When it connects to the learner, it sends a *hello*
+that describes it. The learner refuses the script, or answers with a *welcome* and perhaps with
+warnings. `gossipd.script.handshake` has the fields of both messages. This module compares the hello
+with the job's settings; `learner.script.run_model` checks the script's model.
+
+The *correction* is what the algorithm `scaffold` adds to each gradient against client drift. A
+*private* job trains with differential privacy.
 """
 
 from __future__ import annotations
@@ -54,7 +60,9 @@ def script_mu(job: Job) -> float:
 
 
 def why_uncorrected(job: Job, hello: Hello) -> str:
-    """Say why a script takes part without the correction that its job has, or return ''."""
+    """Return why a script cannot apply scaffold's gradient correction. Return '' if it can, or if
+    the job has another algorithm.
+    """
     if job.algorithm.name != SCAFFOLD:
         return ""
     if hello.why_uncorrected is None:
@@ -65,7 +73,9 @@ def why_uncorrected(job: Job, hello: Hello) -> str:
 
 
 def read_hello(message: Message) -> Hello:
-    """Raises LearnerError (script) for another version of the protocol, or a malformed hello."""
+    """Parse a hello. Raises LearnerError (script) if it is malformed, or of another protocol
+    version.
+    """
     version = message.get("version")
     if version != VERSION:
         finding = (
@@ -115,9 +125,12 @@ def privacy_warnings(job: Job, hello: Hello) -> list[str]:
 
 
 def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> Welcome:
-    """Accept a script. With `needs_weights`, the run begins with the script's weights."""
+    """Build the welcome for an accepted script. `part` is this peer's index in the data partition.
+    If `needs_weights` is true, the run begins with the script's weights.
+    """
     corrects = job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello)
     list_names = segment_names if hello.reads_segment_names else released_names
+    # With a delay, the script trains on during an exchange, which needs more shared memory.
     has_delay = job.training.delay > 0 or (hello.follows_plans and may_have_plan(job))
     return Welcome(
         pid=os.getpid(),

@@ -1,4 +1,7 @@
-"""The learner's part in `training.guard`, which keeps a script's harmful updates out of the mixing.
+"""The learner's part in `training.guard`, which keeps a training script's harmful updates from
+being sent to other peers. A *script* is the owner's own training program; `ScriptTrainer` calls
+this module with `done`, the script's report of each turn. A *private* job is one with differential
+privacy.
 
 A *turn* is the script's local steps between two exchanges. To *hold back* a turn is to discard it,
 so that its round has no steps. The script judges its own steps by their losses or gradients
@@ -59,11 +62,11 @@ FINDINGS = {
 
 
 class TurnSizes(NamedTuple):
-    """The sizes of a turn. `effort` is its steps times its `rate`, 0 if that is unknown."""
+    """The measures by which a turn is compared with earlier turns."""
 
-    change: float
+    change: float  # the norm of the change of the weights
     steps: float
-    effort: float
+    effort: float  # the steps times the learning rate; 0 if the rate is unknown
 
 
 class TurnGuard:
@@ -72,11 +75,11 @@ class TurnGuard:
     def __init__(self, *, is_private: bool) -> None:
         self._is_private = is_private
         self._recent: deque[TurnSizes] = deque(maxlen=PRIVATE_TURNS if is_private else RECENT_TURNS)
-        self._successive_outliers = 0  # in a private job
+        self._successive_outliers = 0  # counted only in a private job
         self._successive_not_finite = 0
         self._held_back_turns = 0
         self._unjudged_turns = 0  # large turns that were sent
-        self._last_loss: float | None = None  # of the turn before, also if it was held back
+        self._last_loss: float | None = None  # the previous turn's loss, even if it was held back
         self._finding = ""
         self._advice: tuple[str, ...] = ()
 
@@ -97,12 +100,15 @@ class TurnGuard:
             self._hold_back("made the model worse. It was held back")
 
     def holds_back(self, done: Message, norm: float) -> bool:
-        """Judge a turn by the script's `done`. `norm` is that of the parameters before it."""
+        """Return whether a turn must be discarded. `norm` is the norm of the parameters before the
+        turn.
+        """
         sizes = done["sizes"]
         effort = done["steps"] * sizes.get("rate", 0.0) * done.get("share", 1.0)
         turn = TurnSizes(sizes["change"], done["steps"], effort)
+        # The sum only serves to detect NaN or infinity in any of the values.
         total = sum(turn)
-        if not self._is_private:  # these have no noise
+        if not self._is_private:  # a private job must ignore these values, which have no noise
             total += sizes.get("moments", 0.0) + sizes.get("statistics", 0.0)
         if not done["finite"] or not math.isfinite(total):
             self._successive_not_finite += 1
@@ -149,13 +155,17 @@ class TurnGuard:
         return {SIZES_KEY: torch.tensor(list(self._recent), dtype=torch.float64)}
 
     def restore(self, state: State) -> None:
-        """Take the recent turns from a checkpoint. Those before release 0.4.0 have none."""
+        """Load the recent turns from a checkpoint. Checkpoints from before release 0.4.0 lack
+        them.
+        """
         self._recent.clear()
         if (rows := state.get(SIZES_KEY, state.get(SIZES_KEY_0_4))) is not None:
             self._recent.extend(TurnSizes(row[0], *row[-2:]) for row in rows.tolist())
 
     def _has_extreme_loss(self, done: Message) -> bool:
-        """Compare a turn's mean loss with earlier ones, if these are all positive."""
+        """Return whether a turn's mean loss is extreme compared with earlier losses. Return False
+        unless those are all positive.
+        """
         earlier = [loss for loss in (done.get("first_loss"), self._last_loss) if loss is not None]
         if done.get("loss") is None or not earlier or min(earlier) <= 0:
             return False
@@ -171,7 +181,9 @@ class TurnGuard:
         return turn.change / max(largest.change * more_effort, MIN_CHANGE * norm)
 
     def _warn_of_size(self, done: Message, ratio: float) -> None:
-        """Warn of a large turn that is sent. Rare rewards cause many, so warn ever more rarely."""
+        """Warn of a large turn that is sent. Rare rewards in reinforcement learning cause many such
+        turns, so a job without privacy warns only the 1st, 2nd, 4th, 8th, … time.
+        """
         self._unjudged_turns += 1
         if self._unjudged_turns.bit_count() > 1 and not self._is_private:
             return
@@ -185,6 +197,7 @@ class TurnGuard:
             self._advice = CHECK_DATA, REPORT_LOSS if "judged" in done else UPGRADE
 
     def _hold_back(self, finding: str) -> None:
+        """Count a discarded turn, and keep the reason for the owner's next warning."""
         self._held_back_turns += 1
         self._finding = f"{finding}, {GOES_ON}"
         if self._held_back_turns > 1:

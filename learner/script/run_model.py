@@ -1,15 +1,16 @@
-"""The model of a script's run: its memory, what it means, and whether another script's fits it.
+"""Holds the model of a run that training scripts train, and checks that each new script fits it.
 
-The *layout* is the names and shapes of the tensors. *Properties* are further values that must be
-equal at all peers, such as the class names.
+A *script* is the owner's own training program. Scripts can end and restart during a run, and each
+describes its model in a *hello*. The *layout* is the names and shapes of the tensors. *Properties*
+are further values that must be equal at all peers, such as the class names.
 
 Rules kept here:
 - the first script of a run decides the layout and the properties. They are in the checkpoints, so
-  that a restarted peer can give its model to others before its script is back;
-- a script that trains more layers than before gets new memory, which becomes the run's when the
-  script has written to it;
-- a joint model (secure aggregation) takes no weights that a script has trained outside a round,
-  because every member can fetch it.
+  that a restarted peer can give its model to other peers before its script is back;
+- a script that trains more layers than before (the model *grows*) gets new shared memory. The run
+  switches to that memory when the script has written its weights there;
+- with secure aggregation, all members have one *joint* model, and every member can fetch it. So the
+  joint model takes no weights that a script has trained outside a round.
 """
 
 from __future__ import annotations
@@ -67,10 +68,10 @@ class Growth:
 
 
 class RunModel:
-    """What the scripts of one peer train in a run."""
+    """One peer's model in a run: its weights in shared memory, and its properties."""
 
     def __init__(self, job: Job, layout: Layout | None) -> None:
-        """`layout` is the layout of an earlier script. Raises LearnerError (model)."""
+        """`layout` is the layout of an earlier script, or None. Raises LearnerError (model)."""
         self.properties: Properties = {}
         """What must be equal at all peers besides the layout, as the first script said it."""
         self.frozen_hashes: tuple[str, ...] = ()
@@ -91,7 +92,9 @@ class RunModel:
         return self._shared
 
     def admit(self, hello: Hello) -> SharedModel:
-        """The memory for this script. Raises LearnerError (layout) if its model is another one."""
+        """Check a script's model, and return the shared memory that the script must use. Raises
+        LearnerError (layout) if the model differs from the run's model.
+        """
         layout = layout_of(hello, buffers=self._job.model.buffers == "average")
         has_other_layout = self._shared is not None and layout != self._shared.layout
         if self.is_joint:
@@ -116,8 +119,9 @@ class RunModel:
         return self.memory
 
     def _compare_properties(self, hello: Hello) -> None:
-        """Raise LearnerError (layout) if a script's properties differ from the run's. Else adopt
-        those that are new."""
+        """Raise LearnerError (layout) if a script's properties differ from the run's. Otherwise
+        adopt the properties that the run does not have yet.
+        """
         properties = _all_properties(hello)
         hashes = hello.frozen_hashes
         frozen_weights_match = frozen.agree(
@@ -128,9 +132,9 @@ class RunModel:
             frozen_weights_match
             and mean_the_same((digest(properties), digest(self.properties)), meanings)
         ):
-            of_run = {**self.properties, frozen.HASHES_PROPERTY: self.frozen_hashes}
+            run_properties = {**self.properties, frozen.HASHES_PROPERTY: self.frozen_hashes}
             difference = differences(
-                {**properties, frozen.HASHES_PROPERTY: hashes}, of_run, "in the run"
+                {**properties, frozen.HASHES_PROPERTY: hashes}, run_properties, "in the run"
             )
             raise LearnerError(
                 "layout", f"its model does not mean what the run's does: {difference}"
@@ -147,12 +151,14 @@ class RunModel:
         self.properties = _all_properties(self.growth.hello)
         self.frozen_hashes = self.growth.hello.frozen_hashes
         self.growth = None
-        if self.is_joint:  # the script's copy of the old layers may be rounded, or trained further
-            kept = dict(zip(old.layout.entries, old.layout.parts(old.x[0]), strict=True))
+        # Keep the joint values of the old layers: the script's copy may be rounded, or trained
+        # further.
+        if self.is_joint:
+            old_parts = dict(zip(old.layout.entries, old.layout.parts(old.x[0]), strict=True))
             new = self.memory
             for entry, part in zip(new.layout.entries, new.layout.parts(new.x[0]), strict=True):
-                if entry in kept:
-                    part.copy_(kept[entry])
+                if entry in old_parts:
+                    part.copy_(old_parts[entry])
 
     def _refuse_trained_weights(self, hello: Hello, layout: Layout, *, grows: bool) -> None:
         """Raises LearnerError (script) if the joint model would get weights that were trained
@@ -167,7 +173,9 @@ class RunModel:
                 raise LearnerError("script", NEW_LAYERS_TRAINED)
 
     def state(self, *, copy: bool) -> State:
-        """The weights or a copy of them, and what they mean, for a checkpoint."""
+        """Return the weights, the properties and the optimizer's settings as tensors for a
+        checkpoint.
+        """
         state = self.memory.state(copy=copy)
         if self.properties:
             state[PROPERTIES_KEY] = _tensor(encode((), self.properties))

@@ -1,10 +1,15 @@
 """The learner's end of the connection to a training script (`gossipd.script.protocol`).
 
+A *script* is the owner's own training program. It connects to a local socket and sends a *hello*.
+The server refuses it, or answers with a *welcome* and the descriptors of shared memory
+(*segments*). A *turn* is the script's local steps between two exchanges of models.
+
 Rules kept here:
-- one script at a time: a second one is refused with the reason. One that only wants the model of
-  an earlier run gets it, and is never the current script;
-- messages can arrive in another order than they are waited for, because an evaluation may be asked
-  for while the script hands in its weights;
+- only one script is attached at a time, and a second script is refused with the reason. A script
+  that only wants the model of an earlier run gets that model, and does not count as attached;
+- messages can arrive in another order than the learner waits for them, because the learner may ask
+  for an evaluation while the script hands in its weights. So an inbox keeps the last message of
+  each kind;
 - waiting never blocks the learner for longer than WAIT_S.
 """
 
@@ -44,10 +49,15 @@ class ScriptServer:
         run: str,
         give_earlier: Callable[[JsonChannel, Hello], None],
     ) -> None:
-        """`greet` answers a hello with the welcome and the file descriptors, or raises
-        LearnerError to refuse the script. `keep` gets the file descriptor of a message `folder`.
-        `give_earlier` answers a script that asks for a finished run other than this `run`, and may
-        raise LearnerError too. Raises LearnerError (disk) if it cannot listen."""
+        """Listen at `path`. Raises LearnerError (disk) if that fails.
+
+        - `greet` answers a hello with the welcome and the file descriptors, or raises LearnerError
+          to refuse the script.
+        - `keep` gets the descriptor of the file that comes with a message of the kind `folder`.
+        - `run` is the name of the current run.
+        - `give_earlier` answers a script that asks for another, finished run. It may raise
+          LearnerError too.
+        """
         self.refusal = ""
         """Why the last script was refused, '' if it was not."""
         self.steps = 0
@@ -80,7 +90,7 @@ class ScriptServer:
             channel = JsonChannel(self._listener.accept())
         except (BlockingIOError, ConnectionError):  # the script has gone, or tries again
             return
-        self.read()  # notices that the last script has ended
+        self.read()  # first find out whether the previous script has ended
         try:
             message = channel.receive(HELLO_S)
             if message is None or message["kind"] != "hello":
@@ -94,11 +104,14 @@ class ScriptServer:
             _refuse(channel, str(error))
 
     def _answer(self, channel: JsonChannel, hello: Hello) -> None:
-        """Raises LearnerError to refuse the script."""
+        """Welcome a script, refuse it, or give it a finished run's model. May raise
+        LearnerError.
+        """
         if hello.run not in ("", self._run):
             if hello.is_run_finished:
                 self._give_earlier(channel, hello)
-            channel.close()  # else a run has just begun or ended, and the script asks again
+            # If that run is not finished, a run has just begun or ended; the script retries.
+            channel.close()
         elif self._channel is not None:
             _refuse(channel, "another training script is attached to this peer; end it first")
         else:
@@ -121,13 +134,13 @@ class ScriptServer:
         self.refusal = ""
 
     def send(self, kind: str, **fields: Any) -> None:
-        """Send the script a message. Raises LearnerError (script) without one."""
+        """Send the script a message. Raises LearnerError (script) if no script is attached."""
         try:
             if self._channel is not None:
                 self._channel.send(kind, **fields)
                 return
         except ChannelClosed:
-            self.read()  # its last messages
+            self.read()  # collect the script's last messages
             self.drop()
         raise LearnerError("script", NO_SCRIPT)
 
@@ -138,8 +151,10 @@ class ScriptServer:
         *,
         limit_s: float = math.inf,
     ) -> Message:
-        """The script's next message of a kind. `meanwhile` is called at least every WAIT_S. Raises
-        LearnerError (script) if the script ends, or does not answer within `limit_s`."""
+        """Wait for the script's next message of a kind, and return it. `meanwhile` is called at
+        least every WAIT_S. Raises LearnerError (script) if the script ends, or does not answer
+        within `limit_s`.
+        """
         channel = self._channel
         deadline = time.monotonic() + limit_s
         while kind not in self._inbox:
@@ -153,7 +168,7 @@ class ScriptServer:
         return self._inbox.pop(kind)
 
     def take(self, kind: str) -> Message | None:
-        """The script's next message of a kind, if it has arrived."""
+        """Return the script's message of this kind if one has arrived, else None. Does not wait."""
         return self._inbox.pop(kind, None)
 
     def take_segment(self) -> int:

@@ -1,4 +1,13 @@
-"""The model that the learner and a training script share."""
+"""The model's weights in memory that the learner shares with a training script.
+
+A *script* is the owner's own training program, in another process. Both processes map the same
+*segments* of shared memory. The model is one flat vector of d values; its *layout* has the names
+and shapes of the tensors in it. The first `layout.trained` values are parameters, and the rest are
+buffers. With the algorithm `scaffold`, two more segments hold the script's mean gradient and the
+*correction* that it must add to its gradients.
+
+This module also stores the layout in checkpoints, and reads it back.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +41,11 @@ class SharedModel:
     """The model `x` in shared memory, float32 [1, d]."""
 
     def __init__(self, layout: Layout, *, has_delay: bool, corrects: bool = False) -> None:
-        """Create the segments (`gossipd.script.segments`) of a job that `has_delay`, or `corrects`
-        gradients. Raises LearnerError (model) if there is too little memory."""
+        """Create the segments (`gossipd.script.segments`).
+
+        `has_delay` is true if the script may train during an exchange, and `corrects` is true if
+        the job corrects gradients. Raises LearnerError (model) if there is too little memory.
+        """
         size_bytes = BYTES_PER_VALUE * layout.dimension
         try:
             names = segment_names(has_delay=has_delay, corrects=corrects)
@@ -45,7 +57,7 @@ class SharedModel:
         self.layout = layout
         self.x = _row(segments.model, torch.float32, layout.dimension)
         self.gradient: Tensor | None = None
-        """A turn's mean gradient, float32 [1, trained]."""
+        """The mean gradient of the script's steps in a round, float32 [1, trained]."""
         self.correction: Correction | None = None
         if segments.gradient is not None and segments.correction is not None:
             self.gradient = _row(segments.gradient, torch.float32, layout.trained)
@@ -87,13 +99,15 @@ def _row(memory: memoryview, dtype: torch.dtype, count: int) -> Tensor:
 
 
 class NamedTensors(nn.Module):
-    """A module that has only the script's tensors by name,
-    which suffices for exports and imports."""
+    """A stand-in for the script's module. It offers only `state_dict`, with the script's tensor
+    names, which is enough for exports and imports.
+    """
 
     def __init__(self, shared: SharedModel) -> None:
         super().__init__()
         layout = shared.layout
         exchanged = dict(zip(layout.names, layout.parts(shared.x[0]), strict=True))
+        # Tied weights are exchanged once, but the state_dict has them under every name.
         tied = layout.rest.get("tied", {})
         constants = layout.rest.get("constants", {})
         self._tensors = {
@@ -110,14 +124,17 @@ class NamedTensors(nn.Module):
 
 
 def layout_of(hello: Hello, *, buffers: bool) -> Layout:
-    """The layout of a script's tensors, with or without its buffers. Raises LearnerError (layout)
-    if two tensors have one name."""
+    """Build the layout from a script's description of itself, with or without its buffers. Raises
+    LearnerError (layout) if two tensors have the same name.
+    """
     shapes = [*hello.parameters, *(hello.buffers if buffers else ())]
     return _layout(shapes, len(hello.parameters), hello.state_extras)
 
 
 def stored_layout(checkpoints: Path) -> Layout | None:
-    """The layout in the newest readable checkpoint of a run, None without any."""
+    """Read the layout from the newest readable checkpoint of a run. Return None if there is
+    none.
+    """
     for path in checkpoint_files(checkpoints):
         try:
             with safetensors.safe_open(path, framework="pt") as file:

@@ -1,14 +1,19 @@
 """Lets the owner's training script take the local steps, in place of the built-in trainer.
 
 The script runs in its own process, and shares the model `x` with the learner in memory. A *turn* is
-its local steps between two exchanges. The learner sends `turn`; the script trains and answers
-`done`; the learner checks the turn, and lets the script `write` its weights to `x`.
+the script's local steps between two exchanges. The learner sends the message `turn`; the script
+trains and answers `done`; the learner checks the turn, and lets the script `write` its weights to
+`x`.
+
+The *guard* holds back (discards) a turn that would wreck the model. A *private* script trains with
+differential privacy. On a slow network, a *plan* can make one turn cover several rounds (its
+*span*), and let the script train on during the exchange (the *overlap*, or *delay*).
 
 Rules kept here:
 - the model `x` does not change while the script works. So snapshots, exports and checkpoints during
   a turn give the model of the last completed round, and the script trains on meanwhile;
-- at the end of a turn the script writes its weights to `x`. A turn that fails before changes
-  nothing. If the script ends while it writes, some tensors of `x` are those of this turn;
+- at the end of a turn the script writes its weights to `x`. A turn that fails before then changes
+  nothing. If the script ends while it writes, only some tensors of `x` have this turn's values;
 - a turn that is in a checkpoint is not repeated (`learner.script.unmixed_turn`);
 - a script that has ended before the job leaves its last model, which further rounds mix;
 - a turn that the guard holds back changes nothing, and has no steps;
@@ -59,7 +64,9 @@ NO_PARTNER_GRADIENT = (
     "a partner sends a model but no gradients, so the joint model may lose most of what scaffold"
     " gains. That partner's script says why"
 )
-INCOMPLETE_ROUNDS = 3  # a single round may lack a gradient after an accident
+# Warn after this many rounds in which a partner sent no gradient. A single such round may just
+# follow an accident.
+INCOMPLETE_ROUNDS = 3
 
 # A checkpoint's tensors.
 SAMPLES_KEY = "script.samples"
@@ -93,8 +100,9 @@ class ScriptTrainer:
         self._job = job
         self._round = 0  # the first round of the turn
         self._command = RunLocal(0)  # the last command, with the turn's span and overlap
-        self._norm = 0.0  # of the parameters before the turn, for the guard
-        self._checked_norm: float | None = None  # the same from `check`, until `x` changes
+        self._norm = 0.0  # the norm of the parameters before the turn, for the guard
+        # That norm as `check` computed it, until `x` changes.
+        self._checked_norm: float | None = None
         # Whether the script must drop its momentum before its next turn.
         self._drops_momentum = False
         self._drawn = 0  # the samples of the last turn, if the script reports them
@@ -105,9 +113,10 @@ class ScriptTrainer:
         self._given_steps = 0  # the steps that `run` has asked for in this round
         self._steps_of_turns = 0  # how many of them the script has taken
         self._last_turn_s = 0.0
-        self._noise = 0.0  # of a private script
+        self._noise = 0.0  # the noise multiplier of a private script
         self._planned_rate = 0.0  # the sampling rate for which the noise was chosen
-        self._has_correction = False  # whether the shared memory has one for the next turn
+        # Whether the shared memory has scaffold's correction for the next turn.
+        self._has_correction = False
         self._has_gradient = False  # whether it has the mean gradient of the last turn
         self._script = AttachedScript(job, self.model, part=part, path=path, run=run)
         self._server = self._script.server
@@ -179,7 +188,7 @@ class ScriptTrainer:
 
     @property
     def round_steps(self) -> int:
-        """Optimizer steps per round; by the clock, as many as are expected."""
+        """Optimizer steps per round. With training.round_s, this is the expected number."""
         if self.clock is not None:
             return max(self.steps_done + 1, self.clock.usual_steps)
         return self._job.training.local_steps * self._command.span
@@ -191,7 +200,7 @@ class ScriptTrainer:
 
     @property
     def drawn(self) -> int:
-        """See LocalTraining."""
+        """How many samples this round's steps have drawn; 0 if that is not known."""
         return self._drawn
 
     @property
@@ -207,11 +216,11 @@ class ScriptTrainer:
 
     @property
     def rate(self) -> float:
-        """See LocalTraining."""
+        """In a private job, the probability that a record is in a step's batch; 0 if unknown."""
         return self._script.hello.sampling_rate
 
     def use_noise(self, noise: float) -> None:
-        """See LocalTraining."""
+        """Set the noise multiplier for a private script's next turns."""
         self._noise = noise
         self._planned_rate = self.rate
 
@@ -246,7 +255,7 @@ class ScriptTrainer:
         self._unmixed = None
 
     def run(self, steps: int) -> None:
-        """One turn of the script. Raises LearnerError (script) if it is not there or ends."""
+        """Let the script take one turn. Raises LearnerError (script) if it is absent or ends."""
         if steps:
             self._run_turn(steps)
             self._given_steps += steps
@@ -271,6 +280,7 @@ class ScriptTrainer:
             self._script.has_ended = True
 
     def _give_turn(self, steps: int) -> None:
+        """Send `turn`, wait for `done`, and accept or discard the script's steps."""
         self._send_turn(steps)
         began = time.monotonic()
         self._is_working = True
@@ -282,7 +292,7 @@ class ScriptTrainer:
             if done["steps"] and not self._take_turn(done):
                 self.is_held_back = True
                 done |= {"steps": 0, "loss": None, "figures": {}}
-            elif not done["steps"] and not done.get("ends"):  # by the script's own guard
+            elif not done["steps"] and not done.get("ends"):  # the script's guard discarded all
                 self.is_held_back = True
         finally:
             self._is_working = False
@@ -295,8 +305,10 @@ class ScriptTrainer:
             )
 
     def _resume_turn(self) -> bool:
-        """Use this round's turn from the checkpoint, and return whether there is one. Raises
-        LearnerError (script) without a script, which the round's evaluations need."""
+        """If the restored checkpoint already has this round's turn, use it and return True. Raises
+        LearnerError (script) if no script is attached, because the round's evaluations need a
+        script.
+        """
         turn = self._unmixed
         if turn is None or not turn.is_restored or turn.round != self._round:
             return False
@@ -311,7 +323,8 @@ class ScriptTrainer:
         training = self._job.training
         delay = 0 if self.rate else training.delay
         span = 0
-        # Another script than the one for which the plan was made takes only the last round's steps.
+        # If the script was replaced by one that cannot follow the plan, it takes only the steps of
+        # the span's last round.
         first_round = self._round + self._command.span - 1
         if self._command.is_planned and self.follows_plans and not delay:
             span = self._command.span
@@ -395,7 +408,9 @@ class ScriptTrainer:
         return False
 
     def _take_unmeasured_turn(self, done: Message, guard: TurnGuard) -> bool:
-        """Do `_take_turn` for a script with an older gossipd, which needs a copy of the model."""
+        """Accept or discard the turn of a script whose gossipd is too old to report the size of its
+        change. The learner measures the change itself, which needs a copy of the model.
+        """
         start = self.x.clone()
         self._take_weights(done)
         before = start[0, : self.layout.trained]
@@ -407,8 +422,9 @@ class ScriptTrainer:
         return False
 
     def _take_weights(self, done: Message) -> None:
-        """Let the script write its weights. By the clock, scale the change of its parameters:
-        averaged buffers are statistics, and no sum of steps."""
+        """Let the script write its weights. With training.round_s, also scale the change of the
+        parameters. Buffers are not scaled, because they are statistics and not a sum of steps.
+        """
         scaling = Scaling() if self.clock is None else self.clock.end_turn(done)
         parameters = self.x[:, : self.layout.trained]
         start = None if scaling.stretch == 1 else parameters.clone()
@@ -438,7 +454,9 @@ class ScriptTrainer:
         return self.model.memory.gradient if self._has_gradient else None
 
     def note_incomplete_rounds(self, count: int) -> None:
-        """Tell the owner if a partner has sent no gradient in so many successive rounds."""
+        """Warn the owner when a partner has sent no gradient in INCOMPLETE_ROUNDS successive
+        rounds.
+        """
         if count == INCOMPLETE_ROUNDS:
             self._script.warnings.append(NO_PARTNER_GRADIENT)
 
@@ -454,19 +472,19 @@ class ScriptTrainer:
 
     @property
     def lr(self) -> float:
-        """Raises LearnerError (job)."""
+        """Not available for a script. Raises LearnerError (job)."""
         self._needs_gradients()
 
     def gradients(self, batches: int = 0) -> Tensor:
-        """Raises LearnerError (job)."""
+        """Not available for a script. Raises LearnerError (job)."""
         self._needs_gradients()
 
     def mean_gradients(self, batches: int) -> Tensor:
-        """Raises LearnerError (job)."""
+        """Not available for a script. Raises LearnerError (job)."""
         self._needs_gradients()
 
     def apply(self, gradients: Tensor, steps: int = 1) -> None:
-        """Raises LearnerError (job)."""
+        """Not available for a script. Raises LearnerError (job)."""
         self._needs_gradients()
 
     def _needs_gradients(self) -> NoReturn:
@@ -569,7 +587,7 @@ class ScriptTrainer:
         if self._is_working and self._script.hello.processes > 1:
             return []  # several processes read messages only between turns
         try:
-            self._server.take("figures")  # of an evaluation that was given up
+            self._server.take("figures")  # drop the late answer to an evaluation that timed out
             self._script.send_with_model("evaluate")
             answer = self._server.receive("figures", limit_s=EVALUATION_S)
             evaluation, problem = evaluation_of(answer, self._job.data.task)

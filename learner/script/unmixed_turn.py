@@ -1,8 +1,12 @@
-"""Stores a script's *turn*, its local steps of one round, between these steps and the mixing.
+"""Stores in a checkpoint that a training script has done a round's steps, which are not mixed yet.
 
-A checkpoint of that moment has the steps in its model, but the number of the round before. So it
-also stores the turn, and a run that resumes from it goes on with the exchange. Otherwise the
-round's steps would count twice.
+A *script* is the owner's own training program. A *turn* is its local steps between two exchanges;
+after the turn, the model is *mixed* (averaged) with the neighbours' models.
+
+A checkpoint between the turn and the mixing has the turn's steps in its weights, but still has the
+number of the previous round. So it also stores an `UnmixedTurn`. A run that resumes from this
+checkpoint skips the turn and goes on with the exchange. Otherwise the round's steps would be taken
+twice.
 """
 
 from __future__ import annotations
@@ -15,19 +19,18 @@ import torch
 from learner.training.local_training import Progress, State
 
 TURN_KEY = "script.turn"  # in a checkpoint: round, steps, drawn samples and loss, float64 [4]
-SPAN_KEY = "script.turn.span"  # only if it is above 1
+SPAN_KEY = "script.turn.span"  # stored only if the span is above 1
 
 
 @dataclass(frozen=True, slots=True)
 class UnmixedTurn:
-    """The turn of `span` rounds from `round` on, which has `drawn` so many samples. One that
-    `is_restored` comes from a checkpoint, and takes the place of the script's next turn there."""
+    """A turn whose steps are in the model, but have not been exchanged yet."""
 
-    round: int
-    progress: Progress
-    drawn: int
-    is_restored: bool = False
-    span: int = 1
+    round: int  # the first round that the turn covers
+    progress: Progress  # its number of steps and its mean loss
+    drawn: int  # the number of samples that its steps have drawn
+    is_restored: bool = False  # true if it comes from a checkpoint and replaces the next turn
+    span: int = 1  # the number of rounds that it covers
 
     def state(self) -> State:
         """Return the tensors for a checkpoint."""

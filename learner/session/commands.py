@@ -1,6 +1,17 @@
-"""Build a job's data, model and algorithm on one peer, and answer each command of the daemon.
+"""Builds a job's data, model and algorithm on one peer, and answers each command of the daemon.
 
-A command either succeeds completely or leaves the state unchanged.
+This is the centre of the *learner*, the process that trains. `learner.worker` receives each
+command, and calls the matching method of `Session`. A method returns the reply and its binary
+payload. A command either succeeds completely or leaves the state unchanged.
+
+The session joins these parts:
+- a *trainer* takes the local steps. It is built in, or it drives the owner's training *script*;
+- the *algorithm* decides what is sent in a round, and how the average updates the model;
+- the *exchange* encodes, decodes and averages (*mixes*) the messages. With a *plan*, it compresses
+  them for a slow network;
+- the *guard* discards steps that would wreck the model.
+
+*Marks* are hashes of frozen weights, which peers compare but do not exchange.
 """
 
 from __future__ import annotations
@@ -74,12 +85,16 @@ class Session:
         self._pool = pool
         self._ahead_s = 0.0  # the duration of the next round's steps that were taken early
         self._build(command, Path(command.earlier[0][0]).name if command.earlier else "")
+        # The split of the data depends on which earlier run the model continues. That was guessed
+        # above, so build again if the guess was wrong.
         if not self._run_data.fits(self._continues):
             self._build(command, self._continues)
         self._run_data.begin(self._model.round, self._model.trained)
 
     def _build(self, command: messages.Configure, continues: str) -> None:
-        """Build all parts. The data are split for a model that `continues` this earlier run."""
+        """Build all parts. `continues` names the earlier run whose model is expected to be
+        continued, or is ''. The split into training and held-out data depends on it.
+        """
         self._run_data = RunData(self._job, command, continues, self._pauses.for_features)
         self._data = self._run_data.dataset
         if command.lie and not self._job.trains_script:
@@ -147,7 +162,9 @@ class Session:
         return self._exchange if isinstance(self._exchange, PlannedExchange) else None
 
     def serving(self, command: messages.Message) -> AbstractContextManager[None]:
-        """The block in which to carry out a command (`Exchange.serving`). Raises LearnerError."""
+        """Return the context in which a command must run (`Exchange.serving`). Raises
+        LearnerError.
+        """
         return self._exchange.serving(command)
 
     @property
@@ -165,6 +182,7 @@ class Session:
         return self._model.layout
 
     def configured(self) -> Answer:
+        """Build the reply to Configure, with a JSON description of the model as its payload."""
         marks = self._script.model.frozen_hashes if self._script else self._marks
         reply = messages.Configured(
             layout=assembly.compatibility_digest(self._layout, self._data, self._trainer.x[0]),
@@ -212,6 +230,7 @@ class Session:
         return {"inputs": self._data.inputs, **properties}
 
     def run_local(self, command: messages.RunLocal, payload: Received) -> Answer:
+        """Take the local steps of a round, and return the message for the neighbours."""
         self._pauses.begin_work()
         self._run_data.write()
         self._joining.drop_unused_copy()
@@ -273,6 +292,7 @@ class Session:
         return {} if self._planned is None else self._planned.copy_names
 
     def run_ahead(self, command: messages.RunAhead, payload: Received) -> Answer:
+        """Take the first steps of the next round while this round's messages travel."""
         trainer = self._trainer
         self._pauses.begin_work()
         trainer.between_steps = self._between_steps_ahead
@@ -285,6 +305,7 @@ class Session:
         return messages.RanAhead(), NO_PAYLOAD
 
     def mix(self, command: messages.Mix, payload: Received) -> Answer:
+        """Average the received messages with this peer's message, and update the model."""
         self._pauses.begin_work()
         done = self._exchange.apply(command, payload)
         self._influence.keep(command.judged, done.judged)
@@ -313,9 +334,11 @@ class Session:
         return reply, done.payload
 
     def exchange(self, command: SumCommand, payload: Received) -> Answer:
+        """Answer a command of secure aggregation."""
         return self._exchange.answer(command, payload, self.round)
 
     def meet(self, command: messages.Meet, payload: Received) -> Answer:
+        """Apply an exchange with one neighbour that took several rounds."""
         return messages.Met(rejected=not self._exchange.apply_late(command, payload)), NO_PAYLOAD
 
     def finish(self, command: messages.Finish, payload: Received) -> Answer:
@@ -408,6 +431,9 @@ class Session:
         return self._files.save(evaluates=command.evaluates), NO_PAYLOAD
 
     def await_script(self, command: messages.AwaitScript, payload: Received) -> Answer:
+        """Wait for a training script. If it trains more layers than the previous script, save a
+        checkpoint and ask the daemon for a new learner.
+        """
         if self._script is not None:
             self._script.wait_for_script(self._pauses.wait_for_script)
             if self._script.layout != self._layout:
@@ -465,6 +491,9 @@ class Session:
 
 
 def _attacker(job: Job, command: messages.Configure) -> Attacker | None:
+    """Return the simulated attacker that this peer is configured to be, or None for an honest
+    peer.
+    """
     if not command.lie:
         return None
     if job.privacy.secure_aggregation:

@@ -1,6 +1,16 @@
 """Selects the metrics (*figures*) that are shown for a model, and those that its file may carry.
 
-The status, the record of a run and the exported file all take them from here, so they agree.
+The status, a run's stored results and the exported file all take their metrics from here, so they
+agree.
+
+A model that was chosen by its metrics looks too good on the records that chose it. So the held-out
+records are split into a *choosing* half and a *reporting* half. The value `chosen_on` says how a
+model was chosen:
+- '': it was not chosen, and the metrics are of all held-out records;
+- OTHER: it was chosen on the choosing half, and the metrics are of the reporting half;
+- SAME: it was chosen on the same records that give its metrics.
+
+A *script* is the owner's own training program, which may report metrics that gossipd cannot split.
 """
 
 from __future__ import annotations
@@ -16,8 +26,9 @@ from learner.training.evaluation import Evaluation
 
 
 def last_chosen_on(evaluation: Evaluation, wanted: Training) -> str:
-    """Return on which records the last model counts as chosen (`learner.metadata.model_figures`).
-    Early stopping (`training.patience`) chooses it by its figures."""
+    """Return `chosen_on` for a run's last model. With early stopping (`training.patience`), even
+    the last model was chosen by its metrics.
+    """
     scores = evaluation.scores
     if not wanted.patience or (scores is not None and not scores.choosing):
         return ""
@@ -25,7 +36,9 @@ def last_chosen_on(evaluation: Evaluation, wanted: Training) -> str:
 
 
 def why_not_chosen(evaluation: Evaluation, by: str) -> str:
-    """Why no best model can be chosen by `training.best_by`, '' if one can."""
+    """Return why no best model can be chosen by the metric `by` (`training.best_by`), or '' if a
+    best model can be chosen.
+    """
     scores = evaluation.scores
     name = by.removeprefix("-")
     if scores is None:
@@ -38,25 +51,28 @@ def why_not_chosen(evaluation: Evaluation, by: str) -> str:
 
 
 def figures_of(evaluation: Evaluation, round: int, chosen_on: str, *, is_script: bool) -> Figures:
-    """What is shown of a model after `round` rounds; {} if a script has given no figure."""
+    """Return the metrics to show for a model after `round` rounds; {} if a script has given
+    none.
+    """
     scores = evaluation.scores
-    own = {"accuracy": evaluation.accuracy, "loss": evaluation.loss, **evaluation.figures}
+    reported = {"accuracy": evaluation.accuracy, "loss": evaluation.loss, **evaluation.figures}
     if scores is None:
-        own_figures = model_figures(round, own, chosen_on=chosen_on)
+        own_figures = model_figures(round, reported, chosen_on=chosen_on)
         return own_figures if own_figures["figures"] else {}
-    is_half = chosen_on == OTHER
-    part = scores.reporting if is_half else scores.all
+    uses_reporting_half = chosen_on == OTHER
+    part = scores.reporting if uses_reporting_half else scores.all
     figures: dict[str, float | None] = {k: v for k, v in part.items() if k != "records"}
-    if not is_half:
-        # A script's own loss may be another one than that of the constant answer.
-        figures = {**own, **figures} if is_script else {**figures, **own}
+    if not uses_reporting_half:
+        # For a script, prefer gossipd's metrics: the script may use another loss function than the
+        # baseline (the constant answer) with which it is compared.
+        figures = {**reported, **figures} if is_script else {**figures, **reported}
     return model_figures(
         round,
         figures,
-        constant=scores.reporting_constant if is_half else scores.constant,
+        constant=scores.reporting_constant if uses_reporting_half else scores.constant,
         main=scores.main,
         records=int(part.get("records", 0)),
-        groups=scores.counts["reporting" if is_half else "all"][0],
+        groups=scores.counts["reporting" if uses_reporting_half else "all"][0],
         chosen_on=chosen_on,
         event=scores.event,
         unit=scores.unit,
@@ -64,20 +80,21 @@ def figures_of(evaluation: Evaluation, round: int, chosen_on: str, *, is_script:
 
 
 def for_file(evaluation: Evaluation | None, shown: Figures, least_records: int) -> dict[str, Any]:
-    """Return the figures for a model's file, which its owner may pass on. Figures that rest on
-    fewer than `least_records` records are withheld. For a script's own numbers, that count is not
-    known."""
+    """Return the metrics for a model's file, which its owner may pass on. A metric that rests on
+    fewer than `least_records` records is withheld. A script's own metrics are all kept, because
+    their number of records is not known.
+    """
     if evaluation is None or not shown:
         return {"figures": {}}
     withheld = []
     if evaluation.scores is not None:
-        groups, *of_classes = evaluation.scores.counts[
+        groups, *groups_by_class = evaluation.scores.counts[
             "reporting" if shown["chosen_on"] == OTHER else "all"
         ]
         withheld = [
             name
             for name in shown["figures"]
-            if why_withheld(name, least_records, groups, of_classes)
+            if why_withheld(name, least_records, groups, groups_by_class)
         ]
     figures = {name: value for name, value in shown["figures"].items() if name not in withheld}
     records = {"records": shown["records"]} if figures and shown["records"] else {}

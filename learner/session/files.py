@@ -1,4 +1,12 @@
-"""The model in files: save and resume checkpoints, export and import models."""
+"""Saves and resumes checkpoints, and exports and imports models, for the learner's session.
+
+A *checkpoint* has the whole training state of a *run*, one training of a job. An *exported* file
+has only the model, for use outside gossipd. Both carry metadata: the model's *figures* (metrics),
+and its *meaning*, which describes the inputs and outputs.
+
+A model's *layout* is the names and shapes of its tensors. A *base* is a pretrained encoder. A
+*script* is the owner's own training program.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +50,10 @@ class ModelFiles:
     def __init__(
         self, model: LocalModel, folder: Path, posted_job: str, least_records: int
     ) -> None:
-        """`folder` has the run's checkpoints and is named after the run. `posted_job` is the JSON
-        text that each checkpoint carries; `least_records` the limit for figures in files."""
+        """`folder` has the run's checkpoints and is named after the run. `posted_job` is the job's
+        JSON text, which each checkpoint carries. A metric is written to a file only if it rests on
+        at least `least_records` records.
+        """
         self._least_records = least_records
         self._model = model
         self._folder = folder
@@ -52,8 +62,10 @@ class ModelFiles:
         self._restored_figures: dict[tuple[int, float], Any] = {}
 
     def export(self, path: str, chosen_on: str = "") -> messages.Exported:
-        """Write the model for `gossipd.load`, with its figures on the held-out samples: as the last
-        model, or as the best one if it was `chosen_on` records."""
+        """Write the model for `gossipd.load`, with its metrics on the held-out samples. If
+        `chosen_on` is '', the file is marked as the last model; otherwise as the best model
+        (`model_figures`).
+        """
         model = self._model
         evaluation = model.evaluation if model.job.trains_script else model.evaluate_if_changed()
         metadata = self._metadata(evaluation, chosen_on)
@@ -94,8 +106,10 @@ class ModelFiles:
         return messages.Imported(path, model.round, trained, *accuracy_and_loss(evaluation))
 
     def save(self, *, evaluates: bool = False) -> messages.CheckpointSaved:
-        """Write a checkpoint, with the model's figures if they are known or it `evaluates`. This
-        works in the middle of a round too; the exchange decides what is kept of that."""
+        """Write a checkpoint, with the model's metrics if they are known. If `evaluates` is true,
+        compute them first. This works in the middle of a round too; the exchange decides which
+        state of that round is saved.
+        """
         started = time.perf_counter()
         model = self._model
         evaluation = model.evaluate_if_changed() if evaluates else model.evaluation
@@ -119,9 +133,10 @@ class ModelFiles:
         return messages.CheckpointSaved(str(path), model.round, seconds, model.figures(evaluation))
 
     def resume(self, earlier: tuple[tuple[str, str, bool], ...]) -> str:
-        """Continue from this run's newest checkpoint. Without one, continue from the first of the
-        `earlier` runs (see `messages.Configure`) whose model has this layout. Returns the name of
-        that earlier run, or ''."""
+        """Continue from this run's newest checkpoint. If there is none, continue from the first of
+        the `earlier` runs whose model has the same layout (see `messages.Configure`). Returns the
+        name of that earlier run, or '' if no earlier run was used.
+        """
         digest = self._model.layout.digest
         if (saved := self._newest(self._folder)) is not None and not self._is_outdated(saved):
             if saved.metadata.layout != digest:
@@ -137,13 +152,13 @@ class ModelFiles:
             if self._model.job.trains_script and (figures := saved.meaning.get("figures")):
                 self._restored_figures = {(self._model.round, self._model.checksum): figures}
             return ""
-        for folder, layout, whole in earlier:
+        for folder, layout, continues_training in earlier:
             if layout != digest or (saved := self._newest(Path(folder))) is None:
                 continue
             if not self._model.exchange.may_start_from(saved.tensors):
                 logger.info("the model in %s is this peer's own, and is not continued", folder)
                 continue
-            if whole:
+            if continues_training:
                 self._restore(saved)
                 self._drop_foreign_memory(saved)
             else:
@@ -226,8 +241,9 @@ class ModelFiles:
 
 
 def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
-    """What the inputs and outputs of a job's model mean, for an exported file. Those of a training
-    script's model are known to the script alone."""
+    """Describe the inputs and outputs of a job's model, for an exported file. For a training
+    script's model, only the script knows them.
+    """
     meaning: dict[str, Any] = {"model": {"name": job.model.name, "options": job.model.options}}
     if job.data.source == "none":
         return meaning

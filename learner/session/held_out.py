@@ -1,7 +1,13 @@
 """Loads a run's data, and splits them so that no record that trained the model is held out.
 
-The split is stored in the run's *history* (`learner.data.held_out.history`). A run that continues
-the model of an earlier run inherits that run's history.
+A *run* is one training of a job. The owner's data can change during a run or between runs, and a
+fresh random split could then evaluate the model on records that trained it. So the split is stored
+in the run's folder, as its *history* (`learner.data.held_out.history`). `Past` is the history that
+was found at the start. A run that continues the model of an earlier run inherits that run's
+history.
+
+This module also decides whether this peer's *site* (its data owner in a study) may train an
+intercept of its own.
 """
 
 from __future__ import annotations
@@ -35,16 +41,25 @@ FEW_FOR_INTERCEPT = (
 
 
 class RunData:
-    """The `dataset` of a learner, with the history of its split.
+    """A learner's data set, with the history of its split.
 
-    The earlier run that this one `continues` ('' for none) is only a guess, because it is known for
-    sure only after the model is built. `fits` checks the guess.
+    The constructor's `continues` names the earlier run whose model this run continues, or is ''. It
+    is only a guess, because the answer is certain only after the model is built. `fits` checks the
+    guess.
+
+    Attributes:
+    - `dataset`: the data, split into training and held-out records;
+    - `notes`: remarks about the data, for the owner;
+    - `changed`: describes the last change of the data in this run, or is '';
+    - `since`: the round after which that change happened, or 0.
     """
 
     def __init__(
         self, job: Job, command: messages.Configure, continues: str, report: Report
     ) -> None:
-        """`report` is told the progress of a base's features. Raises LearnerError."""
+        """Load the data. If a pretrained model has to compute features, `report` is called with the
+        progress. Raises LearnerError.
+        """
         if command.source and (wrong := check_source(command.source)):
             raise LearnerError("data", f"the configured data source: {wrong}")
         self._job = job
@@ -69,7 +84,9 @@ class RunData:
         self._has_failed = False
 
     def fits(self, continues: str) -> bool:
-        """Whether the split is right for a model of this earlier run."""
+        """Return whether the split is right for a model that continues the earlier run
+        `continues`.
+        """
         if continues == self._continues or self._history is None:
             return True
         if not (self._past.is_new or self._past.is_inherited):  # the run has a past of its own
@@ -77,26 +94,29 @@ class RunData:
         return self._past.is_new and self._past_with(continues).is_new
 
     def begin(self, round: int, trained: int) -> None:
-        """Adopt the split for a model that has had `round` rounds in this run, and `trained` in
-        all."""
-        if (now := self._history) is None:
+        """Adopt the split, and note whether the data have changed. The model has had `round` rounds
+        in this run, and `trained` rounds including earlier runs.
+        """
+        if (current := self._history) is None:
             return
         if self._past.is_inherited:
-            now = replace(now, changed="", since=0)
+            current = replace(current, changed="", since=0)
         if self.dataset.changed and trained:
-            now = replace(now, changed=self.dataset.changed, since=round)
-        self.changed = now.changed
-        self.since = now.since
+            current = replace(current, changed=self.dataset.changed, since=round)
+        self.changed = current.changed
+        self.since = current.since
         before = None if self._past.is_inherited else self._past.history
-        is_known = before is not None and before.reading == now.reading
-        self._history = None if is_known and history.has_summary(self._folder) else now
-        self._past = Past(now.is_shared)
+        is_known = before is not None and before.reading == current.reading
+        # None means that `write` has nothing to store.
+        self._history = None if is_known and history.has_summary(self._folder) else current
+        self._past = Past(current.is_shared)
 
     def write(self, *, again: bool = False) -> None:
-        """Store the split. Call this just before the model is trained or saved: until then, the
-        daemon may end this learner to read the data with another preparation.
+        """Store the split. Call this just before the model is trained or saved. Until then, the
+        daemon may restart this learner to read the data with another version of the preprocessing.
 
-        After a failure, it tries again only with `again`. The checkpoints report a full disk.
+        After a failure, later calls retry only if `again` is true. A failure is only logged,
+        because saving a checkpoint will report a full disk.
         """
         if self._history is None or (self._has_failed and not again):
             return
@@ -108,6 +128,7 @@ class RunData:
             logger.warning("the list of this run's training records is not written: %s", error)
 
     def _past_with(self, continues: str) -> Past:
+        """Return this run's own history or, if it has none, the history of the run `continues`."""
         command = self._command
         is_shared = self._job.partition.kind != "none"
         past = past_of(self._folder, command.source) if command.resume else Past(is_shared)

@@ -1,5 +1,9 @@
-"""Copy models between peers outside a round: a donor takes a snapshot of its model, and a peer that
-joins starts from the average of several snapshots (bootstrap)."""
+"""Copies models between peers outside a round, so that a new peer can join a run.
+
+A *donor*, a peer that is in the run already, takes a *snapshot* of its model. The joining peer
+starts from the average of several snapshots (the *bootstrap*). A large model is copied in
+*fragments*, which are numbered from 1; fragment 0 means the whole model.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +31,10 @@ logger = logging.getLogger("learner")
 
 
 class Joining:
-    """Both sides of a bootstrap."""
+    """Answers the daemon's commands Snapshot, at a donor, and Bootstrap, at a joining peer."""
 
     def __init__(self, model: LocalModel, exchange: Exchange, folder: Path) -> None:
-        """`folder` takes a temporary copy of the model."""
+        """`folder` is where a temporary copy of the model may be stored."""
         self._model = model
         self._exchange = exchange
         self._folder = folder
@@ -46,12 +50,12 @@ class Joining:
         values = sum(part.stop - part.start for part in ranges)
         rows = [inbox_view(part, 1, values) for part in split(payload, [4 * values] * count)]
         weighted = zip(_normalised(command.weights), rows, strict=True)
-        good = [(weight, row[0]) for weight, row in weighted if all(finite_rows(row))]
-        if not good:
+        finite_donors = [(weight, row[0]) for weight, row in weighted if all(finite_rows(row))]
+        if not finite_donors:
             raise LearnerError("layout", f"all {count} models hold NaN or infinity")
-        if rejected := count - len(good):
+        if rejected := count - len(finite_donors):
             logger.warning("%d of %d models hold NaN or infinity", rejected, count)
-        average = _average(good, model.job.robust, caught=rejected)
+        average = _average(finite_donors, model.job.robust, caught=rejected)
         evaluation = model.replace(average, ranges, is_complete=command.is_last)
         if command.is_last:
             model.round = command.round
@@ -61,8 +65,12 @@ class Joining:
     def snapshot(
         self, command: messages.Snapshot, weights: Tensor | None = None
     ) -> tuple[messages.SnapshotTaken, memoryview]:
-        """The model, one fragment of it, or (`sent`) the copy that the neighbours hold of it.
-        `weights` take the place of its exchanged parameters."""
+        """Return the model, or one fragment of it. If `command.sent` is true, return the model as
+        the neighbours know it from this peer's compressed messages.
+
+        If `weights` is given, these values are returned in place of the model's exchanged
+        parameters.
+        """
         model = self._model
         x = model.trainer.x
         if weights is not None:
@@ -98,11 +106,15 @@ class Joining:
 
 
 def _average(donors: list[tuple[float, Tensor]], robust: Robust, *, caught: int) -> Tensor:
-    """Average (weight, model [d]) as `average_of` does. Only a robust rule copies the models."""
+    """Average the donors' models, which are given as (weight, model [d]).
+
+    `caught` is the number of models that were already rejected as not finite. Only a robust rule,
+    which resists Byzantine donors, needs a copy of the models.
+    """
     weights = [weight for weight, _ in donors]
     first, *others = models = [model for _, model in donors]
-    are_equal = all(map(first.equal, others))  # their mean may have other last bits
-    if robust.active:  # it also refuses too few models
+    are_equal = all(map(first.equal, others))  # if so, avoid the rounding of a mean
+    if robust.active:  # a robust rule runs even for equal models, because it refuses too few
         average = average_of(torch.stack(models), weights, robust, caught=caught)
         return first if are_equal else average
     if are_equal:

@@ -1,4 +1,9 @@
-"""This peer's model: how many rounds it was trained, how good it is, and how it is replaced."""
+"""Tracks this peer's model: how many rounds trained it, its last evaluation, and its replacement.
+
+The weights are in the *trainer*, which is built in or drives the owner's training *script*. The
+learner's session uses `LocalModel` wherever a command evaluates or replaces these weights. A *run*
+is one training of a job, and may continue the model of an earlier run. *Figures* are metrics.
+"""
 
 from __future__ import annotations
 
@@ -39,10 +44,10 @@ class LocalModel:
         self.algorithm = algorithm
         self.layout = trainer.layout  # changes if a training script unfreezes layers
         self.round = 0
-        self.earlier_rounds = 0  # of training in earlier runs
+        self.earlier_rounds = 0  # the rounds that trained the model in earlier runs
         self.awaits_finish = False  # whether the algorithm's `finish` hook is still to be called
         self.scoring = scoring_of(job, data)
-        self._scores: Scores | None = None  # of any evaluation on these data
+        self._scores: Scores | None = None  # from any earlier evaluation, to reuse its baseline
         self.exchange = exchange
         self._previous: Tensor | None = None  # the weights after the previous round
         self._evaluation: Evaluation | None = None
@@ -54,7 +59,9 @@ class LocalModel:
         return self.earlier_rounds + self.round
 
     def ranges(self, fragment: int) -> fragments.Ranges:
-        """The values of a fragment (from 1), or of the whole model (0)."""
+        """Return where a fragment (numbered from 1) is in the model's vector; 0 means the whole
+        model.
+        """
         if fragment:
             return self.algorithm.fragments.ranges(fragment)
         return (slice(0, self.layout.dimension),)
@@ -79,12 +86,15 @@ class LocalModel:
         return self._evaluation if is_current else None
 
     def evaluate_if_changed(self) -> Evaluation | None:
-        """The evaluation of exactly the weights that an export writes, if there can be one."""
+        """Return the evaluation of exactly the weights that an export would write. Reuse the last
+        evaluation if they have not changed. Return None if they cannot be evaluated now.
+        """
         return self.evaluation or (None if self._is_script_ahead else self.evaluate())
 
     def figures(self, evaluation: Evaluation | None, chosen_on: str = "") -> Figures:
-        """What is shown of the last model, or of the best one if it was `chosen_on` records. {} if
-        it was not evaluated."""
+        """Return the metrics to show to the owner, or {} without an evaluation. `chosen_on` is ''
+        for the last model. For the best model, it says which records chose it (`model_figures`).
+        """
         if evaluation is None:
             return {}
         chosen_on = chosen_on or last_chosen_on(evaluation, self.job.training)
@@ -92,15 +102,20 @@ class LocalModel:
 
     @property
     def _is_script_ahead(self) -> bool:
-        """During its turn, a script evaluates weights that it has not handed over yet."""
+        """Whether a script is training now. It would then evaluate newer weights than the learner
+        has.
+        """
         return isinstance(self.trainer, ScriptTrainer) and self.trainer.is_working
 
     def replace(
         self, vector: Tensor, ranges: fragments.Ranges | None = None, *, is_complete: bool = True
     ) -> Evaluation | None:
-        """Replace the model, or `ranges` of it, by `vector`, float32 [d], and evaluate it once it
-        `is_complete`. Momentum, trackers and the local work of the current round belong to the old
-        model and are dropped."""
+        """Replace the model, or `ranges` of it, by `vector`, float32 [d].
+
+        If `is_complete` is true, evaluate the new model and return the result. The optimizer's and
+        the algorithm's state, and the local work of the current round, belong to the old model and
+        are dropped.
+        """
         ranges = ranges or self.ranges(0)
         before = fragments.take_to_cpu(self.trainer.x, ranges)
         self._evaluation = None
@@ -130,8 +145,9 @@ class LocalModel:
         return float((self._previous - previous).norm()) / norm
 
     def undone_on_error(self, *, mixes: bool) -> AbstractContextManager[None]:
-        """Restore the algorithm's state after an error. `mixes`: the block only mixes, so less
-        state has to be saved."""
+        """Return a context that restores the algorithm's state after an error. Pass `mixes=True` if
+        the block only averages models and takes no steps; less state has to be saved then.
+        """
         return on_error(self.algorithm.savepoint(mixes=mixes))
 
     @property

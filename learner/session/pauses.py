@@ -1,4 +1,8 @@
-"""Pause long work between two batches, so that other commands need not wait for a whole round."""
+"""Pause long work between two batches, so that other commands need not wait for a whole round.
+
+The learner has one thread. To pause, it sends the daemon the progress report `Working`, answers any
+commands that the daemon sends then, and continues when the daemon says so.
+"""
 
 from __future__ import annotations
 

@@ -1,18 +1,22 @@
-"""Exchanges models by secure aggregation (`privacy.secure_aggregation`).
+"""Exchanges models by secure aggregation (`privacy.secure_aggregation`), in the learner's session.
 
-`learner.protocol.sums` defines the commands and the terms: joint model, update, share and slice.
+All members have the same *joint model*. In a round, local steps turn it into this peer's *own
+model*; the difference is the peer's *update*. Each member masks its update and cuts it into one
+*share* for each member. A member adds up the shares that it gets, which gives one *slice* of the
+sum. All slices together give the next joint model. `learner.protocol.sums` has the commands.
 
-Theory of operation. Between two rounds the trainer has the joint model. A round keeps a copy of it
-while the local steps make this peer's own model, and ends with the next joint model or with the
-copy. Personal layers are in neither sum nor digest, but return with the copy.
+Theory of operation. Between two rounds, the trainer has the joint model. A round keeps a copy of it
+during the local steps. The round ends with the next joint model or, if it is discarded, with that
+copy. *Personal* layers, which are never sent, are in neither the sum nor the digest, but are
+restored with the copy.
 
 Rules kept here:
-- only the commands of the round itself see the own model. For all others, also future ones,
-  `serving` puts the joint model in its place;
-- a discarded update leaves nothing behind that would be in the next one: the optimizer begins anew,
-  the algorithm's memory returns, and the batches go on;
-- checkpoints have the joint model, and neither a key nor the optimizer's state nor a place in the
-  round. So a restore is the same as a discarded round;
+- only the commands of the round itself see the own model. For every other command, including
+  commands that are added later, `serving` puts the joint model in its place;
+- a discarded update leaves nothing behind that would be in the next update: the optimizer begins
+  anew, the algorithm's memory is restored, and the next round uses new batches;
+- a checkpoint has the joint model, but no key, no optimizer state and no position in the round. So
+  restoring a checkpoint is the same as discarding a round;
 - the algorithm's momentum follows from joint models alone (`HasOwnMomentum`).
 """
 
@@ -62,17 +66,21 @@ NOT_HERE = (
 )
 # A checkpoint of a joint model has this tensor: the ranges of its personal layers, int64 [k, 2].
 PERSONAL = "joint.personal"
-OF_OWN_STEPS = ("optimizer.", "clock.", "correction.")  # prefixes of the tensors that it omits
+# Name prefixes of the tensors that such a checkpoint omits.
+OF_OWN_STEPS = ("optimizer.", "clock.", "correction.")
 
 
 @runtime_checkable
 class HasOwnMomentum(Protocol):
-    """An algorithm whose memory adds up this peer's own updates. That would be the larger part of
-    each new update, so that one round without this peer would reveal it."""
+    """An algorithm whose memory accumulates this peer's own updates. That momentum would be the
+    larger part of each new update, so a single round without this peer would reveal it.
+    """
 
     def share_momentum(self, before: Tensor, memory: Memory) -> None:
-        """After a round that began with the models `before` and this `memory`, and gave all peers
-        the same mean: keep the mean of all peers' memories in place of the own."""
+        """Replace this peer's momentum by the mean of all peers' momenta. This is called after a
+        round that gave all peers the same model. `before` and `memory` are the models and the
+        memory from the start of that round.
+        """
 
 
 @dataclass(slots=True)
@@ -80,16 +88,16 @@ class _Round:
     """A round in progress. Its fields are filled in their order."""
 
     start: Tensor  # the joint model and the personal layers, float32 [1, d] on the CPU
-    memory: Memory  # the algorithm's, at the start
+    memory: Memory  # the algorithm's memory at the start
     number: int = 0
-    message: Tensor | None = None  # float32 [1, m]
-    joint: Tensor | None = None  # the same values of `start`
+    message: Tensor | None = None  # the trained values, float32 [1, m]
+    joint: Tensor | None = None  # the joint model in the same form as `message`
     steps: int = 0
     update: Update | None = None
     group: tuple[sums.Term, ...] = ()
-    share: Bytes | None = None  # this peer's, of its own slice
-    slice: Bytes | None = None
-    slices: Sequence[Bytes] = ()
+    share: Bytes | None = None  # this peer's share for its own slice
+    slice: Bytes | None = None  # this peer's slice of the sum
+    slices: Sequence[Bytes] = ()  # all members' slices
 
 
 class SumExchange:
@@ -222,7 +230,8 @@ class SumExchange:
         return round, round.update
 
     def _offer(self, round: _Round, update: Update) -> sums.SumOffered:
-        # Beside gradients, the buffers' words have scalars, which are no change of the model.
+        # In a message with gradients, the section of the buffers also has scalars, which do not
+        # show a change of the model.
         changes = update.exponents[:1] if self._words.coarse else update.exponents
         counts = round.steps > 0 and max(changes) > sums.MIN_EXPONENT
         repeats = why_repeated(self._job, **self._round_length) if counts else ""
@@ -290,15 +299,17 @@ class SumExchange:
         trainer = self._trainer
         algorithm = self._algorithm
         if isinstance(command, messages.TellScript) and command.word == "finish":
-            if round is not None and round.update is not None:  # the script keeps what it gets
+            # The script keeps the model that it gets now.
+            if round is not None and round.update is not None:
                 self.forget()
             round = self._round
         if round is None or _sees_own_model(command):
             yield
             return
-        # During its turn, a script has its own weights elsewhere and must not be given others.
-        is_own = round.update is not None or not trainer.fails_unchanged
-        own = trainer.x.to("cpu", copy=True) if is_own else None
+        # While a training script works, it holds its weights in its own process, and must not be
+        # given other weights.
+        has_own_model = round.update is not None or not trainer.fails_unchanged
+        own = trainer.x.to("cpu", copy=True) if has_own_model else None
         memory = algorithm.memory
         algorithm.memory = round.memory
         if own is not None:
@@ -312,7 +323,7 @@ class SumExchange:
                     trainer.put(own)
 
     def on_model_replaced(self) -> None:
-        """The trainer has another joint model."""
+        """Drop the round and the digest, because the trainer has a new joint model."""
         if self._round is not None:
             self._trainer.discard_steps()
         self._round = None

@@ -1,21 +1,32 @@
-"""The weighted mean of a group's updates, computed so that no member sees another's. No I/O.
+"""Secure aggregation: computes the weighted mean of a group's model updates so that no member sees
+another member's update. No I/O.
 
-Theory of operation. Each member rounds its weighted update to integers, with a unit that all derive
-from the group's exponents. Each pair of members derives a stream of random words from X25519; one
-adds it and the other subtracts it, modulo the size of a word. Member j adds the j-th share of all
-members. The masks cancel there, and the n slices together are the mean.
+An *update* is a member's trained model (its *message*) minus the *joint* model that all members
+started from. A member's public *term* has its key, its weight, and *exponents*: powers of two that
+bound its update.
 
-The bytes of a message are the weights, 16 or 32 bits each, and from the next multiple of 4 bytes
-the averaged buffers, 32 bits each, and then the gradients of `scaffold`, 16 bits each. Each of
-these kinds has its own unit. The bytes are cut into n equal slices, each followed by eight zeros.
+Theory of operation. Each member rounds its weighted update to integers (*words*), with a *unit*
+that all members derive from the group's exponents. Each pair of members derives a *mask*, a stream
+of random words, from X25519. One of the two adds the mask and the other subtracts it, modulo the
+size of a word. Each member cuts its masked words into n *shares*. Member j adds up the j-th share
+of all members, where the masks cancel. The result is its *slice*, and the n slices together are the
+mean.
+
+The bytes of a message have up to three sections, each with its own unit:
+- the weights, 16 or 32 bits each;
+- from the next multiple of 4 bytes, the averaged buffers, 32 bits each;
+- the gradients of the algorithm `scaffold`, 16 bits each.
+
+The bytes are cut into n equal slices. Each slice is followed by eight zero words, which show
+whether the masks have cancelled.
 
 Rules kept here:
 - an update is masked once: `Update.mask` deletes the key before it does anything else;
 - units are powers of two and come from exact fractions, so all machines get the same bits;
 - the units are large enough for the weighted mean of the members' bounds, so nothing is clipped;
-- gradients are in a sum only if every member with an update has them. Else they would hide among
-  fewer members than the updates do;
-- whatever another member has sent gives SumFailed at worst;
+- gradients are in a sum only if every member with an update has them. Otherwise they would be
+  hidden among fewer members than the updates are;
+- whatever another member has sent causes at worst SumFailed;
 - no vector is copied: the work is done in pieces that stay in the processor's cache.
 """
 
@@ -42,8 +53,8 @@ from learner.protocol.sums import CHECK_BYTES, Term
 Values = NDArray[np.float32]  # [m]: the weights, the averaged buffers, the gradients
 Bytes = NDArray[np.uint8]
 
-PIECE = 1 << 15  # values; with their words and a mask they fit into a cache of 512 kB
-SKETCH = 127  # a prime, so that the rows of a layer do not line up
+PIECE = 1 << 15  # values at a time; with their words and a mask, they fit into a cache of 512 kB
+SKETCH = 127  # the length of a sketch; a prime, so that the rows of a layer do not line up
 WIDE = np.dtype("<i4")
 NARROW = np.dtype("<i2")
 WEIGHTS, BUFFERS, GRADIENTS = range(3)  # the kinds of words, in the order of a message
@@ -58,25 +69,24 @@ class SumFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Stretch:
-    """Adjacent words of one `kind`: their `place` in bytes, and the `values` that they stand for.
-    Words beyond these are zeros."""
+    """A run of adjacent words of one kind."""
 
-    kind: int
-    word: np.dtype[Any]
-    place: slice
-    values: slice
+    kind: int  # WEIGHTS, BUFFERS or GRADIENTS
+    word: np.dtype[Any]  # the integer type
+    place: slice  # where the words are, in bytes
+    values: slice  # the message's values that they stand for; any further words are zeros
 
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """The layout of a message as integers (*words*). It has `values` values in all: weights with
-    `bits` (16 or 32), `exact` averaged buffers with 32 bits, and `coarse` gradients with 16. The
-    last `scalars` exact values describe the gradients: the first says whether there are any."""
+    """The layout of a message as integers (*words*)."""
 
-    values: int
-    exact: int = 0
-    bits: int = 32
-    coarse: int = 0
+    values: int  # the total number of values
+    exact: int = 0  # how many of them are buffers or scalars, with 32 bits each
+    bits: int = 32  # the bits of each weight: 16 or 32
+    coarse: int = 0  # how many values are gradients, with 16 bits each
+    # How many of the exact values, at their end, describe the gradients. The first of them says
+    # whether there are gradients.
     scalars: int = 0
 
     @property
@@ -187,13 +197,16 @@ class Update:
                 words[len(values) :] = 0
                 for combine, stream in streams:
                     stream.update_into(zeros[: words.nbytes], mask.data)
-                    combine(words, mask[: words.nbytes].view(stretch.word), out=words)  # wraps
+                    # Overflow wraps around.
+                    combine(words, mask[: words.nbytes].view(stretch.word), out=words)
         return out
 
     def keep_gradients(self, group: Sequence[Term], mixed: Values) -> None:
-        """Add to the mean gradients in `mixed` what the own ones have lost by rounding, as a gossip
-        exchange does. So a gradient below the unit is left uncorrected, and is not cancelled. If
-        the sum has no gradients, the result is as if the partners' were equal to the own ones."""
+        """Add the rounding error of this peer's gradients to the mean gradients in `mixed`, as a
+        gossip exchange does. So a gradient below the unit is left uncorrected, and is not
+        cancelled. If the sum has no gradients, the result is as if the partners' gradients were
+        equal to this peer's.
+        """
         if not self._words.coarse:
             return
         values = self._words.sections[GRADIENTS].values
@@ -208,7 +221,7 @@ class Update:
             mixed[part] += own - np.rint(own * factor) / factor
 
     def _factors(self, group: Sequence[Term]) -> list[np.float32]:
-        """Compute by what each kind of this member's values is multiplied before it is rounded."""
+        """Return, for each kind of word, the factor that this member applies before rounding."""
         weight = Fraction(group[self.place_in(group)].weight)
         share = float(weight / sum(Fraction(term.weight) for term in group))
         factors = [np.float32(share / unit) for unit in self._words.units(group)]
@@ -217,8 +230,9 @@ class Update:
         return factors
 
     def sketch(self) -> tuple[float, ...]:
-        """SKETCH sums of the weights' changes. Those of two updates differ about as much as the
-        updates, relative to their length."""
+        """Summarize the update of the weights in SKETCH sums. Two sketches differ about as much as
+        their updates do, relative to their length.
+        """
         weights = self._words.sections[WEIGHTS].values.stop
         length = PIECE // SKETCH * SKETCH
         total = np.zeros(length, np.float32)
@@ -229,7 +243,9 @@ class Update:
         return tuple(total.reshape(-1, SKETCH).sum(0).tolist())
 
     def place_in(self, group: Sequence[Term]) -> int:
-        """The number of this update's term. Raises SumFailed if the group does not have it."""
+        """Return the index of this update's term in the group. Raises SumFailed if it is
+        missing.
+        """
         for number, term in enumerate(group):
             if (term.key, tuple(term.exponents)) == (self.key, self.exponents):
                 return number
@@ -240,6 +256,7 @@ class Update:
         return np.subtract(self._message[values], self._joint[values], out=out)
 
     def _exponent(self, part: slice) -> int:
+        """Return an exponent e such that all values in this part of the update are below 2**e."""
         largest = 0.0
         scratch = np.empty(PIECE, np.float32)
         for at in range(part.start, part.stop, PIECE):

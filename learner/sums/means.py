@@ -1,11 +1,15 @@
-"""Averages a caller's tensors over a group, for the API's `average`. It needs only numpy.
+"""Does the arithmetic of averaging a caller's tensors over a group, for the API's `average`. It
+needs only numpy.
 
-`learner.protocol.means` defines the commands and the terms: values, share and slice.
+The *values* are the caller's tensors concatenated as bytes, and `runs` lists their types and
+counts. Each of n members cuts its values into n *shares*. Member j averages the j-th share of all
+members, which gives its *slice* of the mean. `learner.protocol.means` defines the commands.
 
-Without masks, numbers travel in their own types. The member that owns a slice computes its mean in
-float64 and rounds once, so all members get the same bits. With masks, they go through `masked_sum`
-as float32. Integers take the place of a model's buffers there, so that a large count does not
-coarsen the floats.
+Without secure aggregation, numbers travel in their own types. The member that owns a slice computes
+its mean in float64 and rounds once, so all members get the same bits. With secure aggregation
+(*masks*), the numbers go through `masked_sum` as float32. The integers use the section for a
+model's buffers there, which has its own unit, so that a large count does not reduce the precision
+of the floats.
 """
 
 from __future__ import annotations
@@ -37,8 +41,8 @@ STORED_AS = {
     "U8": "u1",
     "BOOL": "?",
 }
-MASKED_INTEGER_BITS = 24  # those of float32
-MASKED_RANGE_BITS = 22  # a number so far below the largest keeps 8 bits, as many as bfloat16 has
+MASKED_INTEGER_BITS = 24  # the bits that float32 holds exactly
+MASKED_RANGE_BITS = 22  # a number 2**22 times below the largest keeps 8 bits, as bfloat16 does
 NO_PAYLOAD = memoryview(b"")
 
 Answer = tuple[MeanStepDone, memoryview]
@@ -62,6 +66,7 @@ def answer(pool: Pool, command: Message, payload: Received) -> Answer:
 
 
 def _check(command: means.CheckValues, values: Bytes) -> MeanStepDone:
+    """Check that the values can be averaged. With masks, also check that rounding keeps enough."""
     invalid = _first_invalid(command.runs, values)
     if invalid is not None or not command.is_masked:
         return MeanStepDone(invalid)
@@ -85,6 +90,7 @@ def _check(command: means.CheckValues, values: Bytes) -> MeanStepDone:
 
 
 def _mask(command: means.MaskValues, values: Bytes, pool: Pool) -> Answer:
+    """Mask the values, and return one share for each member."""
     members = len(command.group)
     update = _update(command.runs, values, X25519PrivateKey.from_private_bytes(command.secret))
     shares = pool.allocate(members * means.slice_bytes(command.runs, members, is_masked=True))
@@ -94,6 +100,7 @@ def _mask(command: means.MaskValues, values: Bytes, pool: Pool) -> Answer:
 
 
 def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answer:
+    """Average this member's share of all members' values, and return the slice."""
     members = len(command.group)
     size = means.slice_bytes(command.runs, members, is_masked=command.is_masked)
     offset = command.place * size
@@ -125,7 +132,9 @@ def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answe
 def _weighted_sum(
     rows: Sequence[NDArray[Any]], factors: Sequence[float], work: NDArray[np.float64]
 ) -> NDArray[np.float64]:
-    """Return a part of `work`, which has two rows of at least the same length."""
+    """Compute the weighted sum of `rows` in the scratch array `work`, and return a view of it.
+    `work` has two rows, each at least as long as the given rows.
+    """
     total: NDArray[np.float64] = work[0, : len(rows[0])]
     weighted = work[1, : len(total)]
     total[:] = 0
@@ -137,6 +146,7 @@ def _weighted_sum(
 
 
 def _open(command: means.OpenMean, payload: Received, pool: Pool) -> Answer:
+    """Check all slices. With masks, also convert them back to the caller's types."""
     runs = command.runs
     members = len(command.group)
     size = means.slice_bytes(runs, members, is_masked=command.is_masked)
@@ -188,7 +198,7 @@ def _read(data: Bytes, dtype: str) -> NDArray[Any]:
 
 
 def _write(numbers: NDArray[np.float64], out: Bytes, dtype: str) -> None:
-    """Store numbers as the nearest ones of a type; a tie goes to the even one."""
+    """Round numbers to the nearest value of a type, with ties to even, and store them in `out`."""
     stored = out.view(STORED_AS[dtype])
     if dtype == "BF16":
         bits = numbers.astype(np.float32).view(np.uint32)
@@ -198,7 +208,7 @@ def _write(numbers: NDArray[np.float64], out: Bytes, dtype: str) -> None:
     elif dtype == "BOOL":
         stored[:] = numbers > 0.5
     else:
-        limits = np.iinfo(stored.dtype)  # the rounding of a masked sum may pass them
+        limits = np.iinfo(stored.dtype)  # the rounding of a masked sum may exceed these limits
         stored[:] = np.rint(numbers).clip(limits.min, limits.max)
 
 
@@ -210,7 +220,9 @@ def _is_valid(numbers: NDArray[Any]) -> NDArray[np.bool_]:
 
 
 def _first_invalid(runs: Runs, data: Bytes, offset: int = 0) -> int | None:
-    """Find a number that cannot be averaged in `data`, which begin at `offset` of the values."""
+    """Return the byte offset in `data` of the first number that cannot be averaged, or None. `data`
+    begins at `offset` of the values.
+    """
     for dtype, piece in _pieces(runs, offset, len(data)):
         is_valid = _is_valid(_read(data[piece], dtype))
         if not is_valid.all():

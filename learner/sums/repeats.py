@@ -1,13 +1,15 @@
-"""Keeps one update out of two different masked sums.
+"""Prevents secure aggregation from putting the same update into two different sums.
 
-If a round is trained again, its updates may be nearly the same as before. If then one member is in
-only one of the two sums, their difference is that member's update.
+An *update* is the change that a peer's local steps make to the model. If a round is trained again,
+its updates may be nearly the same as before. If one member is then in only one of the two sums, the
+difference of the sums reveals that member's update.
 
 There are two defences:
-- `why_repeated` tells from a round's length that its update does not depend on the batches. The
-  daemon then accepts only the group of all members;
-- `MaskedUpdates` remembers what was masked. It stops what the first cannot know: a script that
-  seeds itself or does not tell its batches, and the same job submitted again with other members.
+- `why_repeated` detects a round that draws so many records that its update hardly depends on the
+  choice of batches. The daemon then accepts only the group of all members;
+- `MaskedUpdates` remembers a *sketch* (a short summary) of each update that went into a sum. It
+  stops what the first defence cannot detect: a training script that sets its own seed or does not
+  report its batches, and the same job submitted again with other members.
 """
 
 from __future__ import annotations
@@ -27,9 +29,10 @@ from learner.sums.masked_sum import SumFailed
 
 logger = logging.getLogger("learner")
 
-# Relative distances below which two updates count as one. With 8 members whose updates all differ
-# by 0.1, the difference of two sums has a cosine of 0.97 with the missing update. Rounds that are
-# known to draw a part of the records can only repeat with the same batches, up to rounding errors.
+# Relative distances below which two updates count as the same. With 8 members whose updates all
+# differ by 0.1, the difference of two sums has a cosine of 0.97 with the missing update. The
+# smaller limit is for rounds that are known to draw only a part of the records: these repeat only
+# with the same batches, up to rounding errors.
 NEAR = 0.1
 SAME_BATCHES = 0.01
 FILE = "masked-updates.json"
@@ -42,8 +45,11 @@ REPEATED = (
 
 
 def why_repeated(job: Job, *, records: int, drawn: int) -> str:
-    """Explain why training a round again would repeat its update. The round has `drawn` so many of
-    the site's `records`. Return '' if it would not, or if `drawn` is 0, which means unknown."""
+    """Explain why training a round again would repeat its update. Return '' if it would not.
+
+    `records` is this site's number of records. `drawn` is how many the round has drawn, or 0 if
+    that is unknown, which also gives ''.
+    """
     if job.privacy.active or drawn < MAX_RECORDS * records:
         return ""
     return (
@@ -53,8 +59,9 @@ def why_repeated(job: Job, *, records: int, drawn: int) -> str:
 
 
 def least_distance(job: Job, *, records: int, drawn: int) -> float:
-    """Return the relative distance that an update must keep from those masked before. It is 0 if
-    secret batches or noise make the updates differ anyway."""
+    """Return the relative distance that an update must keep from earlier masked updates. It is 0 if
+    secret batches or privacy noise make the updates differ anyway.
+    """
     if job.privacy.active:
         return 0.0
     if not drawn or why_repeated(job, records=records, drawn=drawn):
@@ -63,14 +70,15 @@ def least_distance(job: Job, *, records: int, drawn: int) -> float:
 
 
 class _Masked(msgspec.Struct, frozen=True):
-    digest: str  # of the joint model from which it began
+    digest: str  # identifies the joint model from which the update began
     members: tuple[str, ...]
     sketch: tuple[float, ...]
 
 
 class MaskedUpdates:
-    """Sketches of this peer's masked updates. Each run keeps its own beside its checkpoints, and
-    reads those of all runs that it may read. They are never sent."""
+    """Remembers sketches of this peer's masked updates. They are never sent. Each run stores its
+    sketches beside its checkpoints, and also reads the sketches of all other runs that it may read.
+    """
 
     def __init__(self, folder: Path) -> None:
         """`folder` has this run's checkpoints."""
@@ -85,8 +93,9 @@ class MaskedUpdates:
     def add(
         self, digest: str, members: Collection[str], sketch: tuple[float, ...], distance: float
     ) -> None:
-        """Remember an update before its shares leave. Raises SumFailed if one within this relative
-        `distance`, from the same joint model, was in a sum of other members."""
+        """Remember an update before it is sent. Raises SumFailed if an earlier update from the same
+        joint model is within this relative `distance`, and was in a sum with other members.
+        """
         new = _Masked(digest, tuple(sorted(members)), sketch)
         for old in (*self._earlier, *self._own):
             is_other_sum = old.digest == digest and old.members != new.members

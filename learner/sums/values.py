@@ -1,5 +1,10 @@
-"""Selects the values of a model that go into a masked sum,
-for live peers and for the laboratory."""
+"""Selects the values of a model that go into secure aggregation (a *masked sum*).
+
+Live peers and simulations both use this module. The *joint model* is the model that all members
+have in common. A *message* is the algorithm's vector for a round: the exchanged values of the
+model, followed by any scalars and gradients. Personal layers, which each peer keeps to itself, and
+frozen weights are not exchanged.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +23,17 @@ VARIANCE = "running_var"  # the buffer of torch's normalisation layers
 
 
 class JointValues:
-    """The values that the algorithm exchanges: all but personal layers and fixed weights."""
+    """Extracts the exchanged values from a model. `words` is their layout as integers in the
+    sum.
+    """
 
     def __init__(self, algorithm: Algorithm) -> None:
         fragments = algorithm.fragments
         layout = algorithm.trainer.layout
         bits = 16 if algorithm.settings.gossip.wire == "bf16" else 32
         message = algorithm.part(1)
-        self._further = message.values - fragments.values  # scalars and gradients, after the model
+        # The scalars and gradients that follow the model.
+        self._extra_values = message.values - fragments.values
         gradients = message.coarse
         self.words = Words(message.values, message.exact, bits, gradients, len(algorithm.scalars))
         self._ranges = fragments.ranges(1)
@@ -44,7 +52,7 @@ class JointValues:
     def as_message(self, joint: Tensor) -> Tensor:
         """Pad the joint model's values [1, m] with zeros for a message's scalars and gradients. An
         update is a message minus the result."""
-        return pad(joint, (0, self._further)) if self._further else joint
+        return pad(joint, (0, self._extra_values)) if self._extra_values else joint
 
     def mend(self, joint: Tensor) -> None:
         """Clamp to 0 the variances in `joint`, float32 [m], that rounding has made negative. The
@@ -60,6 +68,7 @@ class JointValues:
             values = x[part].cpu().numpy()
             for at in range(0, len(values), PIECE):
                 piece = values[at : at + PIECE]
-                # Adding 0 turns −0 into 0, as the average of a bootstrap may do.
+                # Adding 0 turns −0 into 0. A peer that has joined by averaging other peers' models
+                # may have 0 where they have −0, and must get the same digest.
                 digest.update(np.add(piece, np.float32(0), out=scratch[: len(piece)]).data)
         return digest.hexdigest()

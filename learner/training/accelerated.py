@@ -1,13 +1,18 @@
-"""One peer's gradients on a GPU, without a second copy of its weights or gradients.
+"""Computes one peer's gradients on a GPU, without a second copy of its weights or gradients.
+
+The trainer keeps the model as one flat vector x, float32 [1, d]. The base class `OneModule` copies
+x into a torch module before each step. `Accelerated` saves that memory: it makes the module's
+weights views of x.
 
 Rules kept here:
-- during steps, the module's matrices are views of the model x, and the backward pass adds to views
-  of the flat gradient. So a step needs x, that gradient, and one layer's gradient;
-- outside steps, `module` has its own weights again: no evaluation or export can change x;
-- in a private step only known layers see x itself. Another layer could write to its weights, and so
-  put something of a record into the model without noise.
+- during steps, the module's matrices are views of x, and the backward pass adds to views of the
+  flat gradient. So a step needs memory for x, that gradient, and one layer's gradient;
+- outside steps, `module` gives the module its own weights again, so that no evaluation or export
+  can change x;
+- in a step with differential privacy, only known types of layers get views of x. Another layer
+  could write to its weights, and so put information about a record into the model without noise.
 
-The CPU keeps copies (`OneModule`), because its kernels round differently at other addresses.
+The CPU keeps using copies, because its kernels round differently at other memory addresses.
 """
 
 from __future__ import annotations
@@ -24,7 +29,7 @@ from learner.training.gradients import OneModule
 class Accelerated(OneModule):
     """`OneModule` for a device with little memory."""
 
-    _has_views = False
+    _has_views = False  # whether the module's weights are views of x at the moment
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
         (batch,) = batches
@@ -65,14 +70,18 @@ class Accelerated(OneModule):
         self._train()
 
     def _pairs(self, vectors: Tensor, *, shared: bool) -> list[tuple[Tensor, Tensor]]:
-        """The module's tensors that can be views, or the others, each with its part of [1, d]."""
+        """Pair the module's tensors with their parts of `vectors`, [1, d]. `shared` selects either
+        the tensors that can be views, or all other tensors.
+        """
         pairs = zip(self._layout.tensors(self._model), self._layout.parts(vectors[0]), strict=True)
         return [(tensor, part) for tensor, part in pairs if (tensor in self._shared) == shared]
 
     @cached_property
     def _shared(self) -> set[Tensor]:
-        """The weights that can be views. Biases and scales are small, and fused kernels want them
-        aligned; cuDNN keeps the weights of a recurrent layer in a block of its own."""
+        """The weights that can be views of x. Biases and scales are excluded, because they are
+        small and fused kernels need them aligned. Recurrent layers are excluded, because cuDNN
+        keeps their weights in a block of its own.
+        """
         return {
             weight
             for layer in self._model.modules()

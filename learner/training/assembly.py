@@ -1,4 +1,13 @@
-"""Build trainers from a job and data: for one peer, or for all peers of the laboratory."""
+"""Builds the built-in trainer from a job and a data set.
+
+A live peer calls `one_peer`. The *laboratory*, which simulates all peers in one process, calls
+`many_peers`. A `part` is a peer's index in the partition of the data. A *base* is a pretrained
+encoder, and the *head* is the small network on top of it. A *private* job trains with differential
+privacy.
+
+This module also computes the digests by which peers check that their models fit together. A *mark*
+is a hash of frozen weights, which peers must have in common but do not exchange.
+"""
 
 from __future__ import annotations
 
@@ -62,8 +71,9 @@ def one_peer(
     device: str = "cpu",
     random: Randomness | None = None,
 ) -> Trainer:
-    """The trainer of one part with the job's initial model (n = 1), on the device of the setting
-    `learner.device`. `random` as in `one_peer_on`. Raises LearnerError."""
+    """Build the trainer of one peer, with the job's initial model. `device` is the setting
+    `learner.device`. For `random`, see `one_peer_on`. Raises LearnerError.
+    """
     chosen = choose(device)
     logger.info("computing on %s", chosen)
     samples = partition.take(dataset, job.partition, part, job.seed)
@@ -77,9 +87,12 @@ def one_peer_on(
     device: torch.device = CPU,
     random: Randomness | None = None,
 ) -> Trainer:
-    """The trainer of one part that trains on all of `samples`. A job with privacy draws from
-    `random`; the caller then sets the noise. Without `random` it is the laboratory's. Raises
-    LearnerError."""
+    """Build the trainer of one peer that trains on all of `samples`. Raises LearnerError.
+
+    A live peer passes `random`, its source of secret random numbers. In a private job, the caller
+    must then set the noise. The laboratory passes None: random numbers then follow from the job's
+    seed, and the noise is set here.
+    """
     model = model_for(job, samples, part)
     try:
         model.to(device)
@@ -93,8 +106,10 @@ def one_peer_on(
     batches = _batches(job, count, part, source, is_live=random is not None)
     x = samples.x_train
     batch = min(job.training.batch_size, count)
-    if lack := beyond_memory(4 * batch * math.prod(samples.input_shape)):
-        message = Message(f"a batch of {batch:,} samples needs {lack}", "lower training.batch_size")
+    if shortage := beyond_memory(4 * batch * math.prod(samples.input_shape)):
+        message = Message(
+            f"a batch of {batch:,} samples needs {shortage}", "lower training.batch_size"
+        )
         raise LearnerError("job", message)
     inputs = x if isinstance(x, Tensor) else UpcomingBatches(x, batches)
     dropout = seeds.generator(job.seed, part, "dropout").get_state()
@@ -139,25 +154,28 @@ def many_peers(
     singly: bool = False,
     device: torch.device = CPU,
 ) -> list[Trainer]:
-    """The trainers of n peers, whose training samples are `parts` (indices int64): one trainer for
-    all peers if the model allows it, else (or if `singly`) one per peer. Raises LearnerError."""
+    """Build the trainers of the laboratory's peers. `parts` has each peer's sample indices, int64.
+
+    If the model allows it, one trainer computes all peers at once. Otherwise, or if `singly` is
+    true, each peer gets its own trainer. Raises LearnerError.
+    """
     if job.model.name == "values" and not singly:
         return [_values(job, len(parts))]
     model = model_for(job, dataset)
     weights = sum(weight.numel() for weight in model.parameters())
-    if lack := beyond_memory(len(parts) * weights * WEIGHT_BYTES):
+    if shortage := beyond_memory(len(parts) * weights * WEIGHT_BYTES):
         raise LearnerError(
             "job",
             Message(
-                f"{len(parts):,} peers with {weights:,} weights each need {lack}",
+                f"{len(parts):,} peers with {weights:,} weights each need {shortage}",
                 "lower partition.parts, or take a smaller model",
             ),
         )
-    together = is_plain(model) and not job.training.local_epochs
+    can_stack = is_plain(model) and not job.training.local_epochs
     if job.privacy.active:
-        together = together and flattens_first(model, dataset.input_shape)
+        can_stack = can_stack and flattens_first(model, dataset.input_shape)
     x = dataset.x_train
-    if singly or not together or len(parts) == 1 or not isinstance(x, Tensor):
+    if singly or not can_stack or len(parts) == 1 or not isinstance(x, Tensor):
         return [
             one_peer_on(job, dataset.only(part), peer, device) for peer, part in enumerate(parts)
         ]
@@ -186,6 +204,7 @@ def many_peers(
 
 
 def _values(job: Job, count: int) -> Trainer:
+    """Build a trainer for the model `values`: plain numbers that are only averaged."""
     modules = [models.values(part, **job.model.options) for part in range(count)]
     layout = Layout.of(modules[0], job.model.buffers)
     return Trainer(
@@ -200,8 +219,9 @@ def _values(job: Job, count: int) -> Trainer:
 
 
 def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
-    """The digest that peers of all releases compare before they mix: of the layout, of the class
-    names, and of the base or the `frozen_mark` of the model x, float32 [d]."""
+    """Compute the digest that peers of all releases compare before they mix. It covers the layout,
+    the class names, and either the base or the frozen weights of the model x, float32 [d].
+    """
     body = dataset.base.digest if dataset.base else frozen_mark(layout, x)
     head = "another head" if layout.has_other_head else ""
     compared = [part for part in (dataset.class_names, body, head) if part]
@@ -212,7 +232,9 @@ def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
 
 
 def describe(layout: Layout, dataset: Dataset, x: Tensor) -> str:
-    """The same as a text: '6 tensors, 9,098 values, classes cat, dog'."""
+    """Describe for the owner what that digest covers: '6 tensors, 9,098 values, classes cat,
+    dog'.
+    """
     mark = frozen_mark(layout, x)
     names = ", ".join(dataset.class_names)
     parts = [layout.text, f"frozen weights {mark}" if mark else "", names and f"classes {names}"]
@@ -220,9 +242,12 @@ def describe(layout: Layout, dataset: Dataset, x: Tensor) -> str:
 
 
 def frozen_mark(layout: Layout, x: Tensor) -> str:
-    """Return a short fingerprint of the frozen weights that ignores rounding errors; '' if they are
-    sent, or if there are none. Fine-tuning hardly changes it, so it is only for peers of earlier
-    releases. The others also compare `frozen_marks`."""
+    """Return a short fingerprint of the frozen weights that ignores rounding errors. Return '' if
+    the frozen weights are exchanged, or if there are none.
+
+    This fingerprint is weak: fine-tuning hardly changes it. It is kept for peers of earlier
+    releases. Newer peers also compare `frozen_marks`.
+    """
     if not layout.fixed:
         return ""
     fixed = x[layout.trained - layout.fixed : layout.trained].cpu()
@@ -232,8 +257,9 @@ def frozen_mark(layout: Layout, x: Tensor) -> str:
 
 
 def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
-    """The marks (`gossipd.script.frozen`) of the weights that `model.trained` freezes, and of the
-    statistics of their layers that are not sent. For a base, the job's pin does this."""
+    """Hash each weight that `model.trained` freezes, and each buffer of the frozen layers that is
+    not exchanged (`gossipd.script.frozen`). A base needs no marks, because the job has its digest.
+    """
     if not job.model.freezes:
         return ()
     module = trainer.module()
@@ -250,7 +276,9 @@ def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
 
 
 def _shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) -> Tensor:
-    """The share of the learning rate for each trained value: less for those of the base."""
+    """Return a factor of the learning rate for each trained value: 1 for the head, and
+    `optimizer.base_share` or its default for the base.
+    """
     share = job.optimizer.base_share or settings.BASE_SHARES[job.model.trained]
     if job.algorithm.name == "gtadam" and share != 1:
         reason = "gtadam moves the base as fast as the head"
@@ -266,23 +294,26 @@ def _shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) ->
 
 
 def _noise(job: Job, counts: Sequence[int]) -> list[float]:
-    """The noise of the laboratory's peers with these numbers of records. Raises LearnerError
-    (job)."""
+    """Return the noise multiplier for each simulated peer, from its number of records in `counts`.
+    Raises LearnerError (job).
+    """
     noise_by_count = {count: planned(job, count).noise for count in set(counts)}
     return [noise_by_count[count] for count in counts]
 
 
 def _optimizer(job: Job) -> settings.Optimizer:
-    """The job's optimizer. Noisy gradients are not clipped again: their norm is that of the
-    noise."""
+    """Return the job's optimizer settings. A private job does not clip its gradients a second time,
+    because their norm is mostly the norm of the noise.
+    """
     if not job.privacy.active:
         return job.optimizer
     return dataclasses.replace(job.optimizer, clip_norm=0.0)
 
 
 def _training(job: Job) -> settings.Training:
-    """The job's rounds. Those of a private job have the steps and batches for which its noise is
-    planned, whatever the number of records."""
+    """Return the job's training settings. A private job ignores `passes`, because its noise is
+    planned for a fixed number of steps and a fixed batch size.
+    """
     return dataclasses.replace(job.training, passes=0) if job.privacy.active else job.training
 
 
@@ -298,7 +329,8 @@ def _batches(
     training = job.training
     if job.privacy.active:
         return PoissonBatches(samples, training.batch_size, random.uniform, has_secrets=is_live)
-    if job.privacy.secure_aggregation and is_live:  # the job's seed would repeat an update
+    # Batches from the job's seed would repeat an update when a round is trained again.
+    if job.privacy.secure_aggregation and is_live:
         return SecretBatches(samples, training.batch_size, random.uniform)
     generator = seeds.generator(job.seed, part, "batches")
     return Batches(samples, training.batch_size, generator, shuffle=training.shuffle)

@@ -1,7 +1,10 @@
 """Decides whether a site may train an intercept of its own (`model.site_intercepts`).
 
-Only that site changes its intercept, so masks do not hide it, and every export has it under the
-site's name. Together with the site's number of records, it reveals how many have each outcome.
+A *site* is a data owner in a study, such as a hospital. Its intercept is a bias term that models
+its *base rate*: how frequent each outcome is among its patients. Only that site changes its
+intercept, so secure aggregation does not hide it, and every exported model has it under the site's
+name. Together with the site's number of records, the intercept reveals how many patients have each
+outcome. So it is allowed only if none of these counts is small.
 """
 
 from __future__ import annotations
@@ -20,9 +23,12 @@ def is_rate_of_few(job: Job, data: Dataset, min_records: int) -> bool:
         return False
     y = data.y_train
     patients = torch.arange(len(y)) if data.train_groups is None else data.train_groups
+    # A cell is a set of patients whose size would be revealed: all of them, or those with one
+    # outcome.
     cells = [patients]
     if task.has_classes:
-        # Of two classes, an empty one counts too, or a missing intercept would prove an event.
+        # With two classes, an empty class counts as too small. Otherwise a missing intercept would
+        # prove that the site has at least one event.
         classes = range(2) if data.classes == 2 else torch.unique(y).tolist()
         cells += [patients[y == value] for value in classes]
     elif task.gives_probabilities:  # several yes/no labels

@@ -1,5 +1,10 @@
-"""The built-in trainer's part in `learner.algorithms.scaffold`: add up the gradients of a round,
-and correct them. Scripts do the same in `gossipd.script.correction`."""
+"""Corrects the built-in trainer's gradients for the algorithm SCAFFOLD, and measures their mean.
+
+For each round, `learner.algorithms.scaffold` supplies a `Correction` with two vectors. Its
+`gradient` is added to the gradient of every step, against client drift. Its `lookahead`, the step
+of an outer momentum, is added to the weights once. In return, the algorithm needs the mean of the
+round's uncorrected gradients. Training scripts do the same in `gossipd.script.correction`.
+"""
 
 from __future__ import annotations
 
@@ -10,25 +15,29 @@ from learner.training.local_training import Correction, State
 
 
 class GradientCorrection:
-    """The sum of a round's gradients, float32 [n, trained], and their correction."""
+    """Sums up and corrects the gradients of one round. Tensors are [n peers, trained values]."""
 
     def __init__(self) -> None:
         self.delay = 0
-        """How many of the round's steps come before its lookahead is known."""
+        """How many of the round's steps are taken early, during the previous exchange. The
+        lookahead is not known then, so it is added in the step after them.
+        """
         self._is_on = False
         self._correction: Correction | None = None
         self._total: Tensor | None = None
         self._steps = 0
 
     def use(self, correction: Correction | None, device: torch.device) -> None:
-        """Add up the gradients from now on, and correct them; None is zero."""
+        """Begin to sum up gradients, and to add `correction` to them. None means no correction."""
         self._is_on = True
         if correction is not None:  # the lookahead is used once, so it stays on the CPU
             correction = Correction(correction.gradient.to(device), correction.lookahead)
         self._correction = correction
 
     def apply(self, gradients: Tensor, weights: Tensor) -> None:
-        """Count a step's gradients, and correct them and the weights in place."""
+        """Add a step's gradients to the sum. Then correct the gradients and the weights in
+        place.
+        """
         if not self._is_on:
             return
         if self._total is None:
@@ -42,7 +51,9 @@ class GradientCorrection:
             weights += self._correction.lookahead.to(weights.device)
 
     def take_mean(self) -> Tensor | None:
-        """Return the mean gradient since the last call, None without a step, and stop."""
+        """Return the mean uncorrected gradient, or None if there was no step. Then stop summing and
+        correcting until the next `use`.
+        """
         mean = None if self._total is None else self._total.div_(self._steps)
         self._is_on = False
         self._correction = None
@@ -52,7 +63,9 @@ class GradientCorrection:
         return mean
 
     def state(self) -> State:
-        """Return the sum of a round in progress. The algorithm gives the correction again."""
+        """Return the sum of an unfinished round, for a checkpoint. The correction is not saved,
+        because the algorithm supplies it again.
+        """
         if self._total is None:
             return {}
         return {

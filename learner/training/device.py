@@ -1,4 +1,5 @@
-"""The device that computes: the owner's setting `learner.device`, and its random numbers.
+"""Chooses the device that trains (the owner's setting `learner.device`), and keeps each peer's
+random states on it.
 
 Rules kept here:
 - a device is taken only if a small calculation works on it: a driver may be too old, or another
@@ -30,8 +31,10 @@ CHECK = (
 
 
 def choose(name: str) -> torch.device:
-    """The device of the setting `learner.device`; "auto" is the first accelerator that works, else
-    the CPU. Raises LearnerError (model) for one that does not exist or does not work."""
+    """Return the device for the setting `learner.device`. "auto" is the first accelerator that
+    works, or else the CPU. Raises LearnerError (model) if a named device does not exist or does not
+    work.
+    """
     if name == "cpu":
         return CPU
     if name == "auto":
@@ -54,8 +57,11 @@ def choose(name: str) -> torch.device:
 
 
 def missing_gpu(setting: str, used: torch.device, last: str) -> Message:
-    """What to tell the owner if the CPU trains where a GPU should, empty if all is well. `setting`
-    is `learner.device`, `last` the device on which this peer has trained before, '' for none."""
+    """Return a warning for the owner if the CPU trains although a GPU is expected, else NO_MESSAGE.
+
+    `setting` is `learner.device`, and `used` is the chosen device. `last` is the device on which
+    this peer has trained before, or ''.
+    """
     if setting != "auto" or used != CPU:
         return NO_MESSAGE
     if last not in ("", "cpu"):
@@ -88,8 +94,9 @@ def _works(device: torch.device) -> bool:
 
 
 class RandomStates:
-    """One peer's states of torch's global generators, which dropout draws from: the CPU's, and the
-    device's if that is another one."""
+    """One peer's own states of torch's global random generators, from which dropout draws. There is
+    one state for the CPU, and a second state if the peer trains on another device.
+    """
 
     def __init__(self, state: Tensor, device: torch.device) -> None:
         """`state`: a random state of the CPU, uint8. The device's first state follows from it."""
@@ -99,8 +106,9 @@ class RandomStates:
 
     @contextmanager
     def in_use(self) -> Iterator[None]:
-        """The generators continue from this peer's states, and afterwards have their old ones. The
-        peer's states advance unless there is an exception."""
+        """Use this peer's states in the global generators during the block, and restore the
+        previous states afterwards. The peer's states advance unless there is an exception.
+        """
         outside = self._read()
         self._write(self._states)
         try:
@@ -122,6 +130,7 @@ class RandomStates:
             self._states.append(self._derived() if saved is None else saved.clone())
 
     def _derived(self) -> Tensor:
+        """Derive a state for the device's generator from the CPU's state."""
         digest = hashlib.blake2b(self._states[0].numpy().tobytes(), digest_size=7).digest()
         generator = torch.Generator(self._device)
         return generator.manual_seed(int.from_bytes(digest, "big")).get_state()

@@ -1,8 +1,16 @@
-"""Accuracy, loss and the task's other metrics of a model on held-out data.
+"""Computes accuracy, loss and the task's other metrics of a model on held-out data.
 
-The model is evaluated in evaluation mode. Afterwards each module has its previous mode (a frozen
-BatchNorm stays frozen). No gradient is recorded. The metrics cost more than a small model's
-outputs, so they are a second step: `evaluate` keeps at most KEPT_OUTPUTS outputs, for `scored`.
+This takes two steps, because the metrics cost more than a small model's forward pass. `evaluate`
+computes accuracy and loss, and can keep up to KEPT_OUTPUTS outputs. `scored` computes the other
+metrics from these outputs.
+
+A *figure* is a metric. The *constant answer* ignores the inputs, and predicts the class frequencies
+or the mean; the model is compared with it. A *group* is the records of one person. The held-out
+records have two halves: the *choosing* half selects the best model, and the *reporting* half gives
+unbiased metrics of it. *Baseline* here means the baseline hazard of a survival model.
+
+The model is evaluated in evaluation mode, without gradients. Afterwards each module has its
+previous mode, so a frozen BatchNorm stays frozen.
 """
 
 from __future__ import annotations
@@ -35,25 +43,23 @@ from learner.training.objective import Objective
 PORTION = 64  # samples whose losses are computed at a time
 # 32 MiB: the outputs of 4 million samples with 2 classes, or of 8,000 with 1,000 classes.
 KEPT_OUTPUTS = 1 << 23
-# A baseline is part of each checkpoint, so it is computed from so many input values, or samples.
+# Each checkpoint has the baseline, so it must be cheap. It is computed from this many input values,
+# but from at least FEW_FOR_BASELINE samples if the data have them.
 VALUES_FOR_BASELINE = 1 << 23
 FEW_FOR_BASELINE = 2000
 
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """`accuracy` is a fraction (None if the task has none), `loss` the task's mean loss, `figures`
-    its other metrics, which `scored` computes from the `predictions`. A training script may leave
-    any out, and give figures of its own; without predictions, its accuracy rests on at least
-    `counted` records."""
+    """The metrics of one model. A training script may leave out any metric, and add its own."""
 
-    accuracy: float | None
-    loss: float | None
-    samples: int
-    figures: dict[str, float] = field(default_factory=dict)
+    accuracy: float | None  # a fraction; None if the task has no accuracy
+    loss: float | None  # the task's mean loss
+    samples: int  # the number of evaluated records; 0 if unknown
+    figures: dict[str, float] = field(default_factory=dict)  # the other metrics, by name
     predictions: Predictions | None = field(default=None, compare=False, repr=False)
-    scores: Scores | None = None
-    counted: int = 0
+    scores: Scores | None = None  # set by `scored`
+    counted: int = 0  # for a script without predictions: a lower bound on its evaluated records
 
     @property
     def metrics(self) -> dict[str, float]:
@@ -73,8 +79,9 @@ def mean_of(evaluations: Iterable[Evaluation]) -> Evaluation:
 
 
 def kept_samples(count: int, width: int) -> Tensor | None:
-    """Of `count` samples with `width` outputs each, those whose outputs are kept, bool [n]: always
-    the same random ones. None for all."""
+    """Choose the samples whose outputs are kept, out of `count` samples with `width` outputs each.
+    Returns a random mask, bool [count], which is the same in every call, or None to keep all.
+    """
     most = max(1, KEPT_OUTPUTS // width)
     if count <= most:
         return None
@@ -121,13 +128,13 @@ def evaluate(
     """Evaluate on x float32 [n, …] and targets y [n] or [n, k], n ≥ 1, `batch_size` samples at a
     time on the model's device. `keeps`: whether the result has `predictions`."""
     if not objective.task.has_own_losses:
-        whole = predictions(model, x, y, objective=objective)
-        mean = float(objective.losses(whole.outputs, whole.y).double().mean())
-        chosen = kept_samples(len(y), whole.width)
-        whole = whole if chosen is None else whole.only(chosen)
-        return Evaluation(None, mean, len(y), predictions=whole if keeps else None)
+        all_predictions = predictions(model, x, y, objective=objective)
+        mean = float(objective.losses(all_predictions.outputs, all_predictions.y).double().mean())
+        chosen = kept_samples(len(y), all_predictions.width)
+        all_predictions = all_predictions if chosen is None else all_predictions.only(chosen)
+        return Evaluation(None, mean, len(y), predictions=all_predictions if keeps else None)
     batch_size = portion_size(x, batch_size)
-    right = 0.0
+    correct_count = 0.0
     loss = 0.0
     predicts = True
     kept = KeptOutputs(y) if keeps else None
@@ -146,18 +153,22 @@ def evaluate(
             if answers is None:
                 predicts = False
             else:
-                right += float(answers.sum())
+                correct_count += float(answers.sum())
     kept_predictions = None if kept is None else kept.predictions()
     return Evaluation(
-        right / len(y) if predicts else None, loss / len(y), len(y), predictions=kept_predictions
+        correct_count / len(y) if predicts else None,
+        loss / len(y),
+        len(y),
+        predictions=kept_predictions,
     )
 
 
 def with_dead_units(
     evaluation: Evaluation, module: Callable[[], nn.Module], x: Inputs
 ) -> Evaluation:
-    """Add the share of dead units for the inputs x,
-    if the model does not beat the constant answer."""
+    """If the model does not beat the constant answer, measure its fraction of dead ReLU units on
+    the inputs x, and add that to the scores.
+    """
     if evaluation.scores is None or is_ahead(evaluation.scores) or x.shape[0] < FEW:
         return evaluation
     dead = max(evaluation.scores.dead, _dead_share(module(), x))
@@ -167,26 +178,28 @@ def with_dead_units(
 def scored(
     evaluation: Evaluation, scoring: Scoring, data: Dataset, earlier: Scores | None = None
 ) -> Evaluation:
-    """Complete an evaluation with all metrics that follow from its predictions. `earlier` scores on
-    the same samples spare computing the constant answer's figures again.
+    """Complete an evaluation with all metrics that follow from its predictions. If `earlier` scores
+    on the same samples are given, the constant answer's metrics are taken from there.
 
-    A script has its own records, of which `data` knows nothing. Its constant answer is the best one
-    for its held-out targets, and the figures that it gives itself stay as they are."""
+    A training script has its own records, which are not in `data`. The constant answer is then
+    fitted to the script's held-out targets. Metrics that the script has reported stay unchanged.
+    """
     if (predicted := evaluation.predictions) is None:
         return evaluation
     if len(data.y_test):
         y_train = data.y_train
-        chooses = data.choosing
+        is_choosing = data.choosing
         predicted = _with_groups(predicted, data)
-        if (kept := kept_samples(len(chooses), predicted.width)) is not None:
-            chooses = chooses[kept]
+        if (kept := kept_samples(len(is_choosing), predicted.width)) is not None:
+            is_choosing = is_choosing[kept]
     else:
         y_train = predicted.y
-        chooses = choosing(predicted.y, predicted.groups, scoring.task)
+        is_choosing = choosing(predicted.y, predicted.groups, scoring.task)
     constant = scoring.constant(predicted, y_train)
 
     def on(chosen: Tensor, of: Predictions) -> dict[str, float]:
-        if not chooses.any():
+        """Compute the metrics of the predictions `of` on the records in the mask `chosen`."""
+        if not is_choosing.any():
             return {}
         return scoring.figures(of.only(chosen)) | {"records": int(chosen.sum())}
 
@@ -199,16 +212,17 @@ def scored(
         groups=len(predicted) if predicted.groups is None else len(torch.unique(predicted.groups)),
         all=figures | {"records": len(predicted)},
         constant=earlier.constant if earlier else scoring.figures(constant),
-        choosing=on(chooses, predicted),
-        reporting=on(~chooses, predicted),
-        reporting_constant=earlier.reporting_constant if earlier else on(~chooses, constant),
+        choosing=on(is_choosing, predicted),
+        reporting=on(~is_choosing, predicted),
+        reporting_constant=earlier.reporting_constant if earlier else on(~is_choosing, constant),
         counts={
             "all": _counts(predicted, scoring),
-            "choosing": _counts(predicted.only(chooses), scoring),
-            "reporting": _counts(predicted.only(~chooses), scoring),
+            "choosing": _counts(predicted.only(is_choosing), scoring),
+            "reporting": _counts(predicted.only(~is_choosing), scoring),
         },
         lead=lead(scoring.task, predicted, constant),
-        # Without a look at the layers (`with_dead_units`), only the last stage shows.
+        # Equal outputs for all records suggest a dead network. `with_dead_units` inspects the
+        # layers.
         dead=float(
             len(predicted) >= FEW and bool((predicted.outputs == predicted.outputs[0]).all())
         ),
@@ -226,16 +240,19 @@ def scored(
 
 
 def _dead_share(model: nn.Module, x: Inputs) -> float:
-    """Return the largest share of dead units or channels in any ReLU layer. A dead one is 0 for all
-    of some samples of x. No gradient reaches it, so it stays dead."""
+    """Return the largest fraction of dead units or channels in any ReLU layer. A unit is dead if it
+    is 0 for a whole sample of the inputs x. No gradient reaches it, so it stays dead.
+    """
     shares = [0.0]
 
     def look(layer: nn.Module, layer_inputs: object, outputs: Tensor) -> None:
         units = outputs.movedim(1 if outputs.ndim == 4 else -1, 0).flatten(1)
         shares.append(float((units.amax(1) <= 0).float().mean()))
 
-    some = torch.linspace(0, x.shape[0] - 1, min(x.shape[0], portion_size(x, PORTION))).long()
-    inputs = x[some] if isinstance(x, Tensor) else x.read(some, 0)
+    sample_indices = torch.linspace(
+        0, x.shape[0] - 1, min(x.shape[0], portion_size(x, PORTION))
+    ).long()
+    inputs = x[sample_indices] if isinstance(x, Tensor) else x.read(sample_indices, 0)
     with ExitStack() as hooks, _evaluation_mode(model), torch.no_grad():
         for layer in model.modules():
             if isinstance(layer, nn.ReLU):
@@ -245,8 +262,9 @@ def _dead_share(model: nn.Module, x: Inputs) -> float:
 
 
 def _counts(predicted: Predictions, scoring: Scoring) -> tuple[int, ...]:
-    """How many groups the records have, and how many of them have each class that occurs, or an
-    event."""
+    """Return the number of groups, followed by the number of groups in each class that occurs. For
+    survival data, the second number counts the groups with an event.
+    """
     groups = torch.arange(len(predicted))
     if predicted.groups is not None:
         groups = torch.unique(predicted.groups, return_inverse=True)[1]
@@ -305,8 +323,9 @@ def predictions(
 
 
 def baseline_of(model: nn.Module, job: Job, data: Dataset, least: int) -> dict[str, Any]:
-    """For a model's file: the `baseline` from these training records, if the task has one. `least`
-    is the owner's share.least_records."""
+    """Compute a survival model's baseline hazard from the training records, for an exported file.
+    Returns {} for other tasks. `least` is the owner's setting share.least_records.
+    """
     task = job.data.task
     count = len(data.y_train)
     if not task.has_events or not count:

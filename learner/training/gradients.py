@@ -1,4 +1,8 @@
-"""Compute gradients and evaluate models, for one peer or for many peers at once.
+"""Computes gradients and evaluates models for the built-in trainer.
+
+`Computation` is the interface. `OneModule` implements it for one peer with any torch module.
+`ManyPeers` implements it for many simulated peers in one batched computation. A model is a row of
+the matrix x; its *layout* says where each tensor is in that row.
 
 Rules kept here:
 - models and gradients are flat vectors in the layout's order; the gradient of a buffer is zero;
@@ -48,15 +52,21 @@ class Computation(Protocol):
     """Gradients and evaluations of the models of n peers, the rows of x float32 [n, d]."""
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
-        """(gradients float32 [n, d], mean losses float32 [n]) of the models x [n, d]. `batches`:
-        sample indices int64 for each peer. May update the buffers in x. Raises LearnerError (model)
-        if the model refuses a batch."""
+        """Return the gradients, float32 [n, d], and the mean losses, float32 [n], of the models x.
+
+        `batches` has the sample indices of each peer, int64. This may update the buffers in x.
+        Raises LearnerError (model) if the model refuses a batch.
+        """
 
     def clipped_sums(
         self, x: Tensor, batches: Sequence[Tensor], clip: float
     ) -> tuple[Tensor, Tensor]:
-        """(for each peer the sum of its records' gradients, each clipped to the norm `clip`,
-        float32 [n, d]; mean losses float32 [n], 0 for an empty batch). Does not update buffers."""
+        """For DP-SGD: clip each record's gradient to the norm `clip`, and sum over each peer's
+        batch.
+
+        Returns the sums, float32 [n, d], and the mean losses, float32 [n], which are 0 for an empty
+        batch. Does not update buffers.
+        """
 
     def module(self, x: Tensor) -> nn.Module:
         """A module with the first peer's weights."""
@@ -92,9 +102,14 @@ class OneModule:
         *,
         secret: Randomness | None = None,
     ) -> None:
-        """Samples x float32 [m, …] with targets y (`Objective`), on the CPU; the model's device
-        computes. `random` is a random state of the CPU. With `secret`, each private step has a new
-        one: dropout goes by a record's place in the batch, so no mask may be known or repeated."""
+        """`x`, float32 [m, …], and `y` are the training samples and targets, on the CPU. The
+        computation runs on the model's device. `random` is the first state of the CPU's random
+        generator.
+
+        If `secret` is given, each step with differential privacy draws a new random state from it.
+        A dropout mask depends on a record's position in the batch, so masks must be neither known
+        nor repeated.
+        """
         self._secret = secret
         self._model = model
         self._layout = layout
@@ -137,7 +152,9 @@ class OneModule:
         return self._flat(sums)[None], losses.mean()[None]
 
     def _prepare(self, x: Tensor, *, may_share: bool = False) -> None:
-        """Give the module the weights x for a step. `may_share`: they need not be a copy."""
+        """Load the weights x into the module for a step. If `may_share` is true, a subclass may use
+        views of x in place of copies.
+        """
         self.module(x)
         self._train()
 
@@ -221,20 +238,24 @@ class ManyPeers:
     def clipped_sums(
         self, x: Tensor, batches: Sequence[Tensor], clip: float
     ) -> tuple[Tensor, Tensor]:
-        """For samples that the model flattens first."""
+        """See `Computation`. This requires that the model flattens each sample first."""
         inputs, targets, shares = self._samples(batches)
         layers: dict[str, tuple[Tensor, Tensor]] = {}
         with torch.enable_grad():
             with self._objective.computing(self._device):
                 outputs = self._outputs(x, inputs, layers)
-            every = self._objective.losses(outputs.flatten(0, 1), targets.flatten(0, 1))
-        every = every.view_as(shares)
+            record_losses = self._objective.losses(outputs.flatten(0, 1), targets.flatten(0, 1))
+        record_losses = record_losses.view_as(shares)
         sums = torch.empty_like(x)  # all of it is written: plain models have no buffers
-        per_record.of_linear_layers((every * (shares > 0)).sum(), layers, clip, self._layout, sums)
-        return sums, (every.detach() * shares).sum(1)
+        per_record.of_linear_layers(
+            (record_losses * (shares > 0)).sum(), layers, clip, self._layout, sums
+        )
+        return sums, (record_losses.detach() * shares).sum(1)
 
     def _samples(self, batches: Sequence[Tensor]) -> tuple[Tensor, ...]:
-        """Inputs [n, b, …], targets, and the weights of `padded`, on the device."""
+        """Return the padded inputs [n, b, …], their targets, and each sample's weight in the loss
+        (see `padded`), on the device.
+        """
         chosen, shares = padded(batches)
         return tuple(
             tensor.to(self._device) for tensor in (self._x[chosen], self._y[chosen], shares)
@@ -246,10 +267,11 @@ class ManyPeers:
         inputs: Tensor,
         layers: dict[str, tuple[Tensor, Tensor]] | None = None,
     ) -> Tensor:
-        """float32 [n, b, k] of inputs [n, b, …] at the models [n, d]. Each linear layer's input and
-        output is added to `layers`."""
+        """Run the n models `weights` on their inputs [n, b, …], and return float32 [n, b, k]. If
+        `layers` is given, store each linear layer's input and output in it.
+        """
         parts = self._layout.stacked(weights)
-        beside = None  # the layer of a Beside follows it
+        beside = None  # a `Beside` joins the next linear layer's input and output
         # A layer without weights may occur several times in the sequence.
         for name, layer in self._model.named_modules(remove_duplicate=False):
             if isinstance(layer, Beside):
@@ -315,7 +337,7 @@ class ManyPeers:
         return evaluations
 
     def _portion(self, peers: int) -> int:
-        """How many samples so many peers evaluate at a time; 0: all."""
+        """Return how many samples `peers` peers may evaluate at a time; 0 means all samples."""
         first = next(self._model.children(), None)
         if not isinstance(first, Bends):
             return 0

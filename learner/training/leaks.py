@@ -1,6 +1,10 @@
 """Runs the membership inference attack of `learner.privacy.meter` on this peer's own model.
 
 It shows how well a neighbour could recognise this peer's training records from its messages.
+
+The attack compares two models on the same records: the model that the peer sends after its local
+steps, and the *mixed* model after averaging with the neighbours. *Members* are a sample of the
+training records, and *others* are a sample of the held-out records.
 """
 
 from __future__ import annotations
@@ -20,11 +24,11 @@ from learner.privacy.meter import MAX_RECORDS, Guesses, Meter
 from learner.training.evaluation import losses, predictions
 from learner.training.objective import Objective
 
-Records = tuple[Tensor, Tensor]
+Records = tuple[Tensor, Tensor]  # (inputs, targets)
 
 
 class Leaks:
-    """The records of one peer, and the attack on its messages."""
+    """Holds the sampled records of one peer, and feeds their losses to the attack."""
 
     def __init__(self, job: Job, dataset: Dataset, part: int) -> None:
         self._objective = Objective.of(job)
@@ -45,7 +49,10 @@ class Leaks:
         return self._meter.add(sent, record_losses) if is_mixed and sent is not None else None
 
     def _losses(self, model: nn.Module) -> tuple[Tensor, Tensor]:
-        if not (task := self._objective.task).has_own_losses:  # both need the same baseline
+        """Return the model's loss on each member, and on each of the other records."""
+        # A survival model has no loss for a single record. Its misfits are computed for both sets
+        # together, so that they use the same baseline hazard.
+        if not (task := self._objective.task).has_own_losses:
             x, y = (torch.cat(pair) for pair in zip(self._members, self._others, strict=True))
             misfits = task.misfits(predictions(model, x, y, objective=self._objective).outputs, y)
             return misfits[: len(self._members[1])], misfits[len(self._members[1]) :]

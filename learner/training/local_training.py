@@ -1,5 +1,10 @@
-"""What algorithms and the learner's session need of the local training: the interface of the
-built-in `Trainer` and of the owner's training script (`learner.script`)."""
+"""The interfaces through which algorithms and the learner's session use local training.
+
+There are two implementations: the built-in `Trainer`, and `ScriptTrainer`, which lets the owner's
+own training *script* take the steps (`learner.script`). A trainer holds the models of n peers as
+the rows of a matrix x, [n, d]; n is above 1 only in simulations. A *site* is one peer with its
+data. A *private* job trains with differential privacy.
+"""
 
 from __future__ import annotations
 
@@ -22,19 +27,19 @@ CORRECTION_DTYPE = torch.bfloat16  # enough for gradients that have travelled in
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """The mean training loss of each peer (float32 [n], None without any) over the last `steps`
-    batches, and other figures that a training script has reported. `ended`: it trains no
-    further. A script also tells its seconds in all steps (`steps_s`), and in a usual one."""
+    """What a trainer has done since it last reported."""
 
-    losses: Tensor | None
-    steps: int
-    figures: dict[str, float] = field(default_factory=dict)
-    ended: bool = False
-    steps_s: float = field(default=0.0, compare=False)
-    step_s: float = field(default=0.0, compare=False)
+    losses: Tensor | None  # each peer's mean training loss, float32 [n]; None if there is no loss
+    steps: int  # the number of batches
+    figures: dict[str, float] = field(default_factory=dict)  # other metrics that a script reported
+    ended: bool = False  # whether the script trains no further
+    steps_s: float = field(default=0.0, compare=False)  # a script's seconds in all steps
+    step_s: float = field(default=0.0, compare=False)  # a script's seconds in a typical step
 
     def followed_by(self, later: Progress) -> Progress:
-        """Return the progress of both. Of other figures, the later ones count."""
+        """Combine this progress with a later one. For other metrics than the loss, later values
+        win.
+        """
         steps = self.steps + later.steps
         losses = self.losses if later.losses is None else later.losses
         if self.losses is not None and later.losses is not None and steps:
@@ -46,12 +51,14 @@ class Progress:
 
 @runtime_checkable
 class FollowsSites(Protocol):
-    """A trainer whose penalty and batches follow from the sizes of all sites. A script chooses its
-    own."""
+    """A trainer whose L2 penalty and batch size depend on the number of records at all sites. A
+    script chooses these settings itself.
+    """
 
     def use_sites(self, records: int, count: int) -> None:
-        """The training records of all sites, and the number of sites; called before each `begin`,
-        if the sites tell them (`learner.job.sizes`)."""
+        """Set the number of training records at all sites, and the number of sites. This is called
+        before each `begin`, if the sites share their sizes (`learner.job.sizes`).
+        """
 
 
 @runtime_checkable
@@ -60,18 +67,21 @@ class RunsAhead(Protocol):
     that by itself."""
 
     def ahead(self) -> AbstractContextManager[int]:
-        """In this block, the caller takes so many steps of the next round. After it the models are
-        as they were sent, so they can be mixed; the next `begin` adds the change that these steps
-        made. Raises LearnerError."""
+        """Yield the number of steps of the next round that the caller must take in this block.
+
+        After the block, the models are again as they were sent, so they can be mixed. The next
+        `begin` adds the change that these steps made. Raises LearnerError.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class Correction:
-    """What a round adds to the `gradient` of each step, and once to the weights, within its first
-    step (`lookahead`). Both are bfloat16 [n, layout.trained]."""
+    """What the algorithm `scaffold` adds in one round. Both tensors are bfloat16 [n,
+    layout.trained].
+    """
 
-    gradient: Tensor
-    lookahead: Tensor
+    gradient: Tensor  # added to the gradient of each step, against client drift
+    lookahead: Tensor  # the outer momentum's move; added to the weights once, in the first step
 
     @classmethod
     def zeros(cls, peers: int, trained: int) -> Correction:
@@ -99,7 +109,7 @@ class CorrectsGradients(Protocol):
 class LocalTraining(Protocol):
     """Trains the models `x`, float32 [n, d]; n is 1 for a peer in the network."""
 
-    between_steps: Callable[[], None]
+    between_steps: Callable[[], None]  # called between steps, so that other commands can run
     fails_unchanged: bool
     """Whether a `run` that fails leaves the models as they were."""
 
@@ -169,7 +179,7 @@ class LocalTraining(Protocol):
         """Replace the models, or `ranges` of them, by a copy of `x`, float32 [n, …]."""
 
     def reset_optimizer(self) -> None:
-        """The models were replaced by others: forget what belongs to the old ones."""
+        """Forget the optimizer's state, because the models were replaced."""
 
     def discard_steps(self) -> None:
         """The round's steps were undone. Keep nothing of them that the next steps would repeat, and

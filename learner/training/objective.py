@@ -1,4 +1,8 @@
-"""A job's task together with the precision in which the model's outputs are computed."""
+"""Computes a job's loss, and sets the floating-point precision of the forward pass.
+
+The loss depends on the job's *task*, such as classification or regression. `gossipd.tasks.task`
+defines the tasks and the shapes of their outputs and targets.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +18,10 @@ from learner.job.settings import Job
 
 @dataclass(frozen=True, slots=True)
 class Objective:
-    """`target` is the job's `data.target`, `precision` its `training.precision`. Losses are always
-    computed in float32. `gossipd.tasks.task` has the shapes."""
+    """A task and a precision. Losses are always computed in float32."""
 
-    target: str = tasks.DEFAULT
-    precision: str = "fp32"
+    target: str = tasks.DEFAULT  # the name of the task: the job's `data.target`
+    precision: str = "fp32"  # the job's `training.precision`; any other value means bfloat16
 
     @classmethod
     def of(cls, job: Job) -> Objective:
@@ -27,7 +30,7 @@ class Objective:
 
     @property
     def task(self) -> tasks.Task:
-        """Raises ValueError if the task is unknown."""
+        """The task that `target` names. Raises ValueError if the name is unknown."""
         return tasks.task_named(self.target)
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:

@@ -1,13 +1,19 @@
-"""The optimizers of a job, the learning rate of a step, and the L2 penalty.
+"""The optimizer classes, the learning rate schedule and the L2 penalty of the built-in trainer.
 
-Rules kept for the penalty (`optimizer.penalty`), a prior on the weights that more records outweigh:
-- it is divided by the training records of all sites, so the sites together minimise what one site
-  with all records would;
-- the last bias has none, or the risk of a rare event would move towards one half;
-- it is multiplied by the model's loss relative to that of the constant answer. So noisy
-  targets get a strong penalty and clear ones a weak one, as in ridge regression, where the best
-  penalty is proportional to the variance of the noise. A private job does without this factor,
-  because its losses have no noise.
+The penalty (`optimizer.penalty`) is a Gaussian prior on the weights, so it matters less the more
+training records there are. A *site* is one peer with its data. The *constant answer* is a baseline
+that ignores the inputs: it predicts the class frequencies, or the mean.
+
+Rules kept for the penalty:
+- the penalty is divided by the number of training records of all sites. So the sites together
+  minimise the same objective as one site with all records;
+- the bias of the last layer is not penalized. Otherwise the predicted probability of a rare event
+  would be pulled towards one half;
+- the penalty is multiplied by the *loss ratio*: the model's loss divided by the constant answer's
+  loss. So noisy targets get a strong penalty and clear targets a weak penalty, as in ridge
+  regression, where the best penalty is proportional to the variance of the noise;
+- a job with differential privacy does not use the loss ratio, because no privacy noise protects its
+  losses.
 """
 
 from __future__ import annotations
@@ -23,17 +29,19 @@ from learner.job.settings import Job, Optimizer
 from learner.model.vector import Layout
 from learner.training.torch_internals import plain
 
+# torch's optimizers, without the wrappers that import its compiler and so slow down the start.
 SGD = plain(torch.optim.SGD)
 Adam = plain(torch.optim.Adam)
 AdamW = plain(torch.optim.AdamW)
 
-MIN_SHARE = 0.02
-MAX_SHARE = 2.0
-# At a site with hardly any events the constant answer is nearly perfect. That is no sign of noise.
+MIN_LOSS_RATIO = 0.02  # The loss ratio is clamped to this range.
+MAX_LOSS_RATIO = 2.0
+# A lower bound for the constant answer's loss. At a site with hardly any events, the constant
+# answer is nearly perfect. The loss ratio would then be large, although the targets are not noisy.
 MIN_CONSTANT_LOSS = 0.1
 # The maximum of penalty times learning rate. With momentum, steps would diverge from about 1.4 on.
-MAX_PULL = 0.25
-MAX_RECORDS = 50_000  # from which the constant answer's loss is estimated
+MAX_PENALTY_TIMES_LR = 0.25
+MAX_RECORDS = 50_000  # the constant answer's loss is estimated from at most this many records
 
 
 def rate(settings: Optimizer, step: int, total: int) -> float:
@@ -53,6 +61,9 @@ def rate(settings: Optimizer, step: int, total: int) -> float:
 
 
 def _schedule_factor(settings: Optimizer, at: int, done: float) -> float:
+    """Return the factor of the learning rate `at` steps after the warm-up. `done` is the fraction
+    of the schedule that has passed.
+    """
     if settings.schedule == "cosine":
         return (1 + math.cos(math.pi * done)) / 2
     if settings.schedule == "linear":
@@ -63,7 +74,7 @@ def _schedule_factor(settings: Optimizer, at: int, done: float) -> float:
 
 
 class Penalty:
-    """The penalty of n models."""
+    """Adds the gradient of the L2 penalty to the gradients of n models, one model for each peer."""
 
     def __init__(
         self,
@@ -73,22 +84,32 @@ class Penalty:
         outputs: int,
         device: torch.device,
     ) -> None:
-        """`targets`: the y of each peer's training records. The model has so many `outputs`."""
+        """`targets` has the training targets of each peer. `outputs` is the number of model
+        outputs. `layout` says where each tensor is in a model's flat vector of d values.
+        """
         self._job = job
         self._targets = targets
         self._outputs = outputs
-        self._constant_losses: dict[int, Tensor] = {}  # float32 [n], by the size of a batch
+        # For each batch size: the constant answer's loss at each peer, float32 [n].
+        self._constant_losses: dict[int, Tensor] = {}
         trained = layout.trained - layout.fixed
-        self._applies = (torch.arange(layout.dimension, device=device) < trained).float()
-        parts = zip(layout.entries, layout.parts(self._applies), strict=True)
+        # The factor of the penalty for each value, [d]: 1 for trained weights, and 0 for frozen
+        # weights and buffers. The lines below make exceptions.
+        self._penalty_factors = (torch.arange(layout.dimension, device=device) < trained).float()
+        parts = zip(layout.entries, layout.parts(self._penalty_factors), strict=True)
         if biases := [part for entry, part in parts if entry.name.endswith("bias") and part.any()]:
             biases[-1].zero_()
-        if job.model.base and job.model.trained == "all":  # it would pull pretrained weights to 0
-            for entry, part in zip(layout.entries, layout.parts(self._applies), strict=True):
+        # When a pretrained model is fine-tuned whole, penalize only the new head. The penalty would
+        # pull the pretrained weights towards 0.
+        if job.model.base and job.model.trained == "all":
+            for entry, part in zip(
+                layout.entries, layout.parts(self._penalty_factors), strict=True
+            ):
                 part.mul_(entry.name.startswith("head."))
-        for entry, part in zip(layout.entries, layout.parts(self._applies), strict=True):
+        for entry, part in zip(layout.entries, layout.parts(self._penalty_factors), strict=True):
             if job.model.site_intercepts and entry.name.endswith(site_intercepts.TENSOR):
-                # At most a standard normal prior: base rates differ more than a weight may.
+                # The sites' base rates can differ widely. So the prior on each site's intercept is
+                # no stronger than a standard normal.
                 part.fill_(min(1.0, 1 / job.optimizer.penalty))
 
     def added(
@@ -101,25 +122,34 @@ class Penalty:
         *,
         lr_factor: float = 1.0,
     ) -> Tensor:
-        """Return `gradients` plus the penalty's gradient, for the models x, float32 [n, d]. They
-        have these `losses` [n] on batches of the size `batch`. `records` has the records of all
-        sites, for each model. For `lr_factor`, see `Optimizer.factor`."""
+        """Return `gradients` plus the gradient of the penalty, float32 [n, d].
+
+        - `x`: the models, float32 [n, d].
+        - `losses`: each model's loss on its current batch, [n].
+        - `records`: for each model, the number of training records of all sites.
+        - `batch`: the batch size.
+        - `lr_factor`: how the job scales its learning rate with the number of sites
+          (`Optimizer.factor`).
+        """
         optimizer = self._job.optimizer
-        most = MAX_PULL / (optimizer.lr * lr_factor or 1.0)
-        strength = x.new_tensor([min(most, optimizer.penalty / count) for count in records])
+        max_strength = MAX_PENALTY_TIMES_LR / (optimizer.lr * lr_factor or 1.0)
+        strength = x.new_tensor([min(max_strength, optimizer.penalty / count) for count in records])
         if not self._job.privacy.active:
             if batch not in self._constant_losses:
                 peer_losses = [self._constant_loss(y, batch) for y in self._targets]
                 self._constant_losses[batch] = x.new_tensor(peer_losses)
-            strength *= (losses / self._constant_losses[batch]).clamp(MIN_SHARE, MAX_SHARE)
-        return torch.addcmul(gradients, x * self._applies, strength[:, None])
+            strength *= (losses / self._constant_losses[batch]).clamp(
+                MIN_LOSS_RATIO, MAX_LOSS_RATIO
+            )
+        return torch.addcmul(gradients, x * self._penalty_factors, strength[:, None])
 
     def _constant_loss(self, y: Tensor, batch: int) -> float:
-        """The loss of the constant answer on a site's targets. Cox's depends on the batch."""
+        """Estimate the constant answer's mean loss on one site's targets `y`."""
         task = self._job.data.task
         order = torch.randperm(len(y), generator=torch.Generator().manual_seed(0))
         y = y[order[:MAX_RECORDS]]
         answer = task.constant(y, self._outputs)
+        # Cox's loss compares the records within a batch, so it depends on the batch size.
         batches = [y] if task.has_own_losses else torch.split(y, batch)
         total = sum(
             len(targets) * float(task.loss(answer.expand(len(targets), -1), targets))

@@ -40,8 +40,8 @@ if TYPE_CHECKING:
 # A guess: more batches than a damaged file fills, and few enough to try again after each real
 # change of the gradients' scale.
 MAX_REPLACED = 100
-# A model is worse if its loss is higher by this share, and by MIN_HARM. A rare class has to be
-# learnt although its batches raise a converged loss, which is near 0, many times.
+# A model is worse if its loss is higher by this fraction, and by at least MIN_HARM. The second
+# bound lets a rare class be learnt: its batches multiply a converged loss, which is near 0.
 WORSE_SHARE = 0.5
 MIN_HARM = 0.1 * MIN_SCALE
 
@@ -51,22 +51,21 @@ TURN_OFF = Remedy("if they are right, submit the job with training.guard = false
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """A batch's clipped gradients, float32 [n, d], its losses [n], and the first peer's records."""
+    """The result of the forward and backward pass on one batch."""
 
-    gradients: Tensor
-    losses: Tensor
-    records: int
+    gradients: Tensor  # clipped, float32 [n, d]
+    losses: Tensor  # [n]
+    records: int  # the size of the first peer's batch
 
 
 @dataclass(frozen=True, slots=True)
 class Rehearsal:
-    """The `losses` of the next steps; the median norms of their `gradient` and of the `statistics`
-    after one of them; and the root of the optimizer's largest second `moment` at their end."""
+    """What happened in a trial of the next steps."""
 
-    losses: list[float]
-    gradient: float
-    statistics: float
-    moment: float
+    losses: list[float]  # the loss of each step
+    gradient: float  # the median norm of the gradients
+    statistics: float  # the median norm of the running statistics after a step
+    moment: float  # the square root of Adam's largest second moment at the end; 0 for SGD
 
 
 class BatchGuard:
@@ -89,7 +88,7 @@ class BatchGuard:
                 return batch
             _put_back(self._buffers(), before)
         batch = draw()
-        if math.isfinite(gradient := _gradient_norm(batch)):  # else the trainer fails
+        if math.isfinite(gradient := _gradient_norm(batch)):  # otherwise the trainer will fail
             self._replaced += MAX_REPLACED
             self._recent.append(gradient)
         return batch
@@ -115,32 +114,37 @@ class BatchGuard:
         return Message(f"up to round {round}, {', and '.join(findings)}", CHECK_DATA, TURN_OFF)
 
     def _judge(self, batch: Batch, draw: Callable[[], Batch], before: list[Tensor]) -> Batch | None:
-        """Return the batch to be used, None to replace it. `before`: the statistics before it."""
+        """Return the batch to use, or None if it must be replaced. `before` has the running
+        statistics from before the batch's forward pass.
+        """
         gradient = _gradient_norm(batch)
         statistics = _norm(self._buffers())
         if not math.isfinite(gradient + statistics):
             return None
         usual = max(self._recent, default=MIN_SCALE)
         usual_statistics = _norm(before)
-        has_spread = statistics > JUMP * usual_statistics
-        if gradient <= JUMP * usual and not has_spread:
+        statistics_jumped = statistics > JUMP * usual_statistics
+        if gradient <= JUMP * usual and not statistics_jumped:
             self._recent.append(gradient)
             return batch
 
-        without = self._rehearse(None, draw, before, limit=JUMP * usual)
-        if not self._recent and math.isfinite(without.gradient):
-            usual = without.gradient
+        without_batch = self._rehearse(None, draw, before, limit=JUMP * usual)
+        if not self._recent and math.isfinite(without_batch.gradient):
+            usual = without_batch.gradient
         is_limited = False
         if gradient > JUMP * usual:
             with_batch = self._rehearse(batch, draw, before, limit=JUMP * usual)
-            if _is_worse(with_batch.losses, without.losses, float(batch.losses)):
+            if _is_worse(with_batch.losses, without_batch.losses, float(batch.losses)):
                 return None
-            if gradient <= JUMP * without.gradient:  # the data have changed
+            # The next gradients are large too: the data have changed.
+            if gradient <= JUMP * without_batch.gradient:
                 usual = gradient
-            elif with_batch.moment > max(JUMP * without.moment, MIN_SCALE):
+            elif with_batch.moment > max(JUMP * without_batch.moment, MIN_SCALE):
                 batch = replace(batch, gradients=batch.gradients * (usual / gradient))
                 is_limited = True
-        if has_spread and without.statistics**2 < statistics * usual_statistics:
+        # Undo the batch's effect on the statistics if normal batches leave them nearer to the old
+        # norm than to the new norm, on a logarithmic scale.
+        if statistics_jumped and without_batch.statistics**2 < statistics * usual_statistics:
             _put_back(self._buffers(), before)
             is_limited = True
         self._recent.append(min(gradient, usual))
@@ -151,8 +155,10 @@ class BatchGuard:
     def _rehearse(
         self, first: Batch | None, draw: Callable[[], Batch], before: list[Tensor], *, limit: float
     ) -> Rehearsal:
-        """Take the next steps, after one with `first`, and undo them. Gradients with a norm above
-        `limit` are not applied, because they may be further accidents."""
+        """Try one step with `first`, if it is given, and then the next WATCHED_STEPS steps. Undo
+        them all. Gradients with a norm above `limit` are not applied, because they may be further
+        accidents.
+        """
         trainer = self._trainer
         buffers = self._buffers()
         after = [buffer.clone() for buffer in buffers]
@@ -181,13 +187,14 @@ class BatchGuard:
 
 
 def _is_worse(losses: list[float], others: list[float], suspected: float) -> bool:
-    """Check whether most `losses` are clearly above the `others`. One batch may have a bad record
-    itself. As in `gossipd.script.evidence`, a loss that can be negative has to be far from that of
-    the `suspected` batch."""
-    is_error = min(others) > 0
+    """Return whether most `losses` are clearly above the `others`. A majority is needed, because a
+    single batch may have a bad record itself. If the loss can be negative, it must also be far from
+    `suspected`, the loss of the suspected batch (as in `gossipd.script.evidence`).
+    """
+    is_loss_positive = min(others) > 0
     worse = sum(
         loss > other + max(WORSE_SHARE * abs(other), MIN_HARM)
-        and (is_error or are_far_apart(loss, suspected))
+        and (is_loss_positive or are_far_apart(loss, suspected))
         for loss, other in zip(losses, others, strict=True)
     )
     return 2 * worse > len(losses)

@@ -1,13 +1,15 @@
-"""The sum of single records' gradients, each clipped, as private training needs it (Abadi et al.,
+"""Clips the gradient of each single record and sums the results, as DP-SGD needs it (Abadi et al.,
 "Deep learning with differential privacy", CCS 2016, Algorithm 1).
 
-Rules kept here:
-- only the forward pass has the job's precision: in bfloat16, rounding the sum would let a record
-  count for more than `clip`;
-- `of_module` is right for every model: what a record contributes is computed from it alone;
+`learner.training.gradients` chooses one of four methods:
+- `of_module` works for every model: it computes each record's gradient from that record alone;
 - `of_sequence` is faster. It computes with all records at once, so it is only for layers that treat
   each record by itself (`is_sequence`);
-- `one_by_one` is for the networks of other libraries, whose code vmap cannot run.
+- `one_by_one` is for the networks of other libraries, whose code vmap cannot run;
+- `of_linear_layers` is for many simulated peers at once.
+
+A *slope* is the gradient of the loss with respect to a layer's output. Only the forward pass has
+the job's precision: in bfloat16, rounding the sum would let a record count for more than `clip`.
 """
 
 from __future__ import annotations
@@ -95,13 +97,13 @@ def of_sequence(
         for (name, (inputs, _)), slope in zip(seen.items(), slopes, strict=True)
     }
     squares = torch.zeros(len(x), device=x.device)
-    single = {}
+    record_gradients = {}
     for name, (a, z) in parts.items():
         if a.shape[-1] == 1:  # ‖z ⊗ a‖ = ‖z‖·‖a‖
             squares += a.square().sum((1, 2)) * z.square().sum((1, 2))
         else:
-            single[name] = torch.bmm(z, a.transpose(1, 2))
-            squares += single[name].square().sum((1, 2))
+            record_gradients[name] = torch.bmm(z, a.transpose(1, 2))
+            squares += record_gradients[name].square().sum((1, 2))
         if layers[name].bias is not None:
             squares += z.sum(2).square().sum(1)
     factors = _clip_factors(squares, clip)
@@ -110,8 +112,8 @@ def of_sequence(
         weight = layers[name].weight
         bias = layers[name].bias
         assert isinstance(weight, Tensor)
-        if name in single:
-            total = torch.tensordot(factors, single[name], dims=1)
+        if name in record_gradients:
+            total = torch.tensordot(factors, record_gradients[name], dims=1)
         else:
             total = (z[..., 0] * factors[:, None]).T @ a[..., 0]
         sums[f"{name}.weight"] = total.view_as(weight)
@@ -121,8 +123,10 @@ def of_sequence(
 
 
 def _columns(layer: nn.Module, inputs: Tensor, slope: Tensor) -> tuple[Tensor, Tensor]:
-    """(a float32 [b, i, l], z [b, o, l]) so that Σ_l z ⊗ a is the gradient of the layer's weight,
-    [o, i], for each record."""
+    """Reshape a layer's inputs to a, float32 [b, i, l], and its slope to z, [b, o, l]. Each
+    record's gradient of the weight, [o, i], is then Σ_l z ⊗ a, where l runs over positions such as
+    pixels.
+    """
     inputs = inputs.float()
     if isinstance(layer, nn.Conv2d):
         assert not isinstance(layer.padding, str)
@@ -138,8 +142,10 @@ def _columns(layer: nn.Module, inputs: Tensor, slope: Tensor) -> tuple[Tensor, T
 def of_module(
     model: nn.Module, objective: Objective, x: Tensor, y: Tensor, clip: float
 ) -> tuple[dict[str, Tensor], Tensor]:
-    """The sums for each trained parameter by name, and the losses float32 [b], of b records. Raises
-    LearnerError (model) for a model that cannot compute with single records."""
+    """Return the sum of the clipped gradients for each trained parameter, by name, and the losses
+    of the b records, float32 [b]. Raises LearnerError (model) if the model cannot compute with
+    single records.
+    """
     trained = {name: p.detach() for name, p in model.named_parameters() if p.requires_grad}
 
     def loss(weights: dict[str, Tensor], record: Tensor, target: Tensor) -> Tensor:

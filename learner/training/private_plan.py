@@ -1,4 +1,10 @@
-"""Choose the noise of a private job's steps, for what is left of its rounds and of the budgets."""
+"""Chooses the noise for the remaining steps of a job with differential privacy (DP-SGD).
+
+The learner calls this for the daemon's command PlanPrivacy. Two privacy budgets (ε, δ) apply: the
+job's budget for this run, and the owner's limit over all jobs on these data.
+`learner.privacy.budget` does the accounting. *Noise* is the noise multiplier, and *rate* is the
+probability that a record is in a step's batch.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +20,13 @@ NO_EPSILON = 1e-6  # an ε so small that it allows no step
 
 
 def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> PrivacyPlanned:
-    """The answer to PlanPrivacy; the trainer uses the noise from now on. Raises LearnerError."""
+    """Plan the noise, let the trainer use it from now on, and return the reply to the command.
+    Raises LearnerError.
+    """
     steps = trainer.round_steps
+    # The last `privacy.settle` rounds only average models, and so spend no ε.
     rounds = max(0, job.training.rounds - job.privacy.settle - command.round + 1)
-    if not trainer.rate:  # only the owner's training script knows how private it is
+    if not trainer.rate:  # a training script without a known sampling rate: gossipd adds no noise
         trainer.use_noise(0.0)
         return PrivacyPlanned(0.0, 0.0, steps, rounds)
     taken = [(is_of_run, Steps(*entry)) for is_of_run, *entry in command.taken]  # type: ignore[arg-type]
@@ -38,8 +47,9 @@ def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> Priv
 
 
 def _why_no_step(job: Job, command: PlanPrivacy, wanted: Steps) -> Message:
-    """Explain why the `wanted` steps exceed the budget even with the most noise. Return no message
-    if the reason is that earlier steps have spent it."""
+    """Explain why the `wanted` steps exceed the budget even with the maximum noise. Return
+    NO_MESSAGE if the reason is only that earlier steps have spent the budget.
+    """
     if not wanted.count or command.declared or any(is_of_run for is_of_run, *_ in command.taken):
         return NO_MESSAGE
     if epsilon([wanted], job.privacy.delta) > job.privacy.epsilon:

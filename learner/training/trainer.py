@@ -1,4 +1,9 @@
-"""Local training of one peer, or of many peers at once: models, batches, an optimizer.
+"""The built-in trainer: takes local optimizer steps for one peer, or for many peers at once.
+
+Algorithms call it through the interface `LocalTraining`. The *laboratory* simulates many peers in
+one process. A *site* is one peer with its data, and a `part` is its index in the data partition.
+With `training.round_s`, rounds go *by the clock*: they have a fixed duration, not a fixed number of
+steps.
 
 Rules kept here:
 - the models are the rows of one float32 matrix x [n, d]. A peer in the network has n = 1, the
@@ -58,17 +63,18 @@ DIVERGED = Message(
 
 @dataclass(frozen=True, slots=True)
 class Ahead:
-    """The first `steps` steps of round `round`, taken from the models as they were sent.
+    """The first steps of the next round, which were taken during an exchange from the models as
+    they were sent. All tensors are on the CPU.
+    """
 
-    `change` is what they did to the parameters, float32 [n, trained]. Adding it to the mixed models
-    is the same as adding the exchange's difference to the trained ones, as a script does: the mean
-    of all models is kept. `buffers` are BatchNorm's statistics after these steps, float32 [n, …].
-    They replace the mixed ones, which are older: a difference could make a variance negative. Both
-    are on the CPU."""
-
-    round: int
-    steps: int
+    round: int  # the round to which the steps belong
+    steps: int  # their number
+    # What the steps did to the parameters, float32 [n, trained]. It is added to the mixed models.
+    # That equals adding the exchange's difference to the trained models, as a script does, so the
+    # mean of all models is kept.
     change: Tensor
+    # BatchNorm's statistics after the steps, float32 [n, …]. They replace the mixed statistics,
+    # which are older. Adding a difference could make a variance negative.
     buffers: Tensor
     losses: tuple[Tensor, ...] = ()
 
@@ -103,8 +109,10 @@ class Trainer:
         penalty: Penalty | None = None,
         shares: Tensor | None = None,
     ) -> None:
-        """`batches` and `samples`: one per peer. `frozen`: bool [d], values that never change.
-        `shares`: of the learning rate, float32, for each value of the parameters."""
+        """`batches` and `samples` (the number of training records) have one entry for each peer.
+        `frozen`, bool [d], marks the values that never change. `shares`, float32, has a factor of
+        the learning rate for each value of the parameters.
+        """
         self.x = x
         self.layout = layout
         self.samples = tuple(samples)
@@ -123,7 +131,7 @@ class Trainer:
         self._losses: list[Tensor] = []
         self._rests = False
         self.drawn = 0  # samples of the first peer, since the round began or was resumed
-        self.lr_share = 1.0  # of the schedule's rate; a round by the clock sets it for its steps
+        self.lr_share = 1.0  # a factor of the scheduled rate; a round by the clock sets it
         self.guard: BatchGuard | None = None  # only a peer in the network gets one
         self._correction = GradientCorrection()
         self._correction_buffers: Correction | None = None
@@ -160,7 +168,8 @@ class Trainer:
     @property
     def lr(self) -> float:
         """The learning rate of the next step, by the job's schedule. By the clock, sites take
-        different steps, so all of a round have the rate of its middle."""
+        different numbers of steps, so all steps of a round use the rate of the round's middle.
+        """
         step = self._steps
         steps = self.round_steps
         if self._training.round_s:
@@ -179,8 +188,9 @@ class Trainer:
         self.compute.use_noise([noise] * len(self), self.x)
 
     def use_sites(self, records: int, count: int) -> None:
-        """`count` sites with `records` training records together train, from the next round that
-        begins. Until then each peer is the only site."""
+        """Set the number of sites, and their total number of training records, from the next round
+        on. Until this is called, each peer assumes that it is the only site.
+        """
         self._next_sites = records, count
 
     def _take_sites(self, sites: tuple[int, int] | None) -> None:
@@ -340,8 +350,9 @@ class Trainer:
         return torch.stack(self._losses).mean(0)
 
     def check(self) -> None:
-        """Raises LearnerError (model) if a weight is not finite: after the last step no loss has
-        shown an overflow yet."""
+        """Raise LearnerError (model) if a weight is not finite. The losses cannot show an overflow
+        that happened in the last step.
+        """
         if not all(finite_rows(self.x)):
             raise LearnerError("model", DIVERGED)
 
@@ -428,7 +439,9 @@ class Trainer:
 
     @contextmanager
     def peeking(self) -> Iterator[None]:
-        """Give back the batches and random numbers that this block draws."""
+        """Undo the drawing of batches and random numbers in this block, so that they are drawn
+        again later.
+        """
         sources: list[Computation | Batches | PoissonBatches] = [self.compute, *self._batches]
         states = [deepcopy(source.state()) for source in sources]
         try:

@@ -1,4 +1,6 @@
-"""The section [experiment] of a job: which run of a training script it is (docs/scripts.md)."""
+"""The section [experiment] of a job: which run of a training script it is
+(docs/reference/runs.md).
+"""
 
 from __future__ import annotations
 
