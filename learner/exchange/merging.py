@@ -122,14 +122,14 @@ def sketch(model: Tensor) -> tuple[float, ...]:
     if not length:
         return (0.0,) * len(TURNS)
     # cos(a + b) = cos a cos b − sin a sin b, so the waves of the first piece serve for all pieces.
-    frequencies = torch.tensor(TURNS, dtype=torch.float64)
-    angles = frequencies[:, None] * torch.arange(min(len(model), WAVE_VALUES))
+    turns = torch.tensor(TURNS, dtype=torch.float64)
+    angles = turns[:, None] * torch.arange(min(len(model), WAVE_VALUES))
     waves = torch.cat([angles.cos(), angles.sin()])
     pieces = torch.split(model, WAVE_VALUES)
     sums = torch.empty(len(pieces), len(waves), dtype=torch.float64)
     for row, piece in zip(sums, pieces, strict=True):
         torch.mv(waves[:, : len(piece)], piece.double(), out=row)
     by_cosines, by_sines = sums.chunk(2, dim=1)
-    shifts = torch.arange(0, len(model), WAVE_VALUES)[:, None] * frequencies
+    shifts = torch.arange(0, len(model), WAVE_VALUES)[:, None] * turns
     total = (shifts.cos() * by_cosines - shifts.sin() * by_sines).sum(dim=0)
     return tuple((total / length).tolist())

@@ -1,7 +1,10 @@
-"""The *traits* of each algorithm: what the rest of gossipd must know about it without running it.
+"""Lists the *traits* of each learning algorithm: the properties that the rest of gossipd must know
+without running it.
 
-The job's checks, the daemon's exchange and the laboratory read it; the algorithms themselves are in
-`learner.algorithms`. For a user's own algorithm, the job states the traits. Free of torch.
+The job's checks, the daemon's exchange of models and the simulator read this table. The algorithms
+themselves are in `learner.algorithms`. For a user's own algorithm, the job states the traits. W is
+the mixing matrix, which has the weights by which peers average their neighbours' models. Free of
+torch.
 """
 
 from __future__ import annotations
@@ -13,25 +16,27 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Traits:
-    """The defaults describe D-PSGD: optimizer steps, then averaging the models by W,
-    in any mode."""
+    """The properties of an algorithm. The defaults describe D-PSGD: optimizer steps, and then
+    averaging the models by W, in sync or async mode.
+    """
 
-    # It has its own update rule, and takes only the learning rate from the optimizer.
+    # Whether the algorithm has its own update rule, and takes only the learning rate from the
+    # optimizer.
     own_steps: bool = False
-    sends_gradients: bool = False  # it exchanges gradients, and takes no steps before
-    sync: bool = True  # it supports sync mode
-    asynchronous: bool = True  # it supports async mode
-    # The sum of some state over all peers must stay constant (trackers, masses). So peers that have
-    # reset this state mix only with each other.
+    sends_gradients: bool = False  # whether it exchanges gradients, and takes no steps before
+    sync: bool = True  # whether it supports sync mode
+    asynchronous: bool = True  # whether it supports async mode
+    # Whether the sum of some state over all peers must stay constant, such as gradient trackers or
+    # push-sum's masses. Peers that have reset this state then average only with each other.
     keeps_sum: bool = False
-    pushes: bool = False  # W is column-stochastic (push-sum)
-    # Peers of protocol versions 12 and 13 average with one partner in a round, which applies the
-    # opposite step later.
+    pushes: bool = False  # whether W is column-stochastic (push-sum)
+    # Whether peers of protocol versions 12 and 13 average with one partner in a round, which
+    # applies the opposite step later.
     pairs: bool = False
-    robust: bool = True  # a robust rule can replace W, because one message is averaged
-    # If a transfer takes longer than a round, two neighbours may exchange models over several
-    # rounds. This only suits algorithms that tolerate an additional step of the model: d2 diverges,
-    # gradient tracking loses accuracy, and push-sum would need the mass too.
+    robust: bool = True  # whether a Byzantine-robust rule can replace W
+    # Whether two neighbours may exchange models over several rounds, if a transfer takes longer
+    # than a round. This only suits algorithms that tolerate an additional step of the model: d2
+    # diverges, gradient tracking loses accuracy, and push-sum would need the mass too.
     over_rounds: bool = False
 
 
@@ -62,14 +67,15 @@ ALGORITHMS = tuple(TRAITS)
 GAINED = dict.fromkeys(
     ("consensus", "dgd", "dgd-classic", "gossip-learning", "gossip-nesterov"), ("over_rounds",)
 )
-# As released, for programs that import them. gossipd itself asks `learner.job.fields`.
+# Kept for other programs that import these names. gossipd itself asks `learner.job.fields`.
 SEND_TRAINED = ("dpsgd", "qg-dsgdm", "scaffold")
 BY_FRAGMENTS = ("dpsgd", "qg-dsgdm")
 RUN_AHEAD = ("dpsgd", "qg-dsgdm")
 
-# Its steps are those of SGD with Nesterov momentum, so a script can do them with its own optimizer.
+# This algorithm's steps are SGD with Nesterov momentum, so a user's training script can take them
+# with its own optimizer.
 QUASI_GLOBAL = "qg-dsgdm"
-# It corrects the gradients of any optimizer, and sends their mean beside the model.
+# This algorithm corrects the gradients of any optimizer, and sends their mean beside the model.
 SCAFFOLD = "scaffold"
 
 
@@ -88,5 +94,5 @@ def traits_of(name: str, stated: Mapping[str, Any]) -> Traits:
 
 
 def those(have: Callable[[Traits], bool]) -> str:
-    """The names of the algorithms for which `have` is true, for messages."""
+    """Join the names of the algorithms whose traits pass the test `have`, for use in messages."""
     return ", ".join(name for name, traits in TRAITS.items() if have(traits))

@@ -1,4 +1,10 @@
-"""Resolves which columns a job's [statistics] use, and checks that section. No numpy."""
+"""Works out which table columns a job's section [statistics] uses, and checks that section.
+
+The statistics of a multi-site study are a table of patient characteristics, a regression, and
+survival curves. The *outcome* is the predicted column, and the other columns are *inputs*. The
+*compared* column defines the treatment arms. A regression's *terms* are the columns that get
+coefficients. *Totals* are the exact sums over all sites from which all this is computed. No numpy.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +20,16 @@ from learner.job.settings import Job
 from learner.schema import Problem, SchemaError, suggestion
 
 KINDS = ("number", "date", "yes/no", "category")
-MAX_TERMS = 200  # each step of a regression sends and stores the square of this
-# The minimum number of time steps within the time column's spread, so that the days of a long study
-# stay apart.
+MAX_TERMS = 200  # each step of a regression sends and stores MAX_TERMS² numbers
+# The default time step of survival curves divides the time column's spread into at least this many
+# steps, so that the days of a long study stay distinct.
 TIME_STEPS = 500
 
 Mistake = tuple[str, str, str]  # the key, what is wrong, and what would be right
 
 
 def without_complete_rows(*, is_secure: bool) -> str:
-    """Describe the consequence for the regression if each row of a site lacks one
-    of its columns."""
+    """Describe what happens to the regression if every row of a site lacks one of its columns."""
     if is_secure:
         return "your site is left out, and the study may get no regression"
     return "your whole site is left out of the regression"
@@ -56,7 +61,9 @@ class Analysis:
 
     @property
     def outcome(self) -> str:
-        """The outcome's column; of a time to an event, that of the event."""
+        """The outcome's column. For a time to an event, this is the column that says whether the
+        event happened.
+        """
         events = [name for name in self.predicted if self.columns[name].events]
         return events[0] if events else self.settings.outcome or self.predicted[0]
 
@@ -79,7 +86,9 @@ class Analysis:
 
     @property
     def allows_exact_times(self) -> bool:
-        """Whether the curves round no times if the threshold is 1. A longer step still holds."""
+        """Whether the curves may use exact times when the owners' threshold for small counts is 1.
+        That is not so if the job asks for a longer time step than the default.
+        """
         return self.time_step <= self._default_time_step
 
     @property
@@ -91,13 +100,14 @@ class Analysis:
 
     @property
     def terms(self) -> list[str]:
-        """The columns of the regression that get estimates. The compared one is the first."""
+        """The columns of the regression that get estimates. The compared column comes first."""
         names = [self.settings.compare, *(self.settings.terms or self.inputs)]
         return [name for name in dict.fromkeys(names) if name and name != self.follow_up]
 
     def count_coefficients(self, terms: Iterable[str]) -> int:
-        """Count a regression's coefficients: one for a number, and one for each listed value of a
-        category but its reference. The sites' tables may have further values."""
+        """Count a regression's coefficients: one for each numeric column, and one for each listed
+        value of a category except the reference value. The sites' tables may have further values.
+        """
         return sum(max(1, len(self.listed_values(name)) - 1) for name in terms)
 
     @property
@@ -117,7 +127,9 @@ class Analysis:
         return [n for n in self.inputs if n in dividing or self.columns[n].kind == "category"]
 
     def listed_values(self, name: str) -> tuple[str, ...]:
-        """Return the values that the job lists for a column. Compared numbers are values too."""
+        """Return the values that the job lists for a column. For the compared column, listed
+        numbers count as values too.
+        """
         column = self.columns[name]
         if name == self.settings.compare and not column.classes:
             return tuple(f"{number:.15g}" for number in column.levels)
@@ -152,9 +164,9 @@ def check_analysis(job: Job, source: str) -> list[Problem]:
 
 
 def why_too_many_terms(job: Job) -> Message:
-    """Warn if the regression of a checked job is too large. The rest of such a job works.
-
-    Only the answer is certain, because the regression drops terms with too few records."""
+    """Return a warning if the regression of a checked job seems too large; the rest of such a job
+    works. This is only a forecast, because the regression drops terms with too few records.
+    """
     if job.statistics.regression == "none" or not job.data.columns:
         return NO_MESSAGE
     analysis = Analysis.of(job)
@@ -203,7 +215,9 @@ def _job_mistakes(job: Job) -> Iterator[Mistake]:
 
 
 def _follow_up_mistakes(settings: Statistics, key: str, regression: str) -> Iterator[Mistake]:
-    """Check that only the regression which can use an exposure or an entry is asked for."""
+    """Check that a job with an exposure or entry column asks only for the `regression` that can use
+    it.
+    """
     if settings.regression != regression:
         yield key, f"is for {regression} regression", f'set statistics.regression = "{regression}"'
     if not settings.only:

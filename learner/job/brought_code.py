@@ -1,12 +1,14 @@
-"""The code of a model that a job brings along, so that nobody has to install it at each site.
+"""Reads and checks model code that a job carries with it, so that the peers need not install it.
 
-A job file names it as `model.name = "net.py:Net"`, with net.py in the same folder; the job has its
-text in `model.code`. Each owner reads it before it runs, and it runs in a sandbox
+A job file names such code as `model.name = "net.py:Net"`, with net.py in the same folder. The job
+then has the source text in `model.code`. When the text travels separately, `model.attached` has its
+hash instead. Each peer's owner reads the code before it runs, and it runs in a sandbox
 (`learner.sandbox.confinement`).
 
 Rules kept here:
 - nothing here runs the code;
-- the text is what its reader sees: no characters that a terminal hides or reorders.
+- the code must be what its reader sees: it may have no characters that a terminal hides or
+  reorders.
 """
 
 from __future__ import annotations
@@ -20,8 +22,8 @@ from typing import Any
 from learner.schema import Problem, SchemaError
 
 NAME = re.compile(r"[A-Za-z_][\w-]*\.py:[A-Za-z_]\w*")
-MAX_CODE = 200_000  # characters; an owner has to read them
-MAX_CAUSES = 10
+MAX_CODE = 200_000  # in characters; limited because an owner has to read the code
+MAX_CAUSES = 10  # how far a chain of exceptions is followed
 SANDBOX = (
     "; a job's code runs in a sandbox, without the network and most files. Name pretrained weights"
     " in the job's model.base, and other files in each peer's learner.code_reads"
@@ -54,7 +56,9 @@ def sandbox_hint(error: BaseException) -> str:
 
 
 def with_code(table: dict[str, Any], read: Callable[[str], str]) -> dict[str, Any]:
-    """A job's table with the text of the file that its model names, by `read`."""
+    """If a job's table names a code file, return the table with the file's text added. `read`
+    returns the text for a file name.
+    """
     model = table.get("model")
     if not isinstance(model, dict) or "code" in model or not is_brought(str(model.get("name"))):
         return table
@@ -69,7 +73,8 @@ def beside(folder: Path, source: str) -> Callable[[str], str]:
     def read(name: str) -> str:
         try:
             with (folder / name).open(encoding="utf-8-sig") as file:
-                return file.read(MAX_CODE + 1)  # `check_code` refuses a longer one
+                # One more character, so that `check_code` sees a text that is too long.
+                return file.read(MAX_CODE + 1)
         except (OSError, UnicodeDecodeError) as error:
             reason = getattr(error, "strerror", None) or "it is no UTF-8 text"
             hint = "put it beside the job file"
@@ -80,7 +85,7 @@ def beside(folder: Path, source: str) -> Callable[[str], str]:
 
 
 def check_code(name: str, code: str, attached: str, source: str) -> list[Problem]:
-    """What is wrong with the code that a job brings, or lacks, by the settings of its model."""
+    """List the mistakes in a job's `model.name`, `model.code` and `model.attached`."""
     if not is_brought(name):
         if not (code or attached):
             return []

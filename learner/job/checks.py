@@ -1,5 +1,9 @@
-"""Checks of a job that need no data: its partition, its metrics, the settings for training scripts,
-and those for a user's own code. No torch."""
+"""Checks of a job that need no data. `learner.job.reading` calls them when it reads a job.
+
+They cover the *partition* (how a data set that all peers have is divided among them), the metrics
+(*figures*), and the settings for a user's own training script or other code. Each check returns a
+list of problems; `source` names the job in their messages. No torch.
+"""
 
 from __future__ import annotations
 
@@ -29,9 +33,10 @@ def gives_classes(source: str) -> bool:
 
 
 def check_data(job: Job, source: str) -> list[Problem]:
-    """Whether partition and batches fit what the job predicts. A peer may have its own source, so
-    the source is checked when it is loaded."""
-    task = TASKS.get(job.data.target)  # the schema reports an unknown one
+    """Check that the partition and the batch size fit what the job predicts. A peer may have its
+    own data source, so the source is checked only when it is loaded.
+    """
+    task = TASKS.get(job.data.target)  # the schema check reports an unknown task
     if task is not None and not task.has_classes and job.partition.kind not in WITHOUT_CLASSES:
         message = f'needs classes, which data.target = "{job.data.target}" has not'
         hint = f"take one of {', '.join(WITHOUT_CLASSES)}"
@@ -53,8 +58,9 @@ def _classes(job: Job) -> tuple[str, ...]:
 
 
 def check_figures(job: Job, source: str) -> list[Problem]:
-    """Whether the job can have its `data.event` and `training.best_by`. If only the data tell the
-    classes, the learner checks the rest."""
+    """Check `data.event` (the positive class) and `training.best_by` (the metric that selects the
+    best model). If the classes are known only from the data, the learner checks the rest later.
+    """
     if (task := TASKS.get(job.data.target)) is None:
         return []
     problems = []
@@ -69,7 +75,7 @@ def check_figures(job: Job, source: str) -> list[Problem]:
             event_of(classes, job.data.event)
         except ValueError as error:
             problems.append(Problem(source, "data.event", str(error)))
-    if job.trains_script:  # its evaluate may return any figure
+    if job.trains_script:  # a script's evaluation may return any metric
         return problems
     by = job.training.best_by
     name = job.training.best_by.removeprefix("-")
@@ -95,9 +101,10 @@ def class_numbers(text: str) -> tuple[int, ...]:
 
 
 def check_partition(partition: Partition, source: str) -> list[Problem]:
-    """Every mistake in a partition that can be found without the data.
+    """List every mistake in a partition that can be found without the data.
 
-    kind none is always valid: a peer with its own data sets it and keeps the other settings.
+    The kind "none" is always valid: a peer with its own data sets this kind and leaves the other
+    settings unchanged.
     """
     if partition.kind == "none":
         return []
@@ -122,6 +129,7 @@ def check_partition(partition: Partition, source: str) -> list[Problem]:
 
 
 def _check_per_part(partition: Partition, key: str, source: str) -> list[Problem]:
+    """Check that the list `key` has one item for each part."""
     listed = len(getattr(partition, key))
     if listed == partition.parts:
         return []

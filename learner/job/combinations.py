@@ -1,6 +1,17 @@
-"""Checks which settings of a job can be combined: the form of messages (`gossip.wire`,
-`gossip.fragments`), the weighting, the algorithm, the robust rule, the mode, and differential
-privacy. docs/reference/combinations.md is generated from these checks. No torch."""
+"""Checks which settings of a job can be combined. `learner.job.reading` calls these checks, and
+docs/reference/combinations.md is generated from them. No torch.
+
+The settings are:
+- the encoding of the models that peers send (`gossip.wire`);
+- *fragments*: each round sends only one slice of the model;
+- *personal layers*, which are trained but never sent;
+- the *weighting* of the peers in an average;
+- the *robust rule*, which limits the influence of Byzantine peers (`liars`);
+- the algorithm, sync or async mode, the length of rounds, and differential privacy.
+
+Each conflict has a reason and a remedy for the user. `source` names the job in these messages. An
+algorithm *from outside* is a user's own class.
+"""
 
 from __future__ import annotations
 
@@ -41,12 +52,13 @@ FEATURES: dict[str, dict[str, Any]] = {
     "secure aggregation": {"privacy": {"secure_aggregation": True}},
     "own scripts": {"model": {"name": "script"}},
 }
-# Rules that work value by value, or ignore the neighbours' weights.
+# Robust rules that give the neighbours no weights, because they work coordinate by coordinate or
+# ignore the graph's weights.
 WITHOUT_WEIGHTS = ("median", "trimmed-mean", "byzfl")
 MIN_ROUND_S = 0.1  # in shorter rounds, sites would report their speeds too often
 # The only rule that was measured to find Byzantine peers among models with noise.
 PRIVATE_RULE = "nna"
-ONE_WAY = ("exponential", "one-peer-exponential")
+ONE_WAY = ("exponential", "one-peer-exponential")  # topologies with directed edges
 
 
 def check_weighting(job: Job, source: str) -> list[Problem]:
@@ -87,7 +99,7 @@ def check_wire(job: Job, source: str) -> list[Problem]:
     conflicts: list[tuple[str, str]] = []
     if wire in ("fp32", "auto"):
         return []
-    # A class from outside states with `over_rounds` that it tolerates inexact models.
+    # With the trait `over_rounds`, a user's own algorithm states that it tolerates inexact models.
     is_tolerant = is_code_reference(algorithm.name) and job.only_averages
     if job.traits.pairs and not is_tolerant:
         reason = f"{algorithm.name} needs exact messages: {ASYNC_DPSGD}"
@@ -239,20 +251,24 @@ def check_scaling(job: Job, source: str) -> list[Problem]:
     return [Problem(source, "optimizer.scaling", *problem) for problem in conflicts]
 
 
-def _tracks(traits: Traits) -> bool:
+def _is_gradient_tracking(traits: Traits) -> bool:
     """Whether an algorithm is a gradient tracking method."""
     return traits.keeps_sum and not traits.pushes
 
 
-def _fitting() -> str:
+def _private_algorithms() -> str:
+    """List the built-in algorithms that can train with differential privacy."""
     unfit = ("consensus", SCAFFOLD)
-    fits = (name for name, t in TRAITS.items() if not _tracks(t) and name not in unfit)
+    fits = (
+        name for name, t in TRAITS.items() if not _is_gradient_tracking(t) and name not in unfit
+    )
     return ", ".join(fits)
 
 
 def check_privacy(job: Job, source: str) -> list[Problem]:
-    """Every mistake in a job with differential privacy that shows without data and model (for these
-    see `learner.training.private_gradients`)."""
+    """List every mistake in a job's differential privacy that shows without the data and the model.
+    `learner.training.private_gradients` checks the rest.
+    """
     privacy = job.privacy
     problems = []
     if not privacy.active:
@@ -285,13 +301,19 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
         problems.append(Problem(source, "privacy.mechanism", message, "leave [privacy] out"))
     elif is_code_reference(name):
         message = "an algorithm from outside could send what it likes of the records"
-        problems.append(Problem(source, "algorithm.name", message, f"take one of {_fitting()}"))
+        problems.append(
+            Problem(source, "algorithm.name", message, f"take one of {_private_algorithms()}")
+        )
     elif name == SCAFFOLD:
         message = f"{name} would add the noise of one round to every step of the next"
-        problems.append(Problem(source, "algorithm.name", message, f"take one of {_fitting()}"))
-    elif _tracks(job.traits):
+        problems.append(
+            Problem(source, "algorithm.name", message, f"take one of {_private_algorithms()}")
+        )
+    elif _is_gradient_tracking(job.traits):
         message = f"{name} adds up the noise of all rounds, and learns little"
-        problems.append(Problem(source, "algorithm.name", message, f"take one of {_fitting()}"))
+        problems.append(
+            Problem(source, "algorithm.name", message, f"take one of {_private_algorithms()}")
+        )
     if job.robust.active and job.robust.rule != PRIVATE_RULE:
         hint = f'take robust.rule = "{PRIVATE_RULE}"'
         message = "does not find liars among models with noise"
@@ -328,9 +350,11 @@ def _lost_accuracy(job: Job) -> str:
 
 
 def added_in_13(job: Job) -> list[str]:
-    """The settings of a job that peers of protocol version 12 refuse together."""
+    """Name the combination of settings that peers of protocol version 12 would refuse in this job.
+    Return [] if there is none.
+    """
     gossip = job.gossip
-    short = job.gossip.wire != "fp32"
+    is_compressed = job.gossip.wire != "fp32"
     name = job.algorithm.name
     is_own = job.algorithm.name not in TRAITS
     is_known = averages_steps(job.message_fields) or (is_own and job.traits.over_rounds)
@@ -339,21 +363,23 @@ def added_in_13(job: Job) -> list[str]:
         return [f"algorithm.weighting=samples with {name}"]
     if job.trains_script and job.traits.own_steps:
         return [f"algorithm {job.algorithm.name} with training scripts"]
-    if (short or gossip.fragments > 1) and not (is_plain and not job.robust.active):
+    if (is_compressed or gossip.fragments > 1) and not (is_plain and not job.robust.active):
         other = "[robust]" if job.robust.active else f"algorithm {job.algorithm.name}"
-        return [f"{'gossip.wire' if short else 'gossip.fragments'} with {other}"]
+        return [f"{'gossip.wire' if is_compressed else 'gossip.fragments'} with {other}"]
     return []
 
 
 def refused_in_17(job: Job) -> list[str]:
-    """The settings of a job that peers of protocol version 13 to 17 refuse together."""
+    """Name the combination of settings that peers of protocol versions 13 to 17 would refuse in
+    this job. Return [] if there is none.
+    """
     gossip = job.gossip
     algorithm = job.algorithm
     is_own = is_code_reference(algorithm.name)
-    is_short = gossip.wire not in ("fp32", "auto")
+    is_compressed_wire = gossip.wire not in ("fp32", "auto")
     if weighs_records(job):
         return [f"algorithm.weighting=samples with {algorithm.name}"]
-    if (is_own and gossip.sends_changes) or (job.traits.pairs and is_short):
+    if (is_own and gossip.sends_changes) or (job.traits.pairs and is_compressed_wire):
         return [f"gossip.wire with algorithm {algorithm.name}"]
     is_part = gossip.sends_changes or gossip.fragments > 1 or bool(job.model.personal)
     if is_part and algorithm.contraction > 0:

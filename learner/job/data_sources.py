@@ -1,5 +1,12 @@
 """Recognises and checks the names of data sources (`data.source`), in a job or in a peer's
-configuration."""
+configuration.
+
+A source is one of:
+- a built-in data set, such as `mnist`;
+- `own`, which tells each peer to use the source in its own configuration;
+- a kind and a path, such as `csv:/data/ward.csv`; `csv` stands for every format of table;
+- a *code reference*, `package.module:factory`.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +16,19 @@ from pathlib import Path
 
 from learner.job.references import is_code_reference
 
-OWN = "own"  # each peer's own data; a peer without any cannot train
+OWN = "own"  # each peer's own data; a peer without data cannot train
 BUILT_IN = ("digits", "two-moons", "mnist", "none")  # their records never change
 SOURCES = (*BUILT_IN, OWN)
 PATHS = ("folder", "npz", "csv")  # sources with a path, as in folder:/data/scans
+# File extensions of tables.
 TABLES = {
     *(".csv", ".tsv", ".txt", ".jsonl", ".ndjson", ".json", ".parquet"),
     *(".xlsx", ".xls", ".xlsb", ".xlsm", ".ods"),
     *(".sav", ".zsav", ".dta", ".sas7bdat", ".xpt"),
 }
-PACKED = {".zip", ".gz", ".bz2", ".xz", ".zst", ".lz4"}
-# Endings of files that may lie beside Parquet parts: notes, and what gossipd or the system writes.
+PACKED = {".zip", ".gz", ".bz2", ".xz", ".zst", ".lz4"}  # extensions of compressed files
+# Endings of other files that a folder of Parquet files may contain: notes, and files that gossipd
+# or the system writes.
 BESIDE_PARTS = (
     "readme",
     ".md",
@@ -37,7 +46,9 @@ DOWNLOAD = "mnist-download"
 
 
 def source_of(text: str) -> str:
-    """Complete a data source that was typed as a path alone, such as ward.csv or /data/scans."""
+    """Add the kind to a data source that was typed as a path alone: ward.csv becomes
+    csv:ward.csv.
+    """
     kind = text.partition(":")[0]
     if text in SOURCES or kind in PATHS or is_code_reference(text) or not text:
         return text
@@ -67,7 +78,8 @@ def parquet_parts(folder: Path) -> list[Path]:
                 parts.append(Path(parent, name))
             elif not name.lower().endswith(BESIDE_PARTS):
                 return []
-    return sorted(parts, key=lambda path: path.parts)  # Windows' paths ignore the case
+    # Compare the parts as strings, because Windows' paths ignore case.
+    return sorted(parts, key=lambda path: path.parts)
 
 
 def _is_bookkeeping(name: str) -> bool:
@@ -75,7 +87,9 @@ def _is_bookkeeping(name: str) -> bool:
 
 
 def file_and_part(path: str) -> tuple[str, str]:
-    """The file and the sheet of ward.xlsx#March. The name of a file may have a # too."""
+    """Split 'ward.xlsx#March' into the file and the sheet. A file's name may itself contain '#', so
+    the longest name of an existing file wins.
+    """
     pieces = path.split("#")
     for count in range(len(pieces), 1, -1):
         if os.path.exists(os.path.expanduser(name := "#".join(pieces[:count]))):
@@ -122,6 +136,8 @@ def is_local(source: str) -> bool:
 
 
 def upload_with(path: str | Path) -> Path | None:
-    """The folder of the upload (a copy that the page has made) in which an absolute path lies."""
+    """If an absolute path is inside an *upload*, return the upload's folder, else None. An upload
+    is a copy of data that the user has made through the browser page.
+    """
     match = re.match(r".*?[/\\]uploads[/\\][0-9a-f]{32}(?=[/\\]|$)", str(path), re.DOTALL)
     return Path(match[0]) if match else None

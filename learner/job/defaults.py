@@ -1,22 +1,27 @@
-"""Which algorithm a job for scripts gets if it names none. No torch.
+"""Chooses the algorithm for a job that trains a user's own script and names no algorithm.
+
+The choice is between `dpsgd`, which plainly averages models, and `scaffold`, which also *corrects*
+the gradients against client drift. The *leader* is the peer that submits the job. A *run* is one
+training of a job; a new job may continue the run of an earlier job. No torch.
 
 The *open keys* are those of [algorithm] that the job's file leaves out.
 
-Reading gives such a job dpsgd with equal weights, as in 0.4.0. The daemon that submits it then
+When such a job is read, it gets dpsgd with equal weights, as in 0.4.0. The leader's daemon then
 chooses (`daemon.job.training.defaults`), and the first row that fits counts:
 
 | if | algorithm |
 |---|---|
 | the job's checks refuse scaffold | dpsgd |
-| it continues a run that has not scaffold | that run's |
+| the job continues a run with another algorithm than scaffold | that run's |
 | a member's gossipd is too old for scaffold | dpsgd |
-| it continues a run that has scaffold | scaffold |
-| the submitter's script cannot correct its gradients | dpsgd |
+| the job continues a run with scaffold | scaffold |
+| the leader's script cannot correct its gradients | dpsgd |
 | otherwise | scaffold |
 
-With scaffold, peers are weighted by their records if the submitter's script passes `samples` and
-the job names no weighting. With dpsgd they are not: without the correction, that can lose accuracy.
-Nor with secure aggregation, where a large owner's update would hardly be hidden in the sum.
+With scaffold, peers are weighted by their numbers of records if the leader's script passes
+`samples` and the job names no weighting. With dpsgd, peers have equal weights: without the
+correction, weighting by records can lose accuracy. They also have equal weights with secure
+aggregation, where a large owner's update would hardly be hidden in the sum.
 """
 
 from __future__ import annotations
@@ -43,11 +48,10 @@ TOO_OLD = "the gossipd of {} is too old for scaffold"
 
 @dataclass(frozen=True, slots=True)
 class ScriptTraits:
-    """What the submitter's script has said: why it cannot correct its gradients ('' if it can), and
-    whether it passes `samples`."""
+    """What the leader's script has said about itself."""
 
-    uncorrected: str = ""
-    has_samples: bool = False
+    uncorrected: str = ""  # why it cannot correct its gradients; '' if it can
+    has_samples: bool = False  # whether it passes its number of records as `samples`
 
 
 def open_keys(job: Job) -> tuple[str, ...]:
@@ -59,8 +63,10 @@ def open_keys(job: Job) -> tuple[str, ...]:
 
 
 def as_submitted(job: Job) -> dict[str, Any]:
-    """Return the table from which a daemon reads `job` with the same open keys. Settings that 0.4.0
-    lacks are left out while they have their defaults, so that such a daemon reads it too."""
+    """Convert `job` to the table that is sent to a daemon, so that the daemon finds the same open
+    keys. Settings that 0.4.0 lacks are left out while they have their defaults, so that a daemon of
+    that release can read the table too.
+    """
     table = table_without(
         job, lambda setting, value: setting.since >= EXPERIMENTS_SINCE and value == setting.default
     )
@@ -111,7 +117,7 @@ def choose(
 
 
 def without_correction(job: Job, keys: Collection[str]) -> Job:
-    """Return `job` with the values that reading gives its open `keys`."""
+    """Return `job` with dpsgd, and with equal weights if the weighting is among the open `keys`."""
     weighting = "equal" if WEIGHTING in keys else job.algorithm.weighting
     return _with_algorithm(job, name=PLAIN, weighting=weighting)
 
@@ -124,14 +130,18 @@ def possible_defaults(job: Job) -> tuple[str, ...]:
 
 
 def as_chosen_for(job: Job, keys: Collection[str], earlier: Job) -> Job:
-    """Return `job` with the values of `earlier` for its open `keys`, if it may have got those."""
+    """Copy the values of the open `keys` from the job `earlier` to `job`, if gossipd itself could
+    have chosen that algorithm. Otherwise return `job` unchanged.
+    """
     if earlier.algorithm.name not in possible_defaults(job):
         return job
     return _with_algorithm(job, **{key: getattr(earlier.algorithm, key) for key in keys})
 
 
 def is_fallback(job: Job, earlier: Job) -> bool:
-    """Whether `job` is `earlier` with dpsgd in place of scaffold. It sends less than that."""
+    """Whether `job` equals `earlier`, but with dpsgd in place of scaffold. Such a job sends less
+    data than `earlier`.
+    """
     return job in _fallbacks(earlier)
 
 
@@ -141,8 +151,10 @@ def continues(job: Job, earlier: Job) -> bool:
 
 
 def _obstacle(job: Job, key: str) -> str:
-    """Name the setting for which the job's checks refuse scaffold; they complain about `key`."""
-    if job.privacy.active:  # their complaint is about the algorithm's name
+    """Name the setting because of which the job's checks refuse scaffold. `key` is the setting that
+    the checks have reported.
+    """
+    if job.privacy.active:  # the checks report only the algorithm's name here
         return "differential privacy"
     return f"{key} = {toml_value(flat(as_table(job)).get(key, ''))}"
 
@@ -154,7 +166,9 @@ def _fallbacks(job: Job) -> tuple[Job, ...]:
 
 
 def _continuing(job: Job, keys: Collection[str], earlier: Job | None) -> Job | None:
-    """Return `job` with the values with which it continues `earlier`; None if there are none."""
+    """Return `job` with the values for its open keys with which it continues the run of `earlier`.
+    Return None if it cannot continue that run.
+    """
     if earlier is None or job.training.start == "fresh":
         return None
     candidate = as_chosen_for(job, keys, earlier)

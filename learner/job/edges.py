@@ -1,4 +1,5 @@
-"""The edges of an explicit mixing graph in a job.
+"""Parses and checks the edges of a graph that a job lists explicitly (`gossip.edges`). The graph
+says which peers average (*mix*) their models with each other. An edge has one of three forms:
 
     "hospital-a hospital-b"          they mix with each other; `gossip.mixing` gives the weights
     "hospital-a hospital-b 0.3"      each gives the other's model the weight 0.3
@@ -27,13 +28,12 @@ MAX_NETWORK_BYTES = 1 << 20  # the edges that fit into a job take a fifth of it
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """`one` and `other` mix with each other; if `one_way`, only `other` mixes in the model of
-    `one`. The weight is in (0, 1], or None: `gossip.mixing` gives it."""
+    """An edge between two peers, which are given by name or id."""
 
     one: str
     other: str
-    weight: float | None
-    one_way: bool
+    weight: float | None  # in (0, 1]; None if `gossip.mixing` decides it
+    one_way: bool  # if true, `other` mixes in the model of `one`, but not the reverse
 
     @property
     def transfers(self) -> list[tuple[str, str]]:
@@ -64,9 +64,11 @@ def parse_edge(text: str) -> Edge:
 
 
 def peer_names(texts: Sequence[str], count: int) -> tuple[str, ...]:
-    """Names for `count` peers on one machine that match the job's edges: peer0, peer1, … or 0, 1, …
-    if the edges use these; else the names in the edges, in order of appearance. Their number can
-    then differ from `count`."""
+    """Choose names for `count` peers on one machine, so that they match the job's edges.
+
+    The names are peer0, peer1, … or 0, 1, … if the edges use these. Otherwise they are the names in
+    the edges, in order of appearance, and their number can differ from `count`.
+    """
     edges = [parse_edge(text) for text in texts]
     named = dict.fromkeys(name for edge in edges for name in (edge.one, edge.other))
     for usual in ([f"peer{i}" for i in range(count)], [str(i) for i in range(count)]):
@@ -103,8 +105,10 @@ NETWORK_FORM = '{"nodes": [{"id": "a", "neighbors": [{"id": "b", "weight": 0.3}]
 
 
 def edges_of(text: str, *, source: str) -> tuple[str, ...]:
-    """The edges in a network file, in a job's form: undirected if both weights are equal, else one
-    directed edge per weight. Raises SchemaError."""
+    """Convert a JSON network file (see NETWORK_FORM) to a job's edges. Two peers get one undirected
+    edge if both directions have the same weight, and otherwise one directed edge for each weight.
+    Raises SchemaError.
+    """
     if len(text) > MAX_NETWORK_BYTES:
         limit = f"is larger than {amount(MAX_NETWORK_BYTES)}, which is the limit"
         raise _problem(source, limit, "for so many peers take a built-in gossip.topology")

@@ -1,8 +1,12 @@
-"""Lists the *fields* of each algorithm's message: its named vectors and scalars, such as the model
-or a tracker. No torch.
+"""Lists the *fields* of each algorithm's message. No torch.
 
-The job's checks ask here what an algorithm goes with. `learner.model.part` gives the fields their
-places in a message, and `learner.exchange.wire_format` their bytes.
+A *message* is what a peer sends to its neighbours in a round. Its fields are named vectors and
+scalars, such as the model or a *tracker* (an estimate of the mean gradient of all peers). From the
+fields, the job's checks derive which other settings an algorithm supports. For example, a round may
+send only a *fragment* of the model, or leave out *personal layers*.
+
+`learner.model.part` gives the fields their places in a message, and `learner.exchange.wire_format`
+encodes them.
 """
 
 from __future__ import annotations
@@ -16,17 +20,22 @@ class Kind(Enum):
     """What an exchange may do with the values of a field."""
 
     STATE = auto()
-    """They last from round to round, like weights. So the difference of two sent values can be
-    added later, and a neighbour can keep a copy of them."""
+    """The values last from round to round, like weights. So the difference of two sent values can
+    be added later, and a neighbour can keep a copy of the values.
+    """
     ROUND = auto()
-    """Each round makes them anew, like gradients. They are only averaged as they were sent."""
+    """The values are new in each round, like gradients. They are only averaged as they were
+    sent.
+    """
     EXACT = auto()
     """Like ROUND, but never rounded: scalars, and BatchNorm's statistics, whose variances must stay
     above zero."""
 
 
 class Update(Enum):
-    """What has made the round's change of a model that is sent."""
+    """What has changed the sent model in this round: local optimizer steps, or an outer
+    optimizer.
+    """
 
     STEPS = auto()
     OUTER_OPTIMIZER = auto()
@@ -41,9 +50,9 @@ class Field:
     codec: str = ""
     """The field's own codec, or '' for the job's `gossip.wire`."""
     update: Update | None = None
-    """Set only for a model that contains all of the round's training."""
+    """Set only for a model that contains all of the round's training; None for other fields."""
     why_whole: str = ""
-    """Why a message with this field cannot leave out some of the weights."""
+    """Why a message with this field must have all weights; '' if it may leave some out."""
 
 
 Fields = tuple[Field, ...]
@@ -56,12 +65,13 @@ def exact(name: str, *, why_whole: str = "") -> Field:
 
 MODEL = Field("model", Kind.STATE)
 TRAINED_MODEL = replace(MODEL, update=Update.STEPS)
-ROUND_MODEL = Field("model", Kind.ROUND)  # its mean is only an input of the next model
+ROUND_MODEL = Field("model", Kind.ROUND)  # a model whose mean is only one input of the next model
 TRACKER = Field("tracker", Kind.ROUND)
 MEAN_GRADIENT = Field("gradient", Kind.ROUND, "fast int8")
 HAS_GRADIENT = exact("has gradient")
 LOG_NORM = exact("log norm")
-AGE = exact("age", why_whole="an age belongs to a whole model")  # it sets the mixing weights
+# The age determines the mixing weights.
+AGE = exact("age", why_whole="an age belongs to a whole model")
 
 ASYNC_DPSGD = 'earlier versions know it without this; dpsgd with mode "async" is the same'
 _ADAPTIVE = "its step sizes do not fit trackers of which a part was exchanged"
@@ -105,13 +115,16 @@ def mixes_by_graph(fields: Fields) -> bool:
 
 
 def averages_updates(fields: Fields) -> bool:
-    """Whether it needs only that mean, value by value, which a masked sum gives."""
+    """Whether the algorithm needs only the mean of the peers' updated models, which is what secure
+    aggregation gives.
+    """
     return mixes_by_graph(fields) and not why_whole(fields)
 
 
 def averages_steps(fields: Fields) -> bool:
-    """Whether these updates are sums of local steps. Then frozen weights need not travel, and
-    further steps can be taken during the exchange."""
+    """Whether the algorithm only averages models that plain local steps have changed. Then frozen
+    weights need not be sent, and further steps can be taken during the exchange.
+    """
     return averages_updates(fields) and fields[0].update is Update.STEPS
 
 

@@ -1,8 +1,12 @@
-"""Tracks who decides the length of a script's run: the job's file, or the script.
+"""Tracks who decides how long a user's training script trains: the job's file, or the script.
 
-The *length* is the keys in LENGTH_KEYS. A script may plan those that the job's file leaves out
-(`gossipd.script.plan`). A submitted job has values for all of them, so it does not show where they
-came from. No torch.
+The *length* is the number of rounds and the local steps in each round (LENGTH_KEYS). If the job's
+file leaves out one of these keys, the key is *open*, and the script may choose it
+(`gossipd.script.plan`).
+
+`Job.length_keys` lists the keys that the file has set. For a job that has been submitted to the
+network, it is None: such a job has values for all keys, and does not show where they came from. No
+torch.
 """
 
 from __future__ import annotations
@@ -31,14 +35,16 @@ def written_length(job: Job) -> WrittenLength:
 
 
 def as_written(job: Job, length: WrittenLength) -> Job:
-    """Return `job` as from a file with this `length`, and so without any script's plan."""
+    """Return `job` as if it had been read from a file with this `length`. Values that a script has
+    chosen are reset to their defaults.
+    """
     values: dict[str, Any] = {**DEFAULTS, **length}
     keys = tuple(key for key in LENGTH_KEYS if key in length)
     return replace(job, training=replace(job.training, **values), length_keys=keys)
 
 
 def open_length_keys(job: Job) -> tuple[str, ...]:
-    """Return the keys that the file of `job` leaves to a script; none of a posted job."""
+    """Return the keys that the file of `job` leaves to a script. A submitted job has none."""
     written = LENGTH_KEYS if job.length_keys is None else job.length_keys
     return tuple(key for key in LENGTH_KEYS if key not in written)
 
@@ -50,7 +56,7 @@ def with_length_of(job: Job, other: Job, keys: tuple[str, ...] = LENGTH_KEYS) ->
 
 
 def leaving_length_open(table: dict[str, Any], job: Job) -> dict[str, Any]:
-    """Return a complete `table` of `job` without the keys that its file leaves to a script."""
+    """Remove the open keys of `job` from `table`, which has all its settings."""
     open_keys = open_length_keys(job)
     training = {key: value for key, value in table["training"].items() if key not in open_keys}
     return {**table, "training": training}

@@ -1,21 +1,22 @@
-"""The merge at the end of a job: exchanges that average the models, and nothing else.
+"""Defines the *merge* at the end of a job: further exchanges that only average the models, without
+training. The daemon and the simulator both use these settings.
 
-After the last round of training, the models of peers with unequal data differ, and their average is
-better than each of them. Over the graph `base-k` with one partner, every peer gets this average in
-about 2·log₂ n exchanges (Zhu et al., "On the surprising effectiveness of a single global merging in
-decentralized learning", ICLR 2026).
+After the last round, the models of peers with unequal data differ, and their average is better than
+each of them. The merge uses the graph `base-k`, in which a peer has one partner in each step. Every
+peer then has the exact average after about 2·log₂ n steps (Zhu et al., "On the surprising
+effectiveness of a single global merging in decentralized learning", ICLR 2026).
 
 Rules kept here:
-- if the job gives the edges of its graph, others may be forbidden: a spanning tree of it averages
-  exactly as well;
-- a robust rule needs several neighbours to find Byzantine peers. Such jobs merge over their usual
-  graph, which only brings the models closer;
-- values are sent exactly. Only a job that sends few of them in a round (`topk`, `sparse`) rounds
-  them to 8 bits;
-- sums in another order round differently. So of two models that count as equal, both peers keep the
-  one with the lower digest, until all have the same bits. Rounded values rule that out;
-- a job that sends models by fragments merges them like that, too: one fragment in each step, and
-  all of them with the same partners.
+- if the job lists the edges of its graph, other connections may be forbidden. The merge then uses a
+  spanning tree of that graph, which also gives the exact average;
+- a Byzantine-robust rule needs several neighbours at once to detect bad models. Such jobs merge
+  over their usual graph, which only brings the models closer;
+- values are sent as float32. Only a job with top-k compression (`topk`, `sparse`) rounds them to 8
+  bits;
+- sums in another order round differently. So if two peers' models count as equal, both peers keep
+  the model with the lower digest, until all have the same bits. This is not possible with 8 bits;
+- a job that sends its model in *fragments* (one slice in each round) also merges one fragment in
+  each step, and all fragments with the same partners.
 """
 
 from __future__ import annotations
@@ -25,20 +26,20 @@ from dataclasses import replace
 
 from learner.job.settings import Algorithm, Job
 
-# The merge repeats the exactly averaging graph at most so many times: if all exchanges succeed, the
-# models are equal after the first time, and have the same bits after one or two more.
+# A *pass* is one sequence of steps that gives the exact average. If all exchanges succeed, the
+# models are equal after the first pass, and have the same bits after one or two more.
 MAX_PASSES = 8
 # Models count as equal up to this distance, relative to their norm, for each wire format.
 EQUAL = {"fp32": 1e-5, "int8": 0.03}
 
 
 def robust_exchanges(count: int) -> int:
-    """How often so many peers exchange their models in the merge of a job with a robust rule."""
+    """Return the number of exchanges in the merge of `count` peers with a robust rule."""
     return 2 * math.ceil(math.log2(max(2, count)))
 
 
 def merging_job(job: Job) -> Job:
-    """The job whose exchanges merge the models of `job`."""
+    """Return a variant of `job` whose rounds only average the models, as the merge needs it."""
     wire = "int8" if job.gossip.sends_changes else "fp32"
     return replace(
         job,
@@ -49,7 +50,7 @@ def merging_job(job: Job) -> Job:
 
 
 def why_models_differ(job: Job, *, is_merged: bool) -> str:
-    """Say why a job does not leave the same bits at all peers; '' if it does."""
+    """Say why the peers do not end a job with bit-identical models; '' if they do."""
     if job.privacy.secure_aggregation:
         return ""
     if not is_merged:

@@ -1,12 +1,14 @@
-"""`data.groups`: patterns that find the id of a patient in the path of a picture.
+"""Implements `data.groups`: patterns that find a patient's id in the path of a picture. All
+pictures of one patient form a *group*, which is never split between training and evaluation. Each
+example shows a pattern and a path that it matches:
 
     "{group}/*"     ill/P017/scan-1.png
     "{group}_*"     ill/P017_left.png
     "*-{group}-*"   ill/xray-017-2.png
 
-A pattern with a slash is for the path below the class folder, any other for the file's name; both
-without the ending. They are no regular expressions, because a job's author could stall a peer with
-one of those.
+A pattern with a slash matches the path below the class folder (here `ill`). Any other pattern
+matches the file's name. The file's extension is ignored. Patterns are not regular expressions,
+because a job's author could stall a peer with a slow regular expression.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ EXAMPLE = '"{group}/*" for a sub-folder of each patient, or "{group}_*" for P017
 
 
 def wrong_with(patterns: Sequence[str]) -> str:
-    """Why these cannot be used, or ''."""
+    """Return why these patterns cannot be used, or '' if they are valid."""
     if len(patterns) > MAX_PATTERNS:
         return f"has more than {MAX_PATTERNS} patterns"
     for pattern in patterns:
@@ -39,7 +41,9 @@ def wrong_with(patterns: Sequence[str]) -> str:
 
 
 def ids_in(paths: Sequence[PurePath], patterns: Sequence[str]) -> list[str]:
-    """The id in each path below a class folder, by the first pattern that fits; '' if none does."""
+    """Extract the id from each path, with the first pattern that matches; '' if no pattern matches.
+    The paths are relative to their class folder.
+    """
     rules = [("/" in pattern, _compiled(pattern)) for pattern in patterns]
 
     def id_in(path: PurePath) -> str:

@@ -1,7 +1,10 @@
-"""An owner's words for the values of one column: its entry in `data.values`.
+"""Handles a data owner's own spellings of the values in one table column (its entry in
+`data.values`).
 
-Each value of the job has one word, or a list of them: {"female": "F", "male": ["M", "man"]}. A cell
-with the job's own spelling needs no entry. Among numbers, {"91": "300"} reads 300 as 91.
+The job lists the values of a column, such as "female" and "male". An owner's table may use other
+*words* for them. The entry maps each value of the job to one word, or to a list of words:
+{"female": "F", "male": ["M", "man"]}. A cell with the job's own spelling needs no entry. In a
+numeric column, {"91": "300"} means that 300 in the table is read as 91.
 """
 
 from __future__ import annotations

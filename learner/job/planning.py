@@ -1,14 +1,17 @@
-"""Plan a job's exchanges from measured times: how many bits a weight each owner sends, after how
-many rounds, and how many steps are taken meanwhile. A pure function; no torch.
+"""Plans how peers exchange models on a slow network, from measured times. A pure function; no
+torch.
 
-The aim is that steps take STEPS_SHARE of the time. The remedies come in the order of what they cost
-in quality (`python -m benchmarks.near_pooled`):
+A *plan* says three things: with how many bits for each weight an *owner* (a peer) compresses its
+message, how many rounds lie between two exchanges, and how many steps are taken during an exchange
+(the *overlap*). A *whole* message is an uncompressed one.
 
-1. nothing, if whole models are quick enough;
-2. compression, down to ENOUGH_BITS;
-3. overlap: steps during the exchange, no more than hide it;
-4. further compression, and where messages would get too thin, fewer exchanges;
-5. waiting, once the bits for each step are at their floor.
+The aim is that training steps take the fraction STEPS_SHARE of the time. The remedies are tried in
+the order of what they cost in model quality (`python -m benchmarks.near_pooled`):
+- nothing, if whole messages are quick enough;
+- compression, down to ENOUGH_BITS;
+- overlap, but no more than is needed to hide the exchange;
+- further compression and, if messages would get fewer than THIN_BITS, fewer exchanges;
+- waiting, once the bits for each step are at their minimum.
 """
 
 from __future__ import annotations
@@ -20,19 +23,20 @@ from statistics import fmean
 
 from learner.job.sections.plan import MAX_BITS
 
-# Whole models stay if steps take this share of the time with them, or if their exchange is shorter
-# than NEGLIGIBLE_S. So a small model on one machine gives the same result in every run.
+# Messages stay uncompressed if steps take this fraction of the time even so, or if the exchange is
+# shorter than NEGLIGIBLE_S. So a small model on one machine gives the same result in every run.
 GOOD_SHARE = 0.8
 NEGLIGIBLE_S = 0.5
 # Smaller messages are never compressed: round trips take longer than their bytes.
 MIN_MESSAGE_BYTES = 32_768
 STEPS_SHARE = 0.88
-NO_STEPS_S = 1e-6  # a round with less time in steps has none
-# Bits a weight in one message. With the first, compression costs less quality than overlap. With
-# fewer than the second, a longer wait for a fuller message is better.
+NO_STEPS_S = 1e-6  # a round with less time in steps than this counts as having no steps
+# Bits for each weight in one message. Down to ENOUGH_BITS, compression costs less quality than
+# overlap. Below THIN_BITS, it is better to wait longer and send more bits.
 ENOUGH_BITS = 3.0
 THIN_BITS = 2.0
-# The floors of the bits a weight and step: of the owners' mean, and of a single owner.
+# The minimum bits for each weight and training step: for the mean of all owners, and for a single
+# owner.
 MIN_MEAN_BITS = 0.12
 MIN_OWN_BITS = 0.08
 # The limits for making exchanges rarer: the most steps between two exchanges, and the fewest
@@ -43,40 +47,37 @@ MIN_EXCHANGES = 25
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """What a run exchanges: its `weights`, which take `whole_bytes` in a whole message, and the
-    length of its `rounds`. If it `can_overlap`, a plan may have overlap, and if it also `can_span`,
-    several rounds between two exchanges. Unless it `counts_steps`, the clock or the data end a
-    round, which may then have far more than `round_steps`."""
+    """What a run has to exchange, and which remedies it allows."""
 
-    weights: int
-    whole_bytes: int
-    round_steps: int
-    rounds: int
-    can_overlap: bool
-    can_span: bool = True
+    weights: int  # the number of weights that are exchanged
+    whole_bytes: int  # the size of an uncompressed message
+    round_steps: int  # the steps in one round
+    rounds: int  # the rounds of the whole run
+    can_overlap: bool  # whether the plan may have overlap
+    can_span: bool = True  # whether, with overlap, it may also put several rounds between exchanges
+    # False if the clock or the data end a round, which may then have far more than `round_steps`
+    # steps.
     counts_steps: bool = True
 
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """An owner's times: `steps_s` for the steps of a round, `work_s` to encode and mix changes, and
-    `whole_work_s` to do that with whole messages. Each is 0 until it was measured. Its messages
-    reach the last receiver at `rate` bytes a second, while all owners send."""
+    """One owner's measurements. Each time is 0 until it has been measured."""
 
-    steps_s: float
-    work_s: float
+    steps_s: float  # the time for the steps of a round
+    work_s: float  # the time to encode and average compressed messages
+    # Bytes per second at which its message reaches all receivers, while all owners send.
     rate: float = math.inf
-    whole_work_s: float = 0.0
+    whole_work_s: float = 0.0  # the time to encode and average uncompressed messages
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The `bits` a weight of each owner's message, or none for whole messages; the `rounds` between
-    two exchanges; and the steps that `overlap` with one."""
+    """How a group exchanges its models."""
 
-    bits: tuple[float, ...] = ()
-    rounds: int = 1
-    overlap: int = 0
+    bits: tuple[float, ...] = ()  # the bits for each weight, by owner; () for no compression
+    rounds: int = 1  # the rounds between two exchanges
+    overlap: int = 0  # the steps that are taken during an exchange
 
 
 def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
@@ -90,18 +91,20 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
 
     work_s = max(owner.work_s or owner.whole_work_s for owner in owners)
     step_s = round_s / workload.round_steps
-    # Bits a weight and second.
+    # How many bits for each weight each owner can send in a second.
     speeds = [8 * owner.rate / workload.weights for owner in owners]
     max_rounds = min(MAX_STEPS // workload.round_steps, workload.rounds // MIN_EXCHANGES)
     if not (workload.can_overlap and workload.can_span):
         max_rounds = 1
+    # Put more rounds between two exchanges until the messages get enough bits.
     rounds = 0
     while True:
         rounds += 1
         steps = rounds * workload.round_steps
         max_overlap = steps - 1 if workload.can_overlap else 0
-        spare_s = rounds * round_s * (1 / STEPS_SHARE - 1)  # for an exchange without overlap
-        free_s = spare_s - work_s  # for its transfers
+        # The time that an exchange may take without overlap.
+        spare_s = rounds * round_s * (1 / STEPS_SHARE - 1)
+        free_s = spare_s - work_s  # how much of that time is left for the transfer
         longest_s = free_s + max_overlap * step_s
         is_too_thin = fmean(min(MAX_BITS, speed * longest_s) for speed in speeds) < THIN_BITS
         is_whole_hidden = whole_s <= min(work_s, spare_s + max_overlap * step_s)
@@ -109,8 +112,9 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
             break
 
     wanted_s = max(free_s, min(longest_s, ENOUGH_BITS / min(speeds)))
-    transfer_s = _at_floors(wanted_s, speeds, steps if workload.counts_steps else math.inf)
-    # A quick owner does not fill the wait for a slow one, whose line has to carry that too.
+    transfer_s = _with_minimum_bits(wanted_s, speeds, steps if workload.counts_steps else math.inf)
+    # A fast owner does not send more just because the group waits for a slow owner: the slow
+    # owner's connection would have to receive that too.
     fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
     bits = tuple(round(min(MAX_BITS, own_bits), 2) for own_bits in fitting)
     exchange_s = work_s + transfer_s
@@ -122,12 +126,14 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
 
 
 def last_bits(bits: float) -> float:
-    """Return the bits a weight of a run's last message, after which nothing is sent later."""
+    """Return the bits for each weight in a run's last message. It gets more bits, because no later
+    message can send what it leaves out.
+    """
     return min(MAX_BITS, max(ENOUGH_BITS, 2 * bits))
 
 
-def _at_floors(transfer_s: float, speeds: Sequence[float], steps: float) -> float:
-    """Lengthen the time of a transfer until the bits for so many steps reach their floors."""
+def _with_minimum_bits(transfer_s: float, speeds: Sequence[float], steps: float) -> float:
+    """Lengthen the time of a transfer until it carries the minimum bits for `steps` steps."""
     own_floor = min(MIN_OWN_BITS * steps, ENOUGH_BITS)
     mean_floor = min(MIN_MEAN_BITS * steps, ENOUGH_BITS)
     return max(transfer_s, own_floor / min(speeds), mean_floor / fmean(speeds))

@@ -1,8 +1,10 @@
 """Decides which jobs can have a *plan*, and what follows from it.
 
-A plan is the compression, and the overlap of training with the exchange, that gossipd chooses for
-slow lines (`learner.job.planning`). A *turn* is the steps between two exchanges, and its *span* is
-their number of rounds.
+On a slow network, gossipd can choose a plan (`learner.job.planning`): it compresses the messages,
+exchanges them less often, and lets training *overlap* with the exchange. A *turn* is the local
+steps between two exchanges, and its *span* is the number of rounds that these steps cover. If all
+*owners* (peers) exchange with each other, they keep one *joint model*, to which the compressed
+changes refer.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from learner.job.planning import MAX_STEPS, Plan
 from learner.job.settings import Gossip, Job
 from learner.schema import Problem
 
-MAX_OWNERS = 16  # of a joint model
+MAX_OWNERS = 16  # the most peers that keep a joint model
 # Graphs whose edges are the same in each round, and carry messages both ways.
 STEADY_TOPOLOGIES = (
     "expander",
@@ -30,11 +32,10 @@ STEADY_TOPOLOGIES = (
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """The steps before an exchange: those of `span` rounds. `overlap` further ones follow while the
-    exchange runs."""
+    """The length of a turn."""
 
-    span: int = 1
-    overlap: int = 0
+    span: int = 1  # the number of rounds whose steps come before the exchange
+    overlap: int = 0  # the number of further steps that are taken while the exchange runs
 
 
 def why_no_plan(job: Job) -> str:
@@ -61,8 +62,9 @@ def may_have_plan(job: Job) -> bool:
 
 
 def has_joint_model(job: Job, owners: int) -> bool:
-    """Whether so many owners all exchange with each other under a plan, and so keep one model.
-    Otherwise each sends its changes only to its neighbours in the job's graph."""
+    """Whether this number of owners all exchange with each other under a plan, and so keep a joint
+    model. Otherwise each owner sends its changes only to its neighbours in the job's graph.
+    """
     gossip = job.gossip
     default = Gossip()
     keys = ("topology", "degree", "mixing")
@@ -76,15 +78,18 @@ def can_overlap(job: Job) -> bool:
 
 
 def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:
-    """Return the turn after an exchange with so many steps of `overlap`. These steps belong to that
-    turn, and at least one more has to follow them. So the last exchange has no overlap."""
+    """Return the next turn, after an exchange during which `overlap` steps were taken.
+
+    These steps belong to the next turn, and at least one more step must follow them. So the last
+    exchange of a run has no overlap.
+    """
     steps = job.training.local_steps
     span = max(1, min(rounds_left, max_span(job), max(plan.rounds, overlap // steps + 1)))
     return Turn(span, max(0, min(plan.overlap, (rounds_left - span) * steps - 1)))
 
 
 def max_span(job: Job) -> int:
-    """Return the most rounds between two exchanges, whatever a partner says."""
+    """Return the most rounds that may lie between two exchanges, whatever a partner proposes."""
     return job.plan.rounds if job.plan.is_fixed else max(1, MAX_STEPS // job.training.local_steps)
 
 

@@ -1,12 +1,17 @@
-"""Turns a proposal of `gossipd data check` into a *matching*: the settings that map an owner's
-headings, codes and units to the job's.
+"""Builds and edits a *matching*: the settings that map the headings, codes and units of a data
+owner's table to the columns of a job.
 
-A matching is stored in `data.matchings` under its job's name, and holds for that job alone. It
-has these tables:
-- PARTS, as under [data] of gossipd.toml, by the job's column;
-- READING: `missing` and `date_numbers` as under [data], and `notation` with `decimal` and `dates`;
-- SEEN: the owner's heading and stated unit of each column in PARTS, when the owner accepted it.
-  Release 0.3.0 stored guesses too, and no headings. So a column without one is *unconfirmed*.
+`gossipd data check` compares the table with the job, and makes a *proposal*. If the owner accepts
+it, the matching is stored in `data.matchings` under the job's name, and holds for that job alone. A
+matching is a dictionary of *parts*, in three groups:
+- PARTS, each keyed by the job's column: `names` has the owner's heading, `values` the owner's words
+  for the column's values, and `factors` the factor that converts the unit;
+- READING: `missing` and `date_numbers` as under [data] of gossipd.toml, and `notation` with
+  `decimal` and `dates`;
+- SEEN: the heading and the stated unit that each column in PARTS had when the owner accepted.
+
+Release 0.3.0 also stored guesses, and stored no headings. So a column without a heading in SEEN is
+*unconfirmed*.
 """
 
 from __future__ import annotations
@@ -20,8 +25,8 @@ PARTS = ("names", "values", "factors")
 READING = ("missing", "date_numbers", "notation")
 SEEN = ("headings", "units")
 ALL_PARTS = (*PARTS, *READING, *SEEN)
-BRIGHTNESS = "brightness"  # in `factors`: no column, but the owner's answer about pictures
-CLASS_FOLDERS = "class folders"  # in `values`: no column, but the owner's folder for each class
+BRIGHTNESS = "brightness"  # a special key in `factors`: the owner's answer about pictures
+CLASS_FOLDERS = "class folders"  # a special key in `values`: the owner's folder for each class
 Matching = dict[str, dict[str, Any]]
 
 
@@ -35,7 +40,9 @@ def matching_of(proposal: Proposal) -> Matching:
 
 
 def merged(*matchings: Mapping[str, Any], parts: Collection[str] = PARTS) -> Matching:
-    """Merge these `parts` of matchings, without empty ones. For each column, the later ones win."""
+    """Merge these `parts` of several matchings, and drop empty parts. For each column, later
+    matchings win.
+    """
     result: Matching = {}
     for matching in matchings:
         for part in parts:
@@ -47,7 +54,7 @@ def merged(*matchings: Mapping[str, Any], parts: Collection[str] = PARTS) -> Mat
 def without(
     matching: Mapping[str, Any], columns: Collection[str], parts: Collection[str] = (*PARTS, *SEEN)
 ) -> Matching:
-    """Return a matching without what these `parts` say of some columns."""
+    """Return a copy of a matching in which these `parts` have no entries for the given columns."""
     kept = dict(matching)
     for part in kept.keys() & parts:
         kept[part] = {name: entry for name, entry in kept[part].items() if name not in columns}
@@ -66,7 +73,9 @@ def unconfirmed(matching: Mapping[str, Any]) -> list[str]:
 
 
 def confirmed(matching: Mapping[str, Any], proposal: Proposal) -> Matching:
-    """Add the headings and units that a proposal has seen of the matching's columns."""
+    """Return the matching with the headings and units that `proposal` found for its columns, which
+    marks these columns as confirmed.
+    """
     matches = {match.column: match for match in proposal.matches if match.heading}
     headings = {}
     units = {}

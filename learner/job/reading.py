@@ -1,4 +1,8 @@
-"""Read a job from TOML, JSON or a table, and check it.
+"""Reads a job from TOML, JSON or a *table* (a dictionary), and checks it.
+
+A *posted* job is one that has been submitted to the network. A *base* is a pretrained encoder, and
+its *pin* is the hashes of its files. A *script* is a user's own training program. In all functions,
+`source` names the job in error messages.
 
 Rules kept here:
 - a job from the network is checked as strictly as a file;
@@ -60,13 +64,15 @@ SCRIPT_DEFAULTS: dict[str, Any] = {
 }
 # A job is sent in one control message, which has 64 KiB.
 MAX_JOB_BYTES = 16_384
-# What many columns mean is sent apart from the job (daemon.job.posting.attachments).
+# The limit for a job with all its column descriptions. If these are large, they are sent separately
+# from the job (daemon.job.posting.attachments).
 MAX_WHOLE_JOB_BYTES = 1 << 23
 
 
 def default_script_job() -> Job:
-    """What a founder posts for its training script if it has no job file. It waits for a second
-    peer: alone, the first one would finish before others join."""
+    """Return the job for a training script that has no job file. The job waits for a second peer,
+    because the first peer alone would finish before others join.
+    """
     table = {"model": {"name": "script"}, "training": {"min_peers": 2}}
     return job_from_table(table, source="the default job for scripts")
 
@@ -81,9 +87,9 @@ def job_from_table(
 ) -> Job:
     """Build a checked job from a plain table. Raises SchemaError with every problem.
 
-    A job that `is_posted` may name a figure that it does not have, which earlier releases allowed.
-    The base of any other job is pinned; see `base_for` for that and for `bases_dir`. `shelf` is its
-    name in 0.2.0.
+    If `is_posted` is true, the job may name a metric that it does not have, because earlier
+    releases allowed that. Otherwise the job's base is pinned here; see `base_for` for that and for
+    `bases_dir`. `shelf` is the name that `bases_dir` had in 0.2.0.
     """
     job = _parsed(table, source, is_posted)
     written = job.model.base
@@ -96,8 +102,9 @@ def job_from_table(
 
 
 def with_pin(table: dict[str, Any], *, source: str) -> dict[str, Any]:
-    """The table of a job with the pin of its base. A folder keeps its path, for a daemon that is to
-    copy it. Raises SchemaError."""
+    """Return a job's table with the pin of its base added. If the base is a local folder, its path
+    is kept, so that a daemon can copy it. Raises SchemaError.
+    """
     if not written_base(table):
         return table
     pinned = job_from_table(table, source=source).model.pinned
@@ -105,6 +112,7 @@ def with_pin(table: dict[str, Any], *, source: str) -> dict[str, Any]:
 
 
 def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
+    """Fill in the defaults, parse and check a table, and record which keys it leaves to gossipd."""
     if written_base(table):
         table = {**table, "model": {**MODEL_DEFAULTS, **table["model"]}}
     if isinstance(name := table.get("algorithm"), str):
@@ -135,8 +143,10 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
 
 
 def _leaves_plan(table: dict[str, Any]) -> bool:
-    """Whether a valid table says nothing about the exchange. An empty [plan] says so too, which
-    `learner.job.defaults.as_submitted` needs for a table with all keys."""
+    """Whether a valid table leaves the plan (compression and overlap) to gossipd. It does if it
+    says nothing about the exchange, or has an empty [plan]. `learner.job.defaults.as_submitted`
+    needs the second form for a table with all keys.
+    """
     if "plan" in table:
         return not table["plan"]
     names_steps = {"local_steps", "delay"} & table.get("training", {}).keys()
@@ -177,8 +187,10 @@ def read_table(path: Path) -> dict[str, Any]:
 
 
 def job_from_json(text: str, *, source: str, limit: int = MAX_JOB_BYTES) -> Job:
-    """A checked job from JSON text, as it crosses the network. On one machine, it may have all its
-    columns (`limit` MAX_WHOLE_JOB_BYTES). Raises SchemaError."""
+    """Read and check a job from JSON text, as it crosses the network. Between processes on one
+    machine, the text may have all column descriptions; pass `limit=MAX_WHOLE_JOB_BYTES` then.
+    Raises SchemaError.
+    """
     if len(text.encode()) > limit:
         raise SchemaError([Problem(source, "", f"is larger than {limit} bytes")])
     try:
@@ -235,7 +247,7 @@ def _check_robust(job: Job, source: str) -> list[Problem]:
 
 
 def _check_texts(job: Job, source: str) -> list[Problem]:
-    """Terminals and logs show a job's texts, and would execute control characters."""
+    """Refuse control characters in a job's texts, because terminals and logs show these texts."""
     shown = {
         "name": (job.name,), "model.name": (job.model.name,), "data.source": (job.data.source,),
         "data.classes": job.data.classes, "partition.classes": job.partition.classes,
@@ -262,12 +274,13 @@ def _check_posted(job: Job, source: str) -> list[Problem]:
 
 
 def _cross_check(job: Job, source: str) -> list[Problem]:
+    """Run all checks that involve several settings."""
     problems = _check_texts(job, source) + check_study(job.study, source)
     problems += check_intercepts(
         job.model, source, is_private=job.privacy.active, is_robust=job.robust.active
     )
-    if unsound := check_pin(job.model.base, job.model.pinned, source):
-        problems += unsound
+    if pin_problems := check_pin(job.model.base, job.model.pinned, source):
+        problems += pin_problems
         job = replace(job, model=replace(job.model, pinned={}))  # `job.base` would raise
     elif job.model.base:
         problems += check_use(as_table(job.model), as_table(job.data), source)

@@ -1,7 +1,9 @@
-"""The *reason codes* by which a peer tells the others why it does not train. Each has a fixed text.
+"""The *reason codes* by which a peer tells the other peers why it does not train. No torch.
 
-A reason is `CODE`, or `CODE:COLUMN` with a column of the job; several are separated by `|`. So no
-text of another machine is shown, and nothing from its data is told. No torch.
+A reason is sent as `CODE`, or as `CODE:COLUMN` with a column of the job. Several reasons are
+separated by `|`. The receiver looks up a fixed text for each code. So it never shows a text that
+another machine has written, and the sender reveals nothing from its data. In the texts, "it" is the
+peer that does not train.
 """
 
 from __future__ import annotations
@@ -71,14 +73,14 @@ STALLED = "stalled"
 SKIPPED = "skipped"
 TEXTS[STALLED] = "it makes no progress"
 TEXTS[SKIPPED] = "it makes no progress, and rejoins when it does"
-# The kinds of `daemon.job.posting.withdrawals`. They have a topic of their own; as a reason, such a
-# peer sends STOPPED, which earlier releases can read.
+# The two kinds of withdrawal (`daemon.job.posting.withdrawals`), which are announced separately. As
+# its reason code, such a peer sends STOPPED, which earlier releases can read.
 DECLINED = "declined"
 WITHDRAWN = "withdrawn"
 TEXTS[DECLINED] = "its owner has declined"
 TEXTS[WITHDRAWN] = "its owner has withdrawn"
 UNKNOWN = "for a reason that this version does not know"
-ANOTHER = "(one of the job's)"
+ANOTHER = "(one of the job's)"  # shown in place of a column name that is not in the job
 MAX_SHOWN = 3
 
 

@@ -1,10 +1,11 @@
-"""Loads a user's code that a job names as `package.module:name`: a model factory, a data source, an
-algorithm, an aggregation rule, an attack or a topology (docs/algorithms.md). Also loads code whose
-text is in the job.
+"""Loads a user's code that a job names by a *reference*, `package.module:name`.
 
-Importing a module runs its code, so the daemon asks its owner first (its configuration lists what
-is allowed); by the time a reference is loaded here it has been allowed. Free of torch, for the
-daemon calls topologies itself.
+The code can be a model factory, a data source, an algorithm, an aggregation rule, an attack or a
+topology (docs/algorithms.md). This module also loads code whose source text is in the job.
+
+Importing a module runs its code. So the daemon first checks that the peer's owner has allowed the
+reference; this module does not check that again. Free of torch, because the daemon calls topologies
+itself.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from learner.job.brought_code import sandbox_hint
 from learner.questions import CheckCode
 from learner.schema import suggestion
 
-BROUGHT = "brought_by_the_job"  # the module of such code in sys.modules
+BROUGHT = "brought_by_the_job"  # the module name in sys.modules for code from a job's text
 CODE_REFERENCE = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
 
 
@@ -38,10 +39,10 @@ def is_code_reference(name: str) -> bool:
 
 
 def load(reference: str, *, kind: Kind) -> Callable[..., Any]:
-    """The callable behind `package.module:name`.
+    """Import and return the callable that `package.module:name` refers to.
 
-    Raises LearnerError of `kind` when the module is not there, fails while it is imported, lacks
-    the name, or holds something under it that cannot be called.
+    Raises LearnerError of `kind` if the module is missing, fails while it is imported, or has no
+    callable with that name.
     """
     module_name, _, name = reference.partition(":")
     try:
@@ -56,8 +57,9 @@ def load(reference: str, *, kind: Kind) -> Callable[..., Any]:
 
 
 def load_text(reference: str, text: str, *, kind: Kind) -> Callable[..., Any]:
-    """The callable behind `FILE.py:name`, of which the job has the text. Raises LearnerError of
-    `kind` if the text fails, with the line, or lacks the name."""
+    """Run the source `text` as a module, and return the callable that `FILE.py:name` refers to.
+    Raises LearnerError of `kind` if the text fails (with the line number), or lacks the name.
+    """
     file, _, name = reference.partition(":")
     module = ModuleType(BROUGHT)
     module.__file__ = file
@@ -101,7 +103,7 @@ def call(reference: str, options: Mapping[str, Any], *arguments: Any) -> Any:
 
 @contextmanager
 def calling(reference: str) -> Iterator[None]:
-    """Turn whatever this code raises in the block into a LearnerError (job)."""
+    """Turn any error that the code `reference` raises in this block into a LearnerError (job)."""
     try:
         yield
     except LearnerError:

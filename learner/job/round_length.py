@@ -1,8 +1,9 @@
-"""Computes a round's steps and batch size, if the job asks for `training.passes` (epochs) over the
-records of all sites.
+"""Computes the number of steps in a round and the batch size, for a job that sets
+`training.passes`: the number of epochs over the records of all sites (peers).
 
-All sites take the same steps with the same batches, so that none drifts further than another. The
-constants come from tables of 150 to 75,000 rows (docs/measurements.md). No torch.
+All sites take the same number of steps with the same batch size, so that no site drifts further
+towards its own data than another. The constants were measured on tables of 150 to 75,000 rows
+(docs/measurements.md). No torch.
 """
 
 from __future__ import annotations
@@ -11,18 +12,19 @@ import math
 from dataclasses import dataclass
 from typing import Protocol
 
-# A batch is this share of an average site's records, up to USUAL_BATCH: beyond that, more steps
-# help more than larger batches.
+# A batch is this fraction of an average site's records, but at most USUAL_BATCH. Beyond that size,
+# more steps help more than larger batches.
 BATCH_SHARE = 1 / 50
 USUAL_BATCH = 256
-# Between two exchanges a model drifts to its site's records, and neighbours wait for it. So with
-# millions of records first the batch grows, and then the passes get fewer.
+# Between two exchanges, a model drifts towards its site's records, and the neighbours wait for it.
+# So the steps of a round are limited. With millions of records, the batch first grows up to
+# MAX_BATCH; after that, fewer passes are made than the job asks for.
 MAX_STEPS = 200
 MAX_BATCH = 1024
 
 
 class Training(Protocol):
-    """These settings of a job's section `training`."""
+    """The settings of a job's section `training` that this module reads."""
 
     @property
     def passes(self) -> int: ...
@@ -43,12 +45,18 @@ class Length:
 
 
 def round_length(training: Training, records: int, sites: int) -> Length:
-    """Compute the length for `sites` sites with `records` training records together. The job's
-    `local_steps` and `batch_size` are the minimum, and are used unchanged without `passes`."""
+    """Compute a round's length for `sites` sites that have `records` training records together. The
+    job's `local_steps` and `batch_size` are lower bounds. Without `passes`, they are used
+    unchanged.
+    """
     if not training.passes:
         return Length(training.local_steps, training.batch_size)
-    of_site = records / sites
-    of_round = training.passes * of_site / training.rounds
-    usual = min(USUAL_BATCH, int(BATCH_SHARE * of_site))
-    batch = max(training.batch_size, usual, min(MAX_BATCH, int(of_round / MAX_STEPS)))
-    return Length(max(training.local_steps, min(MAX_STEPS, math.ceil(of_round / batch))), batch)
+    records_per_site = records / sites
+    records_per_round = training.passes * records_per_site / training.rounds
+    usual_batch = min(USUAL_BATCH, int(BATCH_SHARE * records_per_site))
+    batch = max(
+        training.batch_size, usual_batch, min(MAX_BATCH, int(records_per_round / MAX_STEPS))
+    )
+    return Length(
+        max(training.local_steps, min(MAX_STEPS, math.ceil(records_per_round / batch))), batch
+    )

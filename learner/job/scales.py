@@ -1,7 +1,10 @@
-"""Combines the owners' rounded means and spreads into one scale for each numeric column.
+"""Computes the common scale by which each numeric table column is standardized. No torch.
 
-An exact mean before and after a new record would give that record away. So each owner's mean and
-spread are rounded to the first digit of the spread, which one record rarely changes. No torch.
+Each data owner shares two *figures* for a column: its mean (the *typical* value) and its standard
+deviation (the *spread*). This module combines the figures of all owners.
+
+An exact mean before and after a new record would reveal that record. So each owner first rounds
+both figures to the first significant digit of the spread, which one record rarely changes.
 """
 
 from __future__ import annotations
@@ -14,22 +17,22 @@ from statistics import fmean
 
 from learner.job.columns import Column
 
-# Of a smaller table, one record changes the rounded figures too often.
+# In a smaller table, a single record would change the rounded figures too often.
 MIN_ROWS = 200
 
 Figures = Mapping[str, Sequence[float]]
-"""The typical number and the spread of each column; with `log_around`, of its logarithms."""
+"""(mean, spread) for each column. For a column with `log_around`, they describe its logarithms."""
 
 
 def rounded(mean: float, spread: float) -> tuple[float, float]:
-    """Both rounded to the first digit of the spread, which is 1 if all numbers are equal."""
+    """Round both numbers to the first significant digit of the spread. A spread of 0 becomes 1."""
     spread = spread or 1.0
     digits = -math.floor(math.log10(spread))
     return round(mean, digits) + 0.0, round(spread, digits)
 
 
 def read(text: str) -> Figures:
-    """Another owner's figures, as JSON. Raises ValueError."""
+    """Parse and check the figures that another owner has sent as JSON. Raises ValueError."""
     figures = json.loads(text)
     if not isinstance(figures, dict):
         raise ValueError("must be an object")
@@ -43,24 +46,29 @@ def read(text: str) -> Figures:
 
 
 def agreed(columns: Mapping[str, Column], owners: Iterable[Figures]) -> dict[str, Column]:
-    """The columns with the scale of all owners together, each counted once."""
+    """Return the columns with the combined mean and spread of all owners. Owners have equal
+    weight.
+    """
     scaled = dict(columns)
-    shown = list(owners)
+    all_figures = list(owners)
     for name, column in columns.items():
-        known = [figures[name] for figures in shown if name in figures]
+        known = [figures[name] for figures in all_figures if name in figures]
         if not known or column.kind not in ("number", "date"):
             continue
         typical = fmean(mean for mean, _ in known)
+        # The total variance is the mean variance within owners plus the variance of their means.
         spread = math.sqrt(fmean(s**2 + (mean - typical) ** 2 for mean, s in known))
         mean, width = rounded(typical, spread)
-        if len(column.levels) == 2:  # they stay 1 apart, unless others have more numbers
+        # For a column of two values, keep the spread that puts them 1 apart, unless other owners'
+        # numbers spread more.
+        if len(column.levels) == 2:
             width = max(width, column.spread)
         scaled[name] = replace(column, typical=mean, spread=width)
     return scaled
 
 
 def as_table(columns: Mapping[str, Column]) -> dict[str, dict[str, object]]:
-    """The columns as `data.columns` of a job has them, without defaults."""
+    """Convert columns to the form of a job's `data.columns`, leaving out default values."""
     plain = asdict(Column())
     return {
         name: {

@@ -1,8 +1,11 @@
-"""Checks which jobs can have `privacy.secure_aggregation`, and sets their smallest group: the
-fewest members whose updates may be in one masked sum. No torch.
+"""Checks which jobs can have `privacy.secure_aggregation`, and sets their smallest group. No torch.
+
+With secure aggregation, the members add up their model updates in a *masked sum*, so that no member
+sees another member's update. The *smallest group* (`training.min_peers`) is the fewest members
+whose updates may be in one sum. A *site* is one member with its data.
 
 Rules kept here:
-- gossipd fills in the settings that a job leaves out: the graph when the job is read, the wire
+- gossipd fills in the settings that a job leaves out: the graph when the job is read, and the wire
   format and `training.min_peers` when it is submitted;
 - a setting that the job has is never changed. If it conflicts with a masked sum, the job is refused
   with the reason and the line to change.
@@ -22,11 +25,12 @@ if TYPE_CHECKING:
 
 # Of two members, each could subtract its own update from the sum.
 MIN_MEMBERS = 3
-# Every member needs a link to every other one. Sixteen behind one relay take 210 of its 256.
+# Every member needs a link to every other member. Sixteen members behind one relay use 210 of the
+# relay's 256 connections.
 MAX_MEMBERS = 16
-# A round that draws this share of a site's records gives about the same update if it is trained
-# again. Sampling without replacement leaves (1 − share) of the variance of independent draws. The
-# exact value is a guess.
+# If a round draws this fraction of a site's records, training it again gives about the same update.
+# Sampling without replacement leaves (1 − fraction) of the variance of independent draws. The exact
+# value is a guess.
 MAX_RECORDS = 0.8
 WIRES = ("fp32", "bf16", "auto")
 KEY = "privacy.secure_aggregation"
@@ -43,7 +47,9 @@ def with_defaults(table: dict[str, Any]) -> dict[str, Any]:
 
 
 def check_secure_sums(job: Job, source: str) -> list[Problem]:
-    """What a job with secure aggregation cannot have, as far as it shows without the members."""
+    """List the settings that conflict with secure aggregation. `check_members` checks the rest,
+    which depends on the number of members.
+    """
     if not job.privacy.secure_aggregation:
         return []
     algorithm = job.algorithm
@@ -98,9 +104,12 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
 
 
 def whole_rounds(job: Job, members: int) -> str:
-    """The setting by which each round covers all records of a site without noise, as far as the job
-    alone shows it, or ''. Training anew then gives about the same update, so that the sums with and
-    without a member reveal its update."""
+    """Name the setting that makes each round use all records of a site without noise. Return '' if
+    the job shows no such setting.
+
+    Training such a round again gives about the same update. So two sums, with and without one
+    member, would reveal that member's update.
+    """
     training = job.training
     if job.privacy.active or job.trains_script:
         return ""
@@ -113,8 +122,8 @@ def whole_rounds(job: Job, members: int) -> str:
 
 
 def for_members(job: Job, members: int) -> Job:
-    """Return the job as it is submitted to so many members: with its smallest group, unless it
-    names one. That is a majority of them, or all if each round covers all records (`whole_rounds`).
+    """Set the job's smallest group for a network of `members` members, unless the job names it. It
+    is a majority of the members, or all of them if each round uses all records (`whole_rounds`).
     """
     if not job.privacy.secure_aggregation or job.training.min_peers > 1:
         return job
@@ -124,8 +133,9 @@ def for_members(job: Job, members: int) -> Job:
 
 
 def check_members(job: Job, members: int, source: str) -> list[Problem]:
-    """Why so many members cannot train a job that `for_members` has settled. Too few are no mistake
-    if it waits for more of them."""
+    """List why `members` members cannot train a job that has passed through `for_members`. Too few
+    members are not a mistake, because the job waits for more.
+    """
     if not job.privacy.secure_aggregation:
         return []
     if members > MAX_MEMBERS:

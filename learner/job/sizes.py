@@ -1,12 +1,16 @@
-"""Weights the sites by their numbers of training records, so that each record counts the same
-(`algorithm.weighting = "samples"`). Also decides how exactly a site reports its number, and how far
-the others believe it. No torch.
+"""Weights the peers by their numbers of training records, so that each record counts the same
+(`algorithm.weighting = "samples"`). No torch.
 
-Theory of operation. With n_i records at peer i, and v_i of them at i and its partners together, i
-gives j's message the weight W_ij = n_j / max(v_i, v_j). These are the Metropolis–Hastings weights
-for the distribution n: n_i W_ij = n_j W_ji, so every exchange preserves Σ n_i x_i, also if others
-fail. With equal sizes they are the Metropolis weights, and on a complete graph they are FedAvg's.
-If the graph has weights w of its own, W_ij = w_ij n_j / max(v_i, v_j) with v_i = Σ_k w_ik n_k.
+A *site* is one peer with its data, and its *size* is its number of training records. Its *partners*
+are the neighbours with which it averages models. This module also decides how exactly a site
+reports its size, and how far the others believe that claim.
+
+Theory of operation. Peer i has n_i records, and v_i is the sum over i and its partners. Peer i
+gives j's model the weight W_ij = n_j / max(v_i, v_j). These are the Metropolis–Hastings weights for
+the distribution n. Since n_i W_ij = n_j W_ji, every exchange preserves the weighted sum Σ n_i x_i
+of the models, even if other exchanges fail. With equal sizes, these are the Metropolis weights; on
+a complete graph, they are FedAvg's weights. If the graph has its own weights w, then W_ij = w_ij
+n_j / max(v_i, v_j) with v_i = Σ_k w_ik n_k.
 """
 
 from __future__ import annotations
@@ -23,9 +27,9 @@ if TYPE_CHECKING:
 
 Peer = TypeVar("Peer", bound=Hashable)
 
-MAX_RECORDS = 2**40  # of a site; a larger claim is not believed
-# With a robust rule, no site counts more than so many median sites. This holds even if the network
-# has more Byzantine peers than `robust.liars`, as long as they are fewer than half.
+MAX_RECORDS = 2**40  # for one site; a larger claim is not believed
+# With a robust rule, no site counts more than this many times the median size. This holds even if
+# the network has more Byzantine peers than `robust.liars`, as long as they are fewer than half.
 MAX_MEDIANS = 4
 
 
@@ -45,26 +49,28 @@ def are_told(job: Job) -> bool:
 
 
 def are_recorded_exactly(job: Job) -> bool:
-    """Whether a site's signed statement has its exact numbers of records, and not `about`."""
+    """Whether the report that a site signs about a run has its exact numbers of records. Otherwise
+    they are rounded with `about`.
+    """
     return weighs_records(job) or bool(job.study.sites)
 
 
 def about(records: int) -> int:
-    """The nearest power of two: others need not know how many records there are."""
+    """Round to the nearest power of two, where other peers do not need the exact number."""
     return 2 ** round(math.log2(records)) if records else 0
 
 
 def told(job: Job, records: int) -> int:
-    """What a site tells of its records: the exact number only if the weights need it."""
+    """Return the size that a site announces. It is exact only if the weights need it."""
     return max(1, min(MAX_RECORDS, records if weighs_records(job) else about(records)))
 
 
 def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
-    """Return the records that count for each site.
+    """Return the size that counts for each site, from the sizes that the sites claim.
 
-    With a robust rule against b Byzantine peers, the b largest claims are cut to the next one, so
-    such a peer counts no more than an honest site. With scaffold, a script that passes no
-    `samples`, and so claims 1, counts as the median of the others.
+    With a robust rule against b Byzantine peers, the b largest claims are cut to the next largest
+    claim, so such a peer counts no more than an honest site. With scaffold, a training script that
+    passes no `samples` claims 1; it counts as the median of the other sites.
     """
     if job.trains_script and job.algorithm.name == SCAFFOLD:
         known = [claim for claim in claims.values() if claim > 1] or [1]
@@ -78,8 +84,9 @@ def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
 
 
 def records_around(own: int, sizes: Mapping[Peer, int], row: Mapping[Peer, float | None]) -> float:
-    """v of a peer with `own` records. `sizes` are those of its partners, `row` the graph's own
-    weights, None where it has none."""
+    """Compute v (see above) for a peer with `own` records. `sizes` has its partners' sizes. `row`
+    has the graph's own weights for these partners, or None for each if the graph has no weights.
+    """
     if (graph_weights := _explicit_weights(sizes, row)) is None:
         return float(own + sum(sizes.values()))
     kept = max(0.0, 1 - math.fsum(graph_weights.values()))
@@ -92,8 +99,10 @@ def weights_by_records(
     row: Mapping[Peer, float | None],
     around: Mapping[Peer, float],
 ) -> dict[Peer, float]:
-    """A peer's weights for the partners in `around`, which has their v. The other arguments as in
-    `records_around`. The sum is at most 1, whatever the partners claim."""
+    """Compute a peer's weights for the partners in `around`, which has each partner's v. For the
+    other arguments, see `records_around`. The weights sum to at most 1, whatever the partners
+    claim.
+    """
     own_around = records_around(own, sizes, row)
     graph_weights = _explicit_weights(sizes, row)
     return {
@@ -107,11 +116,13 @@ def weights_by_records(
 def weights_by_masses(
     own: float, masses: Mapping[Peer, float], row: Mapping[Peer, float]
 ) -> tuple[dict[Peer, float], float]:
-    """A step of the merge at the end: a peer's weights, and its mass afterwards.
+    """Compute one step of the final averaging (the *merge*): return a peer's weights, and its new
+    mass.
 
-    Each peer begins with its records as its mass. The graph's weights `row` average the masses, and
-    the models times their masses, as in push-sum. So a graph that gives all peers the exact mean
-    gives them the exact weighted mean."""
+    Each peer begins with its size as its *mass*. As in push-sum, the graph's weights `row` average
+    both the masses, and the models times their masses. So a graph that gives all peers the exact
+    mean also gives them the exact weighted mean.
+    """
     parts = {peer: weight * masses[peer] for peer, weight in row.items()}
     mass = max(0.0, 1 - math.fsum(row.values())) * own + math.fsum(parts.values())
     return {peer: part / mass for peer, part in parts.items()}, mass

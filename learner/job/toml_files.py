@@ -1,10 +1,11 @@
-"""Read TOML files as people save them.
+"""Reads TOML files, such as jobs, in the forms in which people really save them.
 
-They may have a byte-order mark or be in UTF-16. Mistakes that word processors and decimal commas
-make get an error that names the line and what to write.
+A file may have a byte-order mark or be in UTF-16. Typographic quotes from word processors, and
+decimal commas, get an error that names the line and says what to write.
 
-tomllib has no limits: it needs a kilobyte for each table, memory by the square of a key's parts,
-and the stack for nesting. So the text is measured before it is parsed.
+tomllib has no limits, so a hostile file could exhaust memory: it needs a kilobyte for each table,
+memory that grows with the square of a key's parts, and stack space for nesting. So the text is
+measured before it is parsed.
 """
 
 from __future__ import annotations
@@ -19,12 +20,13 @@ from typing import Any
 from gossipd.inputs.limits import amount
 from learner.schema import Problem, SchemaError
 
-FENCE = re.compile(r"^```.*$", re.MULTILINE)  # copied from a page in Markdown
+FENCE = re.compile(r"^```.*$", re.MULTILINE)  # a Markdown code fence that was copied along
 SECTION = re.compile(r"\s*+\[++([^\]]+)\]")
 ENTRY = re.compile(r"\s*+([^=#]+)=\s*+(.*)")
 DECIMAL_COMMA = re.compile(r"([+-]?\d+),(\d+)\s*(#.*)?")
 LINE = re.compile(r"at line (\d+)")
-BAD_ESCAPE = re.compile("Unescaped|Invalid hex value")  # what tomllib says of Windows' paths
+# tomllib's errors for backslashes in Windows paths.
+BAD_ESCAPE = re.compile("Unescaped|Invalid hex value")
 TYPOGRAPHIC = "“”„‟«»‘’"
 
 # The largest job, with 4 MiB of columns, has about 60,000 tables and 300,000 values.
@@ -33,7 +35,8 @@ MAX_TABLES = 200_000
 MAX_VALUES = 1_000_000
 MAX_LEVELS = 32  # a job has five
 MAX_WORD = 500  # characters of a number, or of a key without quotes
-# A comment or a string. An open one ends with its line or with the text, so no text is read twice.
+# Matches a comment or a string. An unclosed string ends with its line or with the text, so that no
+# text is scanned twice.
 QUOTED = re.compile(
     r"#.*"
     r'|"""(?:[^"\\]++|\\[\s\S]|"(?!""))*+"{0,5}'
@@ -83,7 +86,8 @@ def parse_toml(text: str, *, source: str) -> dict[str, Any]:
     except tomllib.TOMLDecodeError as error:
         raise SchemaError([_problem(text, str(error), source)]) from None
     level: list[Any] = [table]
-    for _ in range(MAX_LEVELS):  # headers, dotted keys and brackets add up
+    # Check the true depth, to which headers, dotted keys and brackets all add.
+    for _ in range(MAX_LEVELS):
         inner = (
             container.values() if isinstance(container, dict) else container for container in level
         )
@@ -94,11 +98,11 @@ def parse_toml(text: str, *, source: str) -> dict[str, Any]:
 
 
 def _excess(text: str) -> tuple[str, str] | None:
-    """Which limit a text is beyond, and what to do."""
+    """If a text exceeds a limit, return the message and the remedy; otherwise None."""
     bare, quoted = QUOTED.subn("_", text, count=2 * MAX_VALUES)
     if quoted == 2 * MAX_VALUES or sum(map(bare.count, "=,")) > MAX_VALUES:
         return f"has more than {MAX_VALUES:,} values, which is the limit", CHECK_FILE
-    dots = KEY_DOT.subn("", bare, count=MAX_TABLES + 1)[1]  # each opens a table
+    dots = KEY_DOT.subn("", bare, count=MAX_TABLES + 1)[1]  # each dot in a key opens a table
     if dots + max(sum(map(bare.count, marks)) for marks in ("[{", "]}")) > MAX_TABLES:
         return f"has more than {MAX_TABLES:,} tables and lists, which is the limit", CHECK_FILE
     steps = (1 if bracket in "[{" else -1 for bracket in BRACKET.findall(bare))
@@ -111,7 +115,9 @@ def _excess(text: str) -> tuple[str, str] | None:
 
 
 def _problem(text: str, error: str, source: str) -> Problem:
-    """What to write instead, if the line shows it."""
+    """Turn tomllib's error into a Problem. For a known kind of mistake, say what to write
+    instead.
+    """
     match = LINE.search(error)
     lines = text.split("\n", int(match[1])) if match else []
     number = min(int(match[1]), len(lines)) if match else 0

@@ -1,4 +1,8 @@
-"""Which `gossip.wire` a job gets that leaves the choice to gossipd (`"auto"`). No torch.
+"""Chooses the *wire format*, the encoding of the models that peers send, for a job with
+`gossip.wire = "auto"`. No torch.
+
+A *line* is a peer's internet connection. fp32 sends exact values, int8 rounds them to 8 bits, and
+sparse sends only the largest changes.
 
 The first row that fits counts:
 
@@ -28,15 +32,16 @@ SPARSE_STEPS = 20
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """A job's wire format, and why it was chosen; '' if the job itself names it."""
+    """The wire format that a job gets."""
 
     wire: str
-    reason: str = ""
+    reason: str = ""  # why it was chosen; '' if the job itself names the format
 
 
 def chosen(job: Job, transfer_s: float | None = None) -> Choice:
-    """The wire format for `job`. `transfer_s`: how long a whole model takes over the slowest line,
-    None if that is not known."""
+    """Choose the wire format for `job`. `transfer_s` is how long an uncompressed model takes over
+    the slowest line, or None if that is not known.
+    """
     if job.gossip.wire != "auto":
         return Choice(job.gossip.wire)
     if job.privacy.secure_aggregation:
@@ -71,7 +76,9 @@ def _allows(job: Job, wire: str) -> bool:
 
 
 def _has_similar_data(job: Job) -> bool:
-    """Whether the job says so. It does not if each owner has own data."""
+    """Whether the job's partition gives all peers similar data. If each peer has its own data, that
+    is unknown, and the answer is False.
+    """
     partition = job.partition
     source = job.data.source
     if source == OWN or is_local(source) or job.trains_script:

@@ -98,31 +98,31 @@ def revealed_by_statistics(job: Job) -> list[str]:
     """Say what the totals of the job's statistics show to the other sites."""
     if not job.has_statistics:
         return []
-    statistics = job.statistics
+    asked = job.statistics
     sentences = [IN_GENERAL]
     is_masked = len(job.study.expected) > 2
     if not job.study.closed:
         consequence = "only the masks protect you" if is_masked else "your site then stops instead"
         sentences.append(BESIDE_OLD_SITES.format(consequence=consequence))
-    if statistics.table_one:
-        sentences.append(OF_TABLE_ONE.format(by=statistics.compare or "outcome"))
-    if statistics.regression != "none":
+    if asked.table_one:
+        sentences.append(OF_TABLE_ONE.format(by=asked.compare or "outcome"))
+    if asked.regression != "none":
         sentences.append(OF_REGRESSION)
         if warning := why_too_many_terms(job):
             sentences.append(f"However, {warning.text}.")
-        if statistics.compare:
-            sentences.append(OF_OUTCOMES_BY_ARM.format(column=statistics.compare))
+        if asked.compare:
+            sentences.append(OF_OUTCOMES_BY_ARM.format(column=asked.compare))
         if is_masked or not job.study.closed:
             sentences.append(OF_INCOMPLETE_ROWS)
         if not job.privacy.secure_aggregation:
             sentences.append(OF_IDLE_SITES)
-        if statistics.site_effects and statistics.regression != "cox":
+        if asked.site_effects and asked.regression != "cox":
             sentences.append(OF_SITE_EFFECTS)
-    if statistics.curves:
-        step = f" in steps of {statistics.time_step:g}" if statistics.time_step else ""
+    if asked.curves:
+        step = f" in steps of {asked.time_step:g}" if asked.time_step else ""
         if step and (not job.data.columns or Analysis.of(job).allows_exact_times):
             step += " (exactly, if the threshold is 1)"
-        column = statistics.curves_by or statistics.compare
+        column = asked.curves_by or asked.compare
         by = f", by {column}" if column else ""
         sentences.append(OF_CURVES.format(step=step, by=by))
         sentences.append(OF_FOLLOW_UP)
@@ -185,12 +185,12 @@ def revealed_by_threshold(job: Job, own: int) -> str:
     """Say what the job's threshold would reveal, for an owner whose own threshold `own` is
     higher.
     """
-    statistics = asked_threshold(job)
-    group = "a single patient" if statistics == 1 else f"as few as {statistics} patients"
+    asked = asked_threshold(job)
+    group = "a single patient" if asked == 1 else f"as few as {asked} patients"
     text = (
-        f"The study asks to lower your threshold for small numbers from {own} to {statistics}. The other"
+        f"The study asks to lower your threshold for small numbers from {own} to {asked}. The other"
         f" sites, and all who read the answer, could then see the values and outcomes of {group}"
     )
-    if job.statistics.curves and statistics == 1:
+    if job.statistics.curves and asked == 1:
         text += ", and the time of each event"
     return f"{text}."

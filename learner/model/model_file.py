@@ -382,10 +382,10 @@ def _refuse_values(
         raise LearnerError("model", f"{path} holds NaN, infinity or more than float32 in {names}")
     leaders: dict[tuple[int, torch.Size], str] = {}
     for name, tensor in expected.items():
-        first_name = leaders.setdefault((tensor.data_ptr(), tensor.shape), name)
-        if not torch.equal(tensors[first_name], tensors[name]) and tensor.numel():
+        leader = leaders.setdefault((tensor.data_ptr(), tensor.shape), name)
+        if not torch.equal(tensors[leader], tensors[name]) and tensor.numel():
             raise LearnerError(
-                "layout", f"{path}: {first_name} and {name} are one tensor in the job's model, but two"
+                "layout", f"{path}: {leader} and {name} are one tensor in the job's model, but two"
                 " different ones there",
             )  # fmt: skip
 

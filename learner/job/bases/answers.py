@@ -1,5 +1,10 @@
-"""Pins or downloads a pretrained base in a child process (`learner.questions`), for programs that
-import neither torch nor the hub's client. To *pin* a base is to record the hashes of its files."""
+"""Pins or downloads a *base*, a pretrained encoder. To *pin* a base is to record the hashes of its
+files in the job.
+
+These functions run in a child process (`learner.programs`), so that the daemon and the command line
+need to import neither torch nor the Hugging Face client. Each takes its arguments as a `question`
+(`learner.questions`).
+"""
 
 from __future__ import annotations
 

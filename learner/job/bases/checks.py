@@ -1,5 +1,10 @@
-"""Checks a job's pretrained base (`model.base`) and its *pin* (`model.pinned`, the hashes of the
-base's files), as far as that is possible without the files."""
+"""Checks a job's settings for a *base*, a pretrained encoder (`model.base`), as far as that is
+possible without the base's files.
+
+The *pin* (`model.pinned`) has the base's name and the hashes of its files. The *head* is the small
+network that is trained on the base's features. In all functions, `source` names the job in error
+messages, and `written` is the value of `model.base`.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +15,8 @@ from gossipd.bases.pin import PICTURES, TEXTS, Base, BaseError, name_of
 from gossipd.inputs.preparation import WHOLE
 from learner.schema import Problem
 
-MAX_WRITTEN = 1000  # characters of a name or path
+MAX_WRITTEN = 1000  # the most characters of a base's name or path
+# The models that cannot serve as a head.
 NO_HEADS = ("cnn", "convnet", "values", "script", "torchvision")
 ANEW = "delete model.pinned, and the base is pinned anew"
 
@@ -43,8 +49,9 @@ def check_posted(written: str, pinned: dict[str, Any], source: str) -> list[Prob
 
 
 def check_use(model: dict[str, Any], data: dict[str, Any], source: str) -> list[Problem]:
-    """Whether the settings of a job's model and data fit its base. Each peer may have its own
-    source, so the kind of its records is checked when they are loaded."""
+    """List the settings of a job's model and data that do not fit its base. Each peer may have its
+    own data source, so whether the records are texts or pictures is checked when they are loaded.
+    """
     problems = []
     if (name := model["name"]).partition(":")[0] in NO_HEADS:
         hint = "a script loads its own" if name == "script" else 'write name = "linear" or "mlp"'
@@ -75,8 +82,9 @@ def check_use(model: dict[str, Any], data: dict[str, Any], source: str) -> list[
 
 
 def check_pictures(model: Any, data: Any, source: str) -> list[Problem]:
-    """The mistakes in the settings for pictures, and in what a column of pictures needs. `model`
-    and `data` are a job's sections."""
+    """List the mistakes in the settings for pictures, including a table's column of pictures.
+    `model` and `data` are sections of a job.
+    """
     problems = []
     pairs = {
         "data.image_window": (data.image_window, "a centre and a width above 0", "[40, 400]"),

@@ -1,9 +1,13 @@
-"""Chooses the cache folder for the features that a frozen pretrained base computes, and deletes
-unused ones.
+"""Chooses the cache folder for the features that a pretrained model computes, and deletes unused
+cache folders.
 
-They lie beside the folder of bases, in `features/`. All jobs with one base share a folder. Code
-that a job brings could read or forge the features of other data there, so it has a folder of its
-own for each code and data source.
+A *base* is a pretrained encoder. If it is frozen, its outputs (the *features*) are computed once
+for each record and cached. The cache folders are in the directory `features/`, next to the
+directory of bases. Normally, all jobs with the same base share one cache folder.
+
+A job can also bring its own model code, which is not trusted. In a shared folder, that code could
+read or forge the features of other data. So such a job gets a separate folder for each combination
+of code and data source.
 """
 
 from __future__ import annotations
@@ -21,34 +25,40 @@ from gossipd.bases.pin import Base
 from gossipd.system.private import make_private_folder
 
 FEATURES = "features"
-FEATURES_NAME = "[0-9a-f]{64}(-[0-9a-f]{32})?"  # the pattern of `folder_for`
-UNUSED_S = 30 * 86_400  # features that nothing has used for so long are deleted
+FEATURES_NAME = "[0-9a-f]{64}(-[0-9a-f]{32})?"  # matches the names that `folder_for` gives
+UNUSED_S = 30 * 86_400  # a folder that is unused for 30 days is deleted
 
 
 def folder_for(bases_dir: Path, base: Base, *, code: str, attached: str, source: str) -> Path:
-    """The folder for a job with this `model.code`, or else its hash in `model.attached`, and this
-    peer's data source."""
+    """Return the path of a job's cache folder.
+
+    `code` is the source text that the job brings (`model.code`). If the text travels separately,
+    `attached` is its hash (`model.attached`). Both are '' for a job without code. `source` is this
+    peer's data source.
+    """
     if not code and not attached:
         return bases_dir.parent / FEATURES / base.digest
-    own = _digest([attached or _digest(code), source])
-    return bases_dir.parent / FEATURES / f"{base.digest}-{own[:32]}"
+    code_and_source_digest = _digest([attached or _digest(code), source])
+    return bases_dir.parent / FEATURES / f"{base.digest}-{code_and_source_digest[:32]}"
 
 
 def keep(folder: Path) -> None:
-    """Create a folder that only its owner can read, or note that it is still used. Raises
-    OSError."""
+    """Create the folder, readable only by its owner, if it does not exist. Then update its
+    modification time, so that `delete_unused` keeps it. Raises OSError.
+    """
     if not folder.is_dir():
         make_private_folder(folder.parent)
         make_private_folder(folder)
-    with contextlib.suppress(PermissionError):  # confined code: its daemon does it
+    # A sandboxed process may not change the time; its daemon does that instead.
+    with contextlib.suppress(PermissionError):
         os.utime(folder)
 
 
 def delete_unused(bases_dir: Path) -> None:
-    """Delete the folders beside `bases_dir` that nothing has used for UNUSED_S."""
+    """Delete the cache folders that have not been used for UNUSED_S. Errors are ignored."""
     with contextlib.suppress(OSError):
         for folder in (bases_dir.parent / FEATURES).iterdir():
-            # The data directory may be a folder in which the owner has features too.
+            # The user may have unrelated files in a folder called `features`. Never delete those.
             is_ours = re.fullmatch(FEATURES_NAME, folder.name)
             if is_ours and time.time() - folder.stat().st_mtime > UNUSED_S:
                 shutil.rmtree(folder, ignore_errors=True)

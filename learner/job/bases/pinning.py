@@ -1,10 +1,13 @@
-"""*Pins* the pretrained base of a job file: records the hashes of the base's files in the job, so
-that it can be submitted or run.
+"""*Pins* the pretrained model (the *base*) that a job file names: records the hashes of the base's
+files in the job, so that all peers use the same files. `learner.job.reading` calls this module.
+
+A *table* is a job as parsed TOML. `model.base` is a name on the Hugging Face hub, or a local
+folder.
 
 Rules kept here:
-- a job that has a pin keeps it: if the folder has other files by now, that is an error;
-- the path of a folder is private, so a finished job has only the folder's name;
-- another process runs the base, because neither the daemon nor gossipctl loads torch.
+- a job that has a pin keeps it. If the folder has other files by now, that is an error;
+- the path of a folder is private, so the finished job has only the folder's name;
+- a child process loads the base, because neither the daemon nor gossipctl loads torch.
 """
 
 from __future__ import annotations
@@ -25,14 +28,18 @@ MODEL_DEFAULTS = {"name": "linear", "trained": "head"}
 
 
 def written_base(table: dict[str, Any]) -> str:
-    """What the table of a job, which may not be checked yet, has as `model.base`."""
+    """Return `model.base` from a job's table, which may be unchecked; '' if it is missing or
+    invalid.
+    """
     model = table.get("model")
     written = model.get("base") if isinstance(model, dict) else ""
     return written if isinstance(written, str) and written.isprintable() else ""
 
 
 def located(table: dict[str, Any], folder: Path) -> dict[str, Any]:
-    """The table of a job file in `folder`, with the whole path if its base is a folder."""
+    """If a job's base is a local folder, return the table with its absolute path. `folder` is the
+    directory of the job file.
+    """
     if not (written := written_base(table)):
         return table
     pinned = table["model"].get("pinned")
@@ -43,13 +50,16 @@ def located(table: dict[str, Any], folder: Path) -> dict[str, Any]:
 
 
 def base_for(written: str, pinned: dict[str, Any], source: str, bases_dir: Path | None) -> Base:
-    """The base of a checked job, pinned now unless it is `pinned` already. A new one and one from a
-    folder are put into `bases_dir`, by default the user's. This can take minutes, and shows a
-    download on standard error. Raises SchemaError."""
+    """Return the base of a checked job, and pin it first if `pinned` is empty.
+
+    A newly pinned base, or a base from a local folder, is stored in `bases_dir` (None means the
+    current user's folder). This can take minutes, and shows the progress of a download on standard
+    error. Raises SchemaError.
+    """
     folder = Path(os.path.abspath(os.path.expanduser(written))) if is_folder(written) else None
     try:
         if bases_dir is not None:
-            make_private_folder(bases_dir.parent)  # a new data directory
+            make_private_folder(bases_dir.parent)  # the data directory may not exist yet
         if not pinned:
             return _pinned_apart(str(folder or written), bases_dir)
         base = Base.read(pinned)
@@ -61,7 +71,9 @@ def base_for(written: str, pinned: dict[str, Any], source: str, bases_dir: Path 
 
 
 def _copy_files(base: Base, folder: Path, bases_dir: Path | None) -> None:
-    """Copy the author's files, from which the other peers get theirs. Raises BaseError, OSError."""
+    """Check a local folder against the pin, and copy its files to `bases_dir`, from where the other
+    peers fetch them. Raises BaseError, OSError.
+    """
     is_readable = os.access(folder, os.R_OK | os.X_OK)
     if is_readable and (wrong := wrong_files(folder, base)):
         raise BaseError(
@@ -81,6 +93,7 @@ def _copy_files(base: Base, folder: Path, bases_dir: Path | None) -> None:
 
 
 def _pinned_apart(written: str, bases_dir: Path | None) -> Base:
+    """Pin a base in a child process. Raises BaseError."""
     from learner.programs import DIED, ProgramFailed, ask  # imported here: few jobs need it
 
     try:

@@ -1,7 +1,12 @@
-"""Names and parameters of ByzFL's aggregators, to check a job without importing torch.
+"""Lists the names and parameters of ByzFL's aggregators, so that a job can be checked without
+importing torch.
 
-They are those of byzfl 0.0.11, and in addition `seed`, where ByzFL uses torch's global generator.
-`learner.aggregation.byzfl` asserts that these tables match its classes.
+ByzFL is a library of Byzantine-robust aggregation. An *aggregator* combines the neighbours' models
+into one model; a *pre-aggregator* transforms them before that. A job selects one with a table
+{"name": …, "parameters": {…}}, here called `info`.
+
+The names are from byzfl 0.0.11. gossipd adds the parameter `seed` where ByzFL uses torch's global
+generator. `learner.aggregation.byzfl` asserts that these tables match its classes.
 """
 
 from __future__ import annotations
@@ -15,7 +20,8 @@ from learner.errors import LearnerError
 
 Parameters = Mapping[str, type]
 
-# A `float` may be written as a whole number; a `list` is a vector, one number per value.
+# The type of each parameter. A `float` may be written as an integer. A `list` is a vector with one
+# number for each value of the model.
 AGGREGATORS: dict[str, Parameters] = {
     "Average": {},
     "Median": {},

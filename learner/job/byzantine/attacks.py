@@ -1,7 +1,8 @@
-"""The attacks' names and parameters, and parsing of NAME or NAME:key=value,key=value. No torch.
+"""Parses and checks the attack that a simulated Byzantine peer runs, to test robust averaging.
 
-ByzFL's attacks have ByzFL's names, parameters and defaults. A NAME may also be
-`package.module:name` (`learner.attacks.outside`).
+An attack is written as NAME or NAME:key=value,key=value. The attacks from the library ByzFL have
+ByzFL's names, parameters and defaults. NAME may also be `package.module:name`, a user's own attack
+(`learner.attacks.outside`). No torch.
 """
 
 from __future__ import annotations
@@ -12,11 +13,12 @@ from typing import Any
 from learner.job.byzantine.aggregators import AGGREGATORS, PRE_AGGREGATORS, check_info
 
 LABEL_FLIPPING = "LabelFlipping"
-# The types of each attack's parameters. ByzFL's Optimal attacks also take the aggregator that they
-# attack, as `aggregator_info` and `pre_agg_list`.
+# The parameters of ByzFL's "Optimal" attacks, which search for the most harmful strength. These
+# attacks also take the aggregator that they attack, as `aggregator_info` and `pre_agg_list`.
 _SEARCH: dict[str, type[Any]] = {
     "f": int, "evals": int, "start": float, "delta": float, "ratio": float,
 }  # fmt: skip
+# The type of each attack's parameters.
 ATTACKS: dict[str, dict[str, type[Any]]] = {
     "SignFlipping": {"scale": float},
     "InnerProductManipulation": {"tau": float},
@@ -72,26 +74,26 @@ def why_cannot_act(text: str, *, trains_script: bool) -> str:
 
 def check_attack(name: str, parameters: dict[str, Any]) -> None:
     """Raises ValueError for an unknown attack or invalid parameters."""
-    if is_from_outside(name):  # its code checks them
+    if is_from_outside(name):  # the user's code checks its own parameters
         return
     tables = {}
     if ATTACKS.get(name) is _SEARCH:
         tables = {k: parameters[k] for k in ("aggregator_info", "pre_agg_list") if k in parameters}
     rest = {key: value for key, value in parameters.items() if key not in tables}
-    wrong = check_info({"name": name, "parameters": rest}, ATTACKS, "attack")
+    mistakes = check_info({"name": name, "parameters": rest}, ATTACKS, "attack")
     if "aggregator_info" in tables:
-        wrong += check_info(tables["aggregator_info"], AGGREGATORS, "attack: aggregator_info")
-    before = tables.get("pre_agg_list", [])
-    if not isinstance(before, (list, tuple)):
-        wrong.append(f"attack: pre_agg_list must be a list of tables, not {before!r}")
-        before = []
-    for info in before:
-        wrong += check_info(info, PRE_AGGREGATORS, "attack: pre_agg_list")
-    wrong += [
+        mistakes += check_info(tables["aggregator_info"], AGGREGATORS, "attack: aggregator_info")
+    pre_aggregators = tables.get("pre_agg_list", [])
+    if not isinstance(pre_aggregators, (list, tuple)):
+        mistakes.append(f"attack: pre_agg_list must be a list of tables, not {pre_aggregators!r}")
+        pre_aggregators = []
+    for info in pre_aggregators:
+        mistakes += check_info(info, PRE_AGGREGATORS, "attack: pre_agg_list")
+    mistakes += [
         f"{name}'s {key} must be a finite number{' ≥ 0' if key == 'sigma' else ''}, not {value}"
         for key, value in rest.items()
         if isinstance(value, (int, float))
         and (not math.isfinite(value) or (key == "sigma" and value < 0))
     ]
-    if wrong:
-        raise ValueError("; ".join(text.removeprefix("attack: ") for text in wrong))
+    if mistakes:
+        raise ValueError("; ".join(text.removeprefix("attack: ") for text in mistakes))

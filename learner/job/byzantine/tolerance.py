@@ -1,9 +1,12 @@
-"""Computes how many Byzantine neighbours robust mixing tolerates. Settings call them `liars`. Free
-of torch, for the daemon."""
+"""Computes how many Byzantine neighbours a robust averaging rule tolerates.
+
+A Byzantine peer may send anything; the settings call such peers `liars`. The *degree* is a peer's
+number of neighbours. Free of torch, so that the daemon can import this module.
+"""
 
 from __future__ import annotations
 
-MAX_DEGREE = 64  # of gossip.degree
+MAX_DEGREE = 64  # the maximum of gossip.degree
 
 
 def tolerated(degree: int) -> int:
@@ -21,9 +24,10 @@ def advice(liars: int, degree: int) -> str:
     """A warning if `degree` neighbours are too few for `liars`, else ''."""
     if liars <= tolerated(degree):
         return ""
+    # The smallest sufficient degree, rounded up to an even number, as an expander graph needs.
     wanted = 3 * liars + 1 + (3 * liars + 1) % 2
-    way = f"raise gossip.degree to {wanted} or " if wanted <= MAX_DEGREE else ""
+    raise_degree = f"raise gossip.degree to {wanted} or " if wanted <= MAX_DEGREE else ""
     return (
-        f"{degree} neighbours tolerate {tolerated(degree)} liars, not {liars}: {way}take"
+        f"{degree} neighbours tolerate {tolerated(degree)} liars, not {liars}: {raise_degree}take"
         ' gossip.topology = "complete", or wait for more peers'
     )

@@ -1,4 +1,7 @@
-"""The sections `data` and `partition` of a job: the data set, and how peers share one."""
+"""The sections `data` and `partition` of a job. `data` says which data set is used and how it is
+read. `partition` says how a data set that all peers have is divided into *parts*, one for each
+peer.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The section `model` of a job: which network is trained, and which of its weights."""
+"""The section `model` of a job: which network is trained, and which of its weights.
+
+A *base* is a pretrained encoder, and its *pin* is the hashes of its files. The *head* is the layers
+that compute the outputs, and the *body* is the rest. *Personal* layers are trained but never sent
+to other peers.
+"""
 
 from __future__ import annotations
 

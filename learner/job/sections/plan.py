@@ -1,4 +1,6 @@
-"""The section `plan` of a job: compression and overlap for slow lines (`learner.job.planning`)."""
+"""The section `plan` of a job: how messages are compressed, and overlapped with training, on a slow
+network. `learner.job.planning` computes a plan where the job leaves that to gossipd.
+"""
 
 from __future__ import annotations
 

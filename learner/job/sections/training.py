@@ -1,4 +1,7 @@
-"""The sections `training` and `privacy` of a job: its rounds, and what they may reveal."""
+"""The sections `training` and `privacy` of a job. `training` sets the *rounds*: in each round, a
+peer takes local steps, and then averages its model with its neighbours' models. `privacy` sets what
+the models that are sent may reveal.
+"""
 
 from __future__ import annotations
 
