@@ -1,9 +1,11 @@
-"""Random changes of training images (`data.augment`), so that a model learns more from few images.
+"""Data augmentation: random changes of training images (`data.augment`), so that a model learns
+more from few images.
 
 Rules kept here:
-- the changes depend only on the seed, the epoch and the sample; in a private job, only on the
-  sample's secret (`sample_seeds`);
-- held-out images are never changed.
+- the changes depend only on the job's seed, the epoch and the sample, so training is reproducible.
+  With differential privacy, they depend only on a secret random number for each sample
+  (`sample_seeds`);
+- held-out images are never changed. They are read with epoch 0.
 """
 
 from __future__ import annotations
@@ -32,7 +34,9 @@ def crop(image: Image, random: numpy.random.Generator) -> Image:
 
 
 def shift(image: Image, random: numpy.random.Generator) -> Image:
-    """As `crop`, but repeat the edge: on a bright ground, black bars would outweigh the image."""
+    """Like `crop`, but fill by repeating the edge. On a bright background, black bars would
+    outweigh the image.
+    """
     return _moved(image, random, "edge")
 
 
@@ -40,11 +44,11 @@ def _moved(
     image: Image, random: numpy.random.Generator, fill: Literal["constant", "edge"]
 ) -> Image:
     height, width = image.shape[1:]
-    high = height // 8
-    wide = width // 8
-    padded = numpy.pad(image, ((0, 0), (high, high), (wide, wide)), fill)
-    top = random.integers(0, 2 * high + 1)
-    left = random.integers(0, 2 * wide + 1)
+    max_dy = height // 8
+    max_dx = width // 8
+    padded = numpy.pad(image, ((0, 0), (max_dy, max_dy), (max_dx, max_dx)), fill)
+    top = random.integers(0, 2 * max_dy + 1)
+    left = random.integers(0, 2 * max_dx + 1)
     return padded[:, top : top + height, left : left + width]
 
 
@@ -62,7 +66,9 @@ KINDS: dict[str, Callable[[Image, numpy.random.Generator], Image]] = {
 
 
 class Augmented:
-    """Images that are changed in training, by the kinds in `augment`, in this order."""
+    """Wraps images, and applies the changes in `augment` in their order when a training batch is
+    read.
+    """
 
     def __init__(self, images: Inputs, augment: tuple[str, ...], seed: int) -> None:
         """Images float32 [n, channels, height, width]."""

@@ -1,4 +1,9 @@
-"""One peer's batches: the order of its samples, which can be saved and restored."""
+"""Iterators that give one peer's trainer the sample indices of each batch.
+
+`Batches` can be saved in a checkpoint and restored. `SecretBatches` is for secure aggregation,
+where other peers must not be able to predict the batches. `copy` lets a background reader look
+ahead at the coming batches (`read_ahead`).
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,7 @@ class Batches:
         self._shuffle = shuffle
         self._order = torch.empty(0, dtype=torch.long)
         self._length = self._position = 0
-        self.epoch = 0  # of the newest batch, from 1
+        self.epoch = 0  # the epoch of the newest batch, from 1
 
     def __next__(self) -> Tensor:
         """Indices int64 of the next batch, at most batch_size + 1 of them."""
@@ -44,8 +49,9 @@ class Batches:
         return batch
 
     def resize(self, batch_size: int) -> None:
-        """From now on, batches have at most this size. Those of an epoch are about equal, so that
-        no step rests on a few samples that were left over."""
+        """Change the batch size to at most `batch_size`. The batches of an epoch get about equal
+        sizes, so that no step uses only a few leftover samples.
+        """
         self._size = math.ceil(self._samples / math.ceil(self._samples / batch_size))
 
     @property
@@ -56,13 +62,15 @@ class Batches:
         return full + 1 if tail > 0 and not joins_last_batch else full
 
     def copy(self) -> Batches:
-        """The same batches from here on; neither changes the other."""
+        """Return an independent iterator that yields the same batches from here on."""
         twin = Batches(self._indices, self._size, torch.Generator(), shuffle=self._shuffle)
         twin.restore(self.state())
         return twin
 
     def state(self) -> dict[str, Tensor]:
-        """`order` int64 [n] or [0], `position` and `epoch` int64 [1], `random` uint8: a copy."""
+        """Return a copy of the state: `order` (int64 [n], or empty before the first epoch),
+        `position` and `epoch` (int64 [1]), and `random` (the generator's state).
+        """
         return {
             "order": self._order.clone(),
             "position": torch.tensor([self._position]),
@@ -72,7 +80,7 @@ class Batches:
 
     def restore(self, state: dict[str, Tensor]) -> None:
         """Continue from a saved state. A state for another number of samples is ignored."""
-        order = state.get("order")  # secret batches store none
+        order = state.get("order")  # a state of `SecretBatches` has no order
         if order is not None and order.shape[0] in (0, self._samples):
             self._begin(order.clone(), int(state["position"]))
             self._generator.set_state(state["random"])
@@ -100,11 +108,12 @@ class SecretBatches(Batches):
         uniform: Callable[[int], Tensor],
         orders: dict[int, Tensor] | None = None,
     ) -> None:
-        """`uniform(n)` gives secret random numbers. `orders` is for `copy`."""
+        """`uniform(n)` returns n secret random numbers. Only `copy` passes `orders`."""
         super().__init__(samples, batch_size, torch.Generator())
         self._uniform = uniform
         self._is_copy = orders is not None
-        # By epoch; shared with copies, which read the next batches from the disk before this one.
+        # The order of each epoch. It is shared with copies, which reach an epoch before this object
+        # does.
         self._orders: dict[int, Tensor] = {} if orders is None else orders
 
     def copy(self) -> SecretBatches:
@@ -115,11 +124,11 @@ class SecretBatches(Batches):
         return twin
 
     def state(self) -> dict[str, Tensor]:
-        """Only the `epoch`, so that augmentation goes on."""
+        """Return only the epoch, so that augmentation does not repeat after a restart."""
         return {"epoch": torch.tensor([self.epoch])}
 
     def restore(self, state: dict[str, Tensor]) -> None:
-        """Restore only the epoch, and never to an earlier one."""
+        """Restore only the epoch. It never decreases."""
         self.epoch = max(self.epoch, int(state["epoch"]))
 
     def _new_order(self) -> Tensor:

@@ -1,15 +1,20 @@
-"""The number of samples of each class in each part, for given class ratios and part sizes.
+"""Computes how many samples of each class each peer gets, for the partition `ratios`.
 
-Theory: part p of size s_p requests s_p · r_pc samples of class c, where the row r_p sums to 1.
-These numbers are rounded by largest remainders. If that exceeds the samples of a class, samples are
-moved along an alternating path through other parts. Every count is the floor or the ceiling of the
-requested number. Such a rounding exists if the classes have enough samples for the unrounded
-numbers (a flow with integer bounds has an integer solution; Cox 1987, "controlled rounding").
+A *partition* divides one data set into *parts*, one for each peer, to simulate non-IID data. With
+`ratios`, the job gives each part's size and class ratios. This module only computes the counts;
+`learner.data.splits` draws the samples.
 
-Parts that overlap do not compete for samples, so each is rounded by itself, and no class is too
-small: its samples are repeated.
+Theory of operation. Part p of size s_p requests s_p · r_pc samples of class c, where the row r_p
+sums to 1. These numbers are rounded by the largest remainder method. If a class then has too few
+samples, roundings are moved to other classes along an alternating path through the parts. Every
+count is the floor or the ceiling of the requested number. Such a rounding exists if the classes
+have enough samples for the unrounded numbers (a flow with integer bounds has an integer solution;
+Cox 1987, "controlled rounding").
 
-Arithmetic is exact (fractions), so that all machines round alike. No samples are drawn here.
+Overlapping parts do not compete for samples, so each part is rounded by itself. No class is too
+small then, because its samples can be repeated.
+
+Arithmetic is exact (fractions), so that all machines round alike.
 """
 
 from __future__ import annotations
@@ -24,7 +29,8 @@ from learner.errors import LearnerError
 
 # Allows for fractions such as 1/3 written as floats: 3 · 0.3333333333333333 counts as 1.
 TOLERANCE = Fraction(1, 10**9)
-# By how many samples inexact floats in the ratios may exceed a class; 0 after rounding.
+# Inexact floats in the ratios may make a request exceed a class by this many samples. Rounding
+# removes the excess.
 SAMPLE_TOLERANCE = Fraction(1, 10**6)
 # The maximum number of fractions listed in an error message.
 SHOWN_FRACTIONS = 12
@@ -36,8 +42,9 @@ Rows = Sequence[Sequence[Fraction]]
 def allocate(
     available: Sequence[int], ratios: Sequence[Sequence[float]], fractions: Sequence[float]
 ) -> Counts:
-    """Counts int64 [parts, classes]: part p gets the fraction f_p of all samples, with the class
-    ratios of its row (any scale).
+    """Return the counts, int64 [parts, classes]. `available` has the number of samples in each
+    class. Part p gets the fraction f_p of all n samples, with the class ratios of its row, in any
+    scale.
 
     Sizes are ⌊f_p · n⌋. If the fractions (default: 1 / parts each) sum to 1, the remaining samples
     go to the parts with the largest remainders, if the classes have enough. Raises LearnerError
@@ -118,20 +125,25 @@ def _exceeded(exact: Rows, available: Sequence[int]) -> dict[int, Fraction]:
 
 
 def _rounded(exact: Rows, sizes: list[int], available: Sequence[int]) -> Counts:
+    """Round the exact counts so that each part has its size, and no class is exceeded."""
     floors = numpy.array([[int(value) for value in row] for row in exact], numpy.int64)
     raised = numpy.zeros(floors.shape, bool)
     for part, row in enumerate(exact):
         missing = sizes[part] - int(floors[part].sum())
         by_remainder = sorted(range(len(row)), key=lambda c: int(row[c]) - row[c])
         raised[part, by_remainder[:missing]] = True
-    whole = numpy.array([[value.denominator == 1 for value in row] for row in exact])
-    _move_excess(raised, ~raised & ~whole, numpy.array(available) - floors.sum(0))
+    is_integer = numpy.array([[value.denominator == 1 for value in row] for row in exact])
+    _move_excess(raised, ~raised & ~is_integer, numpy.array(available) - floors.sum(0))
     return floors + raised
 
 
 def _move_excess(raised: numpy.ndarray, raisable: numpy.ndarray, room: Counts) -> None:
-    """`raised` [parts, classes] marks counts that are rounded up. Move marks to other classes, in
-    place, until no class has more of them than `room`, its samples beyond the floors."""
+    """Move roundings between classes, in place, until no class is exceeded.
+
+    `raised`, [parts, classes], marks the counts that are rounded up. `raisable` marks those that
+    could be rounded up instead. `room` has each class's samples that are left when all counts are
+    rounded down.
+    """
     for label in numpy.flatnonzero(raised.sum(0) > room).tolist():
         while int(raised[:, label].sum()) > room[label]:
             path = _path_to_room(raised, raisable, room, label)
@@ -160,18 +172,21 @@ def _path_to_room(
 
 
 def _too_few(shares: Rows, requested: list[Fraction], available: Sequence[int]) -> LearnerError:
+    """Build the error for a request that exceeds a class, with the largest fractions that would
+    fit.
+    """
     samples = sum(available)
     wanted = [fraction * samples for fraction in requested]
     sizes = [max(size, Fraction(int(size + TOLERANCE))) for size in wanted]
     exact = [[size * share for share in row] for size, row in zip(sizes, shares, strict=True)]
-    short = _exceeded(exact, available)
+    scarce_classes = _exceeded(exact, available)
     counted = ", ".join(
         f"class {label} has {available[label]} samples, but {-int(-needed // 1)} are requested"
-        for label, needed in short.items()
+        for label, needed in scarce_classes.items()
     )
-    scale = min(available[label] / needed for label, needed in short.items())
+    scale = min(available[label] / needed for label, needed in scarce_classes.items())
     if scale == 0:
-        absent = next(label for label in short if not available[label])
+        absent = next(label for label in scarce_classes if not available[label])
         advice = f"give class {absent} the ratio 0 in every part"
     elif len(requested) <= SHOWN_FRACTIONS:
         largest = ", ".join(_rounded_down(fraction * scale) for fraction in requested)

@@ -1,11 +1,18 @@
-"""A data set: checked, and split into training and held-out samples.
+"""Defines `Dataset`, a peer's checked data split into training and held-out samples, and the
+functions that load it.
+
+A *source* names where the data are, such as `csv:PATH`. A *run* is one training of a job; it stores
+its split as a *history*, and `Past` is what a run's folder says about that split. The *preparation*
+is the versioned preprocessing of the inputs. A *base* is a pretrained encoder. A *group* is the
+records of one person.
 
 Rules kept here:
 - all sources give the same `Dataset`; `sources` reads them, and `loading` splits them;
-- the readers of files are imported only when there is something to read, so that the learner of a
-  training script does without them;
-- inputs are in memory, or a reader if they are too large for it; targets are always in memory;
-- unusable data is refused with the reason, before a model is built (data on disk when it is read);
+- the readers of files are imported only when there is something to read, so that a job for the
+  owner's own training script does not load them;
+- inputs are in memory, or behind a `Reader` if they are too large; targets are always in memory;
+- unusable data are refused with the reason before a model is built. Data that stay on disk are
+  checked when they are read;
 - peers with the same data set never train on each other's test samples, and a run never holds out
   what it has trained on (`held_out.split`).
 """
@@ -42,14 +49,17 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Dataset:
-    """x float32 [n, features] or [n, channels, height, width]; y int64 [n] below `classes`, or for
-    a task without classes float32 [n, m]. `classes` is the size of a model's output."""
+    """A peer's training and held-out (test) samples.
+
+    Inputs x are float32 [n, features] or [n, channels, height, width]. Targets y are class numbers,
+    int64 [n], or float32 [n, m] for a task without classes.
+    """
 
     x_train: Inputs
     y_train: Tensor
     x_test: Inputs
     y_test: Tensor
-    classes: int
+    classes: int  # the number of model outputs
     class_names: tuple[str, ...] = ()
     inputs: tuple[str, ...] = ()
     """The names of the inputs, if the job does not have them."""
@@ -58,28 +68,34 @@ class Dataset:
     normal: tuple[float, float] | None = None
     """The mean and the deviation with which their pixels, from 0 to 1, were normalised."""
     have_pixels: bool = False
-    """Whether numbers of images, up to 255, were scaled to 1."""
+    """Whether the images had values up to 255, which were scaled to [0, 1]."""
     messages: tuple[Message, ...] = ()
     """What the owner should know about the data."""
     preparation: int = UNNAMED
     """The version of the preparation."""
     depends_on_preparation: bool = False
-    """Whether versions 1 and 2 give other inputs."""
+    """Whether versions 1 and 2 of the preparation give different inputs."""
     changes_in_version_3: bool = False
-    """Whether versions 2 and 3 give other inputs."""
+    """Whether versions 2 and 3 of the preparation give different inputs."""
     train_groups: Tensor | None = None
-    """The group of each training record, int64 [n]; None if each is its own. Equal records are
-    one group."""
+    """The group of each training record, int64 [n]; None if each record is a group by itself. Equal
+    records are one group.
+    """
     test_groups: Tensor | None = None
     grouped_by: str = ""
     """What names the groups, such as a column; '' if only equal records form them."""
     choosing: Tensor = field(default_factory=lambda: torch.zeros(0, dtype=torch.bool))
-    """The held-out records on which models may be chosen, bool [n]; see `held_out.choosing`."""
+    """The mask of the held-out records that may be used to select the best model, bool [n]. The
+    others report its metrics (`held_out.choosing`).
+    """
     held_out_by: str = ""
-    """What has decided the split: the "digest" of each record or group, its "position", or the
-    "source", which has test samples."""
+    """What has decided the split: "digest" (a hash of each record or group), "position" (the row
+    number), or "source" (the source has its own test samples).
+    """
     fingerprint: str = ""
-    """A digest of the records and their sides, whatever their order. It stays on this machine."""
+    """A hash of the records and of which are held out, whatever their order. It stays on this
+    machine.
+    """
     records: Records | None = field(default=None, compare=False, repr=False)
     """The digests of all records. They stay on this machine too."""
     changed: str = ""
@@ -87,15 +103,19 @@ class Dataset:
     not."""
     missing: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     """For each input column of a table: its empty cells in training rows, and in held-out rows."""
-    rows_without_target: int = 0
+    rows_without_target: int = 0  # the rows of a table that were dropped for lack of a target
     base: Base | None = None
     """The pretrained base that has made the inputs of pictures or texts."""
     bases_dir: str = ""
-    """Where it is: a peer's folder of bases, '' for this user's."""
+    """The folder in which the base is stored; '' for the current user's folder."""
     site: str = ""
-    """The site whose records these are, if it has an intercept or a baseline hazard; else ''."""
+    """The study site (data owner) of these records, if it has its own intercept or baseline hazard;
+    else ''.
+    """
     site_without_intercept: str = ""
-    """That site, if its records are too few for the intercept that the job gives it."""
+    """The site's name, if it has too few records for the intercept that the job gives it; else
+    ''.
+    """
 
     def __post_init__(self) -> None:
         if len(self.choosing) != len(self.y_test):
@@ -143,10 +163,12 @@ def load(
     own: OwnTable | None = None,
     run: Path | None = None,
 ) -> Dataset:
-    """The data set of `source_override`, or of the job if that is ''. `own`: what the owner says of
-    a table. `run`: the checkpoint folder of a run, whose split is taken; it is only read.
+    """Load a data set. Raises LearnerError (data) for anything missing, unreadable or unusable.
 
-    Raises LearnerError (data) for anything missing, unreadable or unusable.
+    - `source_override`: this peer's own source; '' for the job's source.
+    - `data_dir`: where torchvision stores data sets.
+    - `own`: the owner's settings for reading a table.
+    - `run`: the checkpoint folder of a run whose split to use. It is only read.
     """
     return load_for_run(data, source_override, data_dir, seed, own, _past(run, source_override))[0]
 
@@ -161,8 +183,9 @@ def load_job(
     bases_dir: str = "",
     shelf: str = "",
 ) -> Dataset:
-    """As `load`, with the inputs that the job's base makes, if it has one. `bases_dir`: a peer's
-    folder of bases, '' for this user's (`shelf` in 0.2.0). Raises LearnerError."""
+    """Like `load`, but if the job has a base, it makes the inputs. `bases_dir` is the folder of
+    bases, '' for the current user's; `shelf` was its name in 0.2.0. Raises LearnerError.
+    """
     past = _past(run, source_override)
     setting = Setting(bases_dir or shelf)
     return load_job_for_run(settings, source_override, data_dir, own, past, setting)[0]
@@ -216,8 +239,9 @@ def load_for_run(
     *,
     is_private: bool = False,
 ) -> tuple[Dataset, History | None]:
-    """As `load`, for a model with this `past`, or None outside a run. Also returns what the run has
-    to remember: nothing of data that never change."""
+    """Like `load`, but keep the split in `past`, which is None outside a run. Also return the
+    history that the run must store, or None for built-in data, which never change.
+    """
     source = source_override or data.source
     if source == "none":
         nothing = torch.empty(0, 1)
@@ -231,7 +255,7 @@ def load_for_run(
 
 
 def privacy_notes(settings: job.Job, dataset: Dataset) -> tuple[str, ...]:
-    """What the owner must know if a private job trains on groups."""
+    """Return a warning if a job with differential privacy has several records of one person."""
     if not settings.privacy.active or not dataset.grouped_by or dataset.train_groups is None:
         return ()
     most = int(dataset.train_groups.bincount().max())
@@ -251,8 +275,9 @@ def samples(
     have_pixels: bool = False,
     preparation: int = UNNAMED,
 ) -> tuple[Inputs, Tensor]:
-    """Arrays, tensors or a reader as (x float32 [n, …], y), see `arrays`. Raises LearnerError
-    (data)."""
+    """Check arrays, tensors or a reader, and convert them to (x float32 [n, …], y); see `arrays`.
+    Raises LearnerError (data).
+    """
     inputs: Inputs = x
     if not hasattr(x, "read"):
         inputs = arrays.inputs(x, source, have_pixels=have_pixels, preparation=preparation)

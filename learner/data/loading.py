@@ -1,6 +1,13 @@
-"""Read a data source, check its samples, and split them into a `Dataset`.
+"""Reads a data source, checks its samples, and splits them into a `Dataset` of training and
+held-out samples.
 
-This needs the readers of all kinds of files, so `dataset` imports it only when there are data.
+A *part* here is the samples as the source gives them: the main samples, and perhaps a separate test
+set. A record's *side* is training, held out or unused. `Past` and `History` are the split that a
+*run* (one training of a job) has stored. The *preparation* is the versioned preprocessing, and a
+*group* is the records of one person.
+
+This module needs the readers of all kinds of files, so `dataset` imports it only when there are
+data.
 """
 
 from __future__ import annotations
@@ -34,8 +41,8 @@ from learner.job.checks import gives_classes
 from learner.job.columns import OwnTable, group_column
 from learner.job.data_sources import BUILT_IN, OWN
 
-# At most so many samples on disk are held out, because each evaluation reads them again while other
-# commands wait. With so many, the standard error of an accuracy is at most half a percent.
+# At most this many samples on disk are held out, because each evaluation reads them again while
+# other commands wait. With this many, the standard error of an accuracy is at most half a percent.
 HELD_OUT_ON_DISK = 10_000
 
 Part = tuple[Inputs, Tensor]  # x and y
@@ -53,7 +60,8 @@ def read_and_split(
     is_private: bool,
 ) -> tuple[Dataset, History | None]:
     """Do `dataset.load_for_run` for a source that has records. Raises LearnerError (data)."""
-    # For a peer that lacks the job's kind of data, `sources.read` names the next step.
+    # If the peer has no data, or no table where the job needs one, `sources.read` reports that
+    # below.
     is_given = source != OWN and not data.columns
     if is_given and not data.task.has_classes and gives_classes(source):
         raise LearnerError(
@@ -68,6 +76,7 @@ def read_and_split(
     has_groups = bool(data.groups or group_column(data.columns))
     by_record = (preparation >= BY_RECORD or has_groups) and source not in BUILT_IN
     past = None if source in BUILT_IN else past
+    # Hashing the records takes time, so do it only if the split needs the hashes.
     identify = by_record or past is not None
     raw = sources.read(source, data, data_dir, seed, own, identify=identify, encoding=encoding)
     if is_private and preparation >= AS_SEEN:
@@ -107,8 +116,9 @@ def read_and_split(
 def _records(
     raw: sources.Raw, parts: Sequence[Part], source: str, preparation: int, *, identify: bool
 ) -> tuple[Records, list[str]]:
-    """Return the digests that identify all samples (test samples last),
-    and notes on their groups."""
+    """Return the hashes that identify all samples, with the test samples last, and notes about
+    their groups.
+    """
     by_part = []
     notes = []
     sources_and_parts = zip((raw.x, raw.x_test), parts, raw.groups, strict=False)
@@ -133,6 +143,7 @@ def _records(
 def _wanted(
     raw: sources.Raw, parts: Sequence[Part], data: job.Data, seed: int, *, by_record: bool
 ) -> Wanted:
+    """Describe the split that the job and the source ask for."""
     strata = torch.cat([data.task.strata(y) for _, y in parts]).numpy()
     x, y = parts[0]
     holdout, seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
@@ -142,7 +153,7 @@ def _wanted(
 
 
 def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs, Tensor]:
-    """x and y for training, and those that are held out."""
+    """Select the training inputs and targets, and the held-out inputs and targets."""
 
     def only(part: Part, chosen: digests.Mask) -> Part:
         places = torch.from_numpy(numpy.flatnonzero(chosen))

@@ -1,4 +1,6 @@
-"""Partition a data set that every peer has: which samples belong to which part.
+"""Divides a data set that every peer has into *parts*, one for each peer, for example to simulate
+non-IID data. The job's section [partition] chooses the *kind* of division. A *group* is the records
+of one person.
 
 Rules kept here:
 - pure functions of labels, settings and seed: all peers compute the same parts, without messages;
@@ -35,17 +37,18 @@ Rule = Callable[[Tensor, job.Partition, int], list[Tensor]]
 RULES: dict[str, Rule] = {**COMMON_RULES, "classes": splits.classes, "ratios": splits.ratios}
 # The kinds that allow every class in every part.
 MIXING = ("iid", "dirichlet", "contiguous", "quantity")
-# The setting that a report shows in addition to the kind.
+# For each kind with a parameter: the setting that a report shows beside the kind.
 NAMED = {
     "dirichlet": "alpha", "quantity": "alpha", "gamma-similarity": "gamma", "shards": "shards",
 }  # fmt: skip
 
 
 def split(labels: Tensor, partition: job.Partition, seed: int) -> list[LongTensor]:
-    """The sorted sample indices int64 of each part; `labels` is int64 [n]. kind none has one part.
+    """Return the sorted sample indices, int64, of each part. `labels` is int64 [n]. The kind "none"
+    gives one part.
 
-    Raises LearnerError: (job) for contradictory settings; (data) if this data cannot be partitioned
-    so, for instance with more parts than samples.
+    Raises LearnerError: (job) for contradictory settings; (data) if the data cannot be divided in
+    this way, for instance into more parts than samples.
     """
     if partition.kind == "none":
         return [_indices(torch.arange(len(labels)))]
@@ -78,8 +81,10 @@ def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[Long
         dataset.train_groups.numpy(), return_index=True, return_inverse=True
     )
     group = numpy.argsort(numpy.argsort(first))[group]
-    of_group = torch.from_numpy(Units(first.astype(numpy.uint64), group).classes(labels.numpy()))
-    if partition.kind not in MIXING and not torch.equal(of_group[group], labels):
+    group_classes = torch.from_numpy(
+        Units(first.astype(numpy.uint64), group).classes(labels.numpy())
+    )
+    if partition.kind not in MIXING and not torch.equal(group_classes[group], labels):
         return split(labels, partition, seed)
     if len(first) < partition.parts:
         raise LearnerError(
@@ -88,8 +93,13 @@ def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[Long
             f" {partition.parts} parts; set partition.parts to at most {len(first)}",
         )
     # Each record is in a part as often as its group.
-    times = (part.bincount(minlength=len(first)) for part in split(of_group, partition, seed))
-    return [_indices(torch.repeat_interleave(of_each[group])) for of_each in times]
+    group_counts_by_part = (
+        part.bincount(minlength=len(first)) for part in split(group_classes, partition, seed)
+    )
+    return [
+        _indices(torch.repeat_interleave(group_counts[group]))
+        for group_counts in group_counts_by_part
+    ]
 
 
 def take(dataset: Dataset, partition: job.Partition, part: int, seed: int) -> Dataset:

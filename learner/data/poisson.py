@@ -1,10 +1,11 @@
-"""Batches for private training: each record is in a batch with the same probability, independently
-of all others (Poisson sampling), as the computation of ε assumes.
+"""Batches for training with differential privacy: each record is in a batch with the same
+probability, independently of all others (Poisson sampling), as the computation of ε assumes.
 
 Rules kept here:
-- the order is never stored: a resumed learner draws other batches;
+- the batches are never stored, so a resumed learner draws other batches;
 - a batch may be empty;
-- at a peer in the network, each record of each batch has a new secret for its random changes.
+- on a live peer, each record of each batch gets a new *secret*: a random number that seeds its data
+  augmentation.
 """
 
 from __future__ import annotations
@@ -29,8 +30,10 @@ class PoissonBatches:
         *,
         has_secrets: bool = False,
     ) -> None:
-        """`samples`: indices int64 [n], or their number n for 0 … n−1. `uniform(n)` returns n
-        random numbers in [0, 1). Only `copy` passes `drawn`. `has_secrets`: see `epoch`."""
+        """`samples` has the indices, int64 [n], or is their number n for 0 … n−1. `uniform(n)`
+        returns n random numbers in [0, 1). Only `copy` passes `drawn`. If `has_secrets` is true,
+        `epoch` gives secrets.
+        """
         self._indices = torch.arange(samples) if isinstance(samples, int) else samples
         self.rate = min(1.0, batch_size / len(self._indices))
         self._batch_size = batch_size

@@ -1,8 +1,11 @@
-"""Read the next batches in the background, while the current one is computed.
+"""Reads the next batches from disk in background threads, while the trainer computes on the current
+batch.
+
+A `Reader` gives samples that are not in memory, and `Batches` gives the indices of each batch.
 
 Rules kept here:
-- reading ahead changes nothing but the speed: a peer's `Batches` advance only when it trains, so a
-  checkpoint never skips a sample;
+- reading ahead changes nothing but the speed. It uses a copy of the peer's `Batches`; the original
+  advances only when the peer trains, so a checkpoint never skips a sample;
 - at most AHEAD batches wait in memory.
 """
 
@@ -38,7 +41,9 @@ class UpcomingBatches:
         self._read = read_ahead(reader, ())
 
     def __getitem__(self, batch: Tensor) -> Tensor:
-        """The samples float32 [b, …] of `batch`, the newest of the peer's batches."""
+        """Return the samples of `batch`, float32 [b, …]. It must be the batch that `Batches` gave
+        last.
+        """
         epoch = self._batches.epoch
         if (upcoming := next(self._read, None)) is not None:
             read_batch, read_epoch, samples = upcoming
@@ -51,7 +56,7 @@ class UpcomingBatches:
 
 
 def in_order(x: Inputs, size: int) -> Iterator[Tensor]:
-    """All samples, unchanged, in portions of `size` (the last may be smaller)."""
+    """Yield all samples without augmentation, in portions of `size`; the last may be smaller."""
     if isinstance(x, Tensor):
         yield from torch.split(x, size)
         return
@@ -70,7 +75,7 @@ def portion_size(x: Inputs, most: int) -> int:
 def read_ahead(
     reader: Reader, wanted: Iterable[tuple[Tensor, Epoch]]
 ) -> Iterator[tuple[Tensor, Epoch, Tensor]]:
-    """(indices, epoch, samples) for each of the `wanted` (indices, epoch), in their order."""
+    """Yield (indices, epoch, samples) for each (indices, epoch) in `wanted`, in order."""
     if not reader.thread_safe:
         for chosen, epoch in wanted:
             yield chosen, epoch, reader.read(chosen, epoch)
@@ -91,6 +96,7 @@ def _result(chosen: Tensor, epoch: Epoch, samples: Future[Tensor]) -> tuple[Tens
 def _following(
     first: tuple[Tensor, Epoch], batches: Batches | PoissonBatches
 ) -> Iterator[tuple[Tensor, Epoch]]:
+    """Yield `first`, and then the indices and epoch of every further batch that is not empty."""
     yield first
     while True:
         if len(batch := next(batches)):

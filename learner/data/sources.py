@@ -1,7 +1,12 @@
-"""Read data sets: one function per kind of source.
+"""Reads data sets, with one function for each kind of *source*: built-in data, .npz files, tables,
+folders of images, and the owner's own code.
+
+The *preparation* is the versioned preprocessing of the inputs. A *base* is a pretrained encoder,
+and an `Encoding` applies it. A *group* is the records of one person. A message's `page=` wording is
+for the browser page.
 
 Rules kept here:
-- a reader returns the arrays unchanged; `dataset` checks and splits them;
+- each function returns the arrays unchanged; `loading` checks and splits them;
 - nothing is downloaded unless the job allows it, and nothing is unpickled;
 - a missing path, an empty class or an unreadable file raises LearnerError with advice.
 """
@@ -69,7 +74,8 @@ class Raw:
     y: Any
     x_test: Any = None
     y_test: Any = None
-    # That fraction, chosen with a fixed seed. None: the job's `data.holdout`.
+    # The fraction to hold out, which is then chosen with a fixed seed. None for the job's
+    # `data.holdout`.
     holdout: float | None = None
     names: tuple[str, ...] = ()  # The names of the classes.
     inputs: tuple[str, ...] = ()  # The names of the inputs, if the job does not have them.
@@ -77,7 +83,7 @@ class Raw:
     look: folders.Look | None = None  # How a picture becomes such a sample.
     # The mean and the deviation with which pixels from 0 to 1 were normalised.
     normal: tuple[float, float] | None = None
-    # Another version of the preparation would give other inputs.
+    # Whether another version of the preparation would give other inputs.
     depends_on_preparation: bool = False
     changes_in_version_3: bool = False  # Versions 2 and 3 would give different inputs.
     # Digests that identify the samples and the test samples, if x alone does not.
@@ -102,8 +108,8 @@ def read(
     """Read the arrays of `source` (see `job.Data.source`). Raises LearnerError.
 
     `seed` is for the random transforms of a torch Dataset. `own` has the owner's settings for a
-    table. With `identify`, a Dataset may be read to tell its samples apart. `encoding` is that of
-    the job's base, for a folder or a table.
+    table. If `identify` is true, a Dataset may be read whole, to hash its samples. `encoding`
+    applies the job's base to a folder or a table.
     """
     kind, _, path = source.partition(":")
     preparation = data.preparation or UNNAMED
@@ -138,9 +144,9 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
     ):
         raise LearnerError("data", why.prefixed(f"{path}: "))
     brightness.refuse_unlike(files, data, own)
-    inputs = known_by = [folder.x, folder.x_test]
+    inputs = identifying = [folder.x, folder.x_test]
     if encoding is not None:
-        inputs, known_by = _encoded(folder.files, look, encoding)
+        inputs, identifying = _encoded(folder.files, look, encoding)
     raw = Raw(inputs[0], folder.y, inputs[1], folder.y_test, names=folder.names, look=look)
     groups = folders.groups_in(folder.files, data.groups)
     notes = [*folder.notes, *groups.notes]
@@ -152,7 +158,7 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
         depends_on_preparation=folder.depends_on_preparation,
         changes_in_version_3=folder.changes_in_version_3,
         records=of_sources.of_pictures(
-            [x for x in known_by if x is not None], folder.files, groups
+            [x for x in identifying if x is not None], folder.files, groups
         ),
         notes=tuple(notes),
     )
@@ -164,12 +170,12 @@ def _encoded(
     """Return the inputs of the training and the test images, and the values that identify them.
     Features cannot identify an image, because their last digits differ between machines."""
     x, marks = encoding.pictures([file for part in parts for file in part.paths], look)
-    known_by = x if marks is None else torch.from_numpy(marks.view(numpy.int64))
+    identifying = x if marks is None else torch.from_numpy(marks.view(numpy.int64))
     if len(parts) == 1:
-        return [x, None], [known_by, None]
+        return [x, None], [identifying, None]
     places = torch.split(torch.arange(x.shape[0]), [len(part.paths) for part in parts])
     return [select(x, indices) for indices in places], [
-        select(known_by, indices) for indices in places
+        select(identifying, indices) for indices in places
     ]
 
 
@@ -205,9 +211,10 @@ def _digits() -> Raw:
 
 
 def _two_moons(options: dict[str, Any]) -> Raw:
-    """Two interleaved half circles for each of `peers` peers, one peer after the other, so that the
-    partition `contiguous` gives each peer its own. From scikit-learn's make_moons with
-    `random_state` = the peer's number; the test set uses `test_seed`."""
+    """Generate two interleaved half circles for each of `peers` peers, one peer after the other, so
+    that the partition `contiguous` gives each peer its own. They come from scikit-learn's
+    make_moons, with the peer's number as `random_state`; the test set uses `test_seed`.
+    """
     from sklearn.datasets import make_moons
 
     wanted = {"peers": 6, "samples": 128, "noise": 0.1, "test_samples": 20, "test_seed": 42}

@@ -1,6 +1,8 @@
-"""Report on a partition: samples per class and part, as a table, JSON or a figure.
+"""Reports how a data set is divided among the peers: the samples of each class in each *part*, as a
+table, JSON or a chart.
 
-Parts are numbered as for `--part`: 1/5 is the first of five. matplotlib is imported only to draw.
+Parts are numbered as for the option `--part`: 1/5 is the first of five. matplotlib is imported only
+to draw.
 """
 
 from __future__ import annotations
@@ -29,19 +31,15 @@ LEGEND_WIDTH = 24
 
 @dataclass(frozen=True, slots=True, eq=False)
 class SplitReport:
-    """counts int64 [parts, classes]: samples of each class in each part. unused_by_class int64
-    [classes]: samples in no part. class_names is empty if the data has none.
+    """The class counts of a partition."""
 
-    If parts overlap, `shared` samples are in several parts, `repeats` of all counted samples are
-    further copies within one part, and all_by_class int64 [classes] counts each sample once."""
-
-    counts: Counts
-    unused_by_class: Counts
-    class_names: tuple[str, ...] = ()
+    counts: Counts  # the samples of each class in each part, int64 [parts, classes]
+    unused_by_class: Counts  # the samples that are in no part, int64 [classes]
+    class_names: tuple[str, ...] = ()  # empty if the data have no names
     title: str = ""
-    shared: int = 0
-    repeats: int = 0
-    all_by_class: Counts | None = None
+    shared: int = 0  # if parts overlap: the number of samples in several parts
+    repeats: int = 0  # if parts overlap: the number of further copies within a part
+    all_by_class: Counts | None = None  # each class's samples, counted once, int64 [classes]
 
     @classmethod
     def of(
@@ -60,15 +58,17 @@ class SplitReport:
         whole = torch.bincount(labels, minlength=max(classes, len(class_names)))
         rows = [torch.bincount(labels[part], minlength=len(whole)) for part in parts]
         counts = torch.stack(rows).numpy()
-        holders = torch.cat([torch.unique(part) for part in parts]).bincount(minlength=len(labels))
-        unused = torch.bincount(labels[holders == 0], minlength=len(whole)).numpy()
-        shared = int((holders > 1).sum())
-        repeats = int(counts.sum()) - int(holders.sum())
+        parts_with_sample = torch.cat([torch.unique(part) for part in parts]).bincount(
+            minlength=len(labels)
+        )
+        unused = torch.bincount(labels[parts_with_sample == 0], minlength=len(whole)).numpy()
+        shared = int((parts_with_sample > 1).sum())
+        repeats = int(counts.sum()) - int(parts_with_sample.sum())
         return cls(counts, unused, class_names, title, shared, repeats, whole.numpy())
 
     @property
     def whole(self) -> Counts:
-        """int64 [classes]: the samples of the data set."""
+        """The number of samples of each class in the whole data set, int64 [classes]."""
         disjoint: Counts = self.counts.sum(0) + self.unused_by_class
         return disjoint if self.all_by_class is None else self.all_by_class
 
@@ -145,11 +145,11 @@ class SplitReport:
 
     def _summary(self) -> list[str]:
         sizes = self.sizes
-        held = (self.counts > 0).sum(1)
+        class_count = (self.counts > 0).sum(1)
         samples = int(self.whole.sum())
         head = f"{samples} samples of {self.counts.shape[1]} classes in {len(sizes)} parts"
         figures = [
-            f"samples a part {_span(sizes)}", f"classes a part {_span(held)}",
+            f"samples a part {_span(sizes)}", f"classes a part {_span(class_count)}",
             f"label skew {self.label_skew:.2f}",
         ]  # fmt: skip
         if self.unused:
@@ -174,8 +174,8 @@ class SplitReport:
             size = int(row.sum())
             largest = int(row.argmax())
             share = row[largest] / max(size, 1)
-            held = str(numpy.count_nonzero(row))
-            yield [name, str(size), held, self._name(largest), f"{share:.0%}"]
+            class_count = str(numpy.count_nonzero(row))
+            yield [name, str(size), class_count, self._name(largest), f"{share:.0%}"]
 
     def _part(self, index: int) -> str:
         return f"{index + 1}/{len(self.counts)}"

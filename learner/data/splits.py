@@ -1,9 +1,13 @@
-"""The kinds of partition that list the classes of each part. `gossipd.splits` has the others.
+"""Implements the two kinds of partition in which the job lists the classes of each part.
+`gossipd.splits` has the other kinds.
+
+A *partition* divides one data set into *parts*, one for each peer, to simulate non-IID data.
 
 Rules kept here:
-- both are a `partition.Rule`: labels int64 [n] -> sample indices per part, in any order;
-- a sample is in one part at most, except in `ratios` with overlap. `classes` with drop_rest, and
-  `ratios`, leave samples out;
+- both functions are a `partition.Rule`: they map labels, int64 [n], to the sample indices of each
+  part, in any order;
+- a sample is in at most one part, except in `ratios` with overlap. `ratios`, and `classes` with
+  drop_rest, can leave samples out;
 - `partition.split` has checked the settings. These functions check them against the data, and raise
   LearnerError (data) with advice.
 """
@@ -24,8 +28,9 @@ from learner.job.checks import class_numbers
 
 
 def classes(labels: Tensor, partition: job.Partition, seed: int) -> list[Tensor]:
-    """The classes that `partition.classes` lists for each part. A class listed for several parts is
-    split evenly among them, at random."""
+    """Give each part the classes that `partition.classes` lists for it. A class that is listed for
+    several parts is split evenly among them, at random.
+    """
     by_class = samples_by_class(labels, seed)
     parts_of_class: defaultdict[int, list[int]] = defaultdict(list)
     for part, text in enumerate(partition.classes):
@@ -40,8 +45,9 @@ def classes(labels: Tensor, partition: job.Partition, seed: int) -> list[Tensor]
 
 
 def ratios(labels: Tensor, partition: job.Partition, seed: int) -> list[Tensor]:
-    """Random parts with the requested sizes and class ratios (see `class_ratios.allocate`).
-    Fedland's target_balance_ratios and subset_fractions."""
+    """Draw random parts with the requested sizes and class ratios (see `class_ratios.allocate`).
+    This corresponds to target_balance_ratios and subset_fractions in the project Fedland.
+    """
     by_class = samples_by_class(labels, seed, classes=len(partition.ratios[0]))
     sizes = [len(members) for members in by_class]
     if partition.overlap:
@@ -54,8 +60,9 @@ def ratios(labels: Tensor, partition: job.Partition, seed: int) -> list[Tensor]:
 def _draw_overlapping(
     by_class: list[Tensor], counts: Counts, rng: numpy.random.Generator
 ) -> list[Tensor]:
-    """The parts for the counts int64 [parts, classes], each drawn independently from all samples.
-    A part repeats a sample only after it has taken all others of that class as often."""
+    """Draw the parts for the counts, int64 [parts, classes], each independently from all samples. A
+    part repeats a sample only after it has used all other samples of that class equally often.
+    """
     parts = []
     for row in counts.tolist():
         pieces = [
@@ -78,11 +85,11 @@ def _check_classes(
             "data", f"partition.classes[{part}] lists the class {label}, which has no training"
             f" samples; the classes are {_listed(present)}",
         )  # fmt: skip
-    left = [label for label in present if label not in parts_of_class]
-    if left and not partition.drop_rest:
+    unlisted = [label for label in present if label not in parts_of_class]
+    if unlisted and not partition.drop_rest:
         raise LearnerError(
-            "data", f"partition.classes lists the classes {_listed(left)} for no part"
-            f" ({sum(sizes[label] for label in left)} samples); add them to a part, or set"
+            "data", f"partition.classes lists the classes {_listed(unlisted)} for no part"
+            f" ({sum(sizes[label] for label in unlisted)} samples); add them to a part, or set"
             " partition.drop_rest = true to leave them out",
         )  # fmt: skip
 

@@ -1,8 +1,8 @@
-"""The *account*: a list of everything in an owner's data that is left out or changed before it
-reaches the model. Each entry is a *loss*.
+"""The *account*: a list of everything in a data owner's files that is left out or changed before it
+reaches the model. Each entry is a *loss* of data, which has nothing to do with a loss function.
 
-`gossipd init` and `gossipd data check` end with it. It quotes cells and names of files, so it is
-for the owner's terminal, and never for the job or for other members.
+The commands `gossipd init` and `gossipd data check` print the account at their end. It quotes cells
+and file names, so it is only for the owner. It never goes into the job or to other peers.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from learner.data.tables.files.notation import named
 
 HEADING = "left out or changed:"
 NOTHING = "nothing is left out"
-MAX_LINES = 8  # of one kind; one more line sums up the others
-MAX_NAMES = 10  # in one line
+MAX_LINES = 8  # lines for one kind of loss; one more line sums up the rest
+MAX_NAMES = 10  # names in one line
 
 
 class Lost(Enum):
@@ -33,12 +33,12 @@ class Lost(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """`count` rows, files or cells of `name`, which is a column, a class or ''."""
+    """One entry of the account."""
 
     kind: Lost
     reason: Message
-    name: str = ""
-    count: int = 0
+    name: str = ""  # the affected column or class; '' if there is none
+    count: int = 0  # the number of rows, files or cells; 0 if they are not counted
 
     @property
     def subject(self) -> str:
@@ -81,6 +81,9 @@ class Account:
         return [HEADING, *lines] if lines else [NOTHING]
 
     def _subjects_by_reason(self, kind: Lost) -> list[tuple[Message, list[str]]]:
+        """Group the losses of one kind by their reason. Reasons beyond MAX_LINES are joined into
+        one.
+        """
         by_reason: dict[Message, list[str]] = {}
         for loss in self.of(kind):
             subjects = by_reason.setdefault(loss.reason, [])

@@ -1,4 +1,4 @@
-"""Arrays in .npz files. Large ones stay on disk and are mapped into memory.
+"""Reads the arrays of an .npz file. Large inputs stay on disk and are mapped into memory.
 
 An .npz file is a zip archive of .npy files. numpy cannot map them, but in an archive that is not
 compressed (numpy.savez) each array is in one piece behind its header.
@@ -21,7 +21,9 @@ ZIP_HEADER = struct.Struct("<26xHH")
 
 
 def read(path: Path) -> dict[str, Any]:
-    """The arrays by name: in memory, or a reader for a large x. Raises LearnerError (data)."""
+    """Return the arrays by name. A large `x` or `x_test` is a `Mapped` reader. Raises LearnerError
+    (data).
+    """
     headers = array_headers.checked(path)
     # Opened here, because numpy does not close a file that is not an archive.
     with (
@@ -33,11 +35,14 @@ def read(path: Path) -> dict[str, Any]:
 
 
 def _mapped(path: Path, header: array_headers.Header | None) -> Mapped | None:
-    """A reader for an array x or x_test that is too large for the memory and not compressed."""
+    """Return a memory-mapped reader if the array is an uncompressed `x` or `x_test` that is too
+    large for the memory. Otherwise return None.
+    """
     if header is None or not header.may_stay_on_disk or fits_in_memory(header.shape):
         return None
     with path.open("rb") as file:
         file.seek(header.part.header_offset)
+        # Skip the zip entry's header, its name and extra field, and then the .npy header.
         begin = file.seek(sum(ZIP_HEADER.unpack(file.read(ZIP_HEADER.size))), 1) + header.size_bytes
     array: numpy.ndarray[Any, Any] = numpy.memmap(
         path, header.dtype, "r", begin, header.shape, "F" if header.is_fortran else "C"

@@ -1,7 +1,8 @@
 """Checks the headers of the arrays in an .npz file before any array is read. No torch.
 
 numpy first allocates the memory that a header claims, and only then checks whether the numbers are
-there.
+there. So a small damaged or hostile file could exhaust the memory. An .npz file is a zip archive; a
+*part* is one file in it, usually one array.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ from gossipd.messages import Message
 from learner.data.disk.zip_files import open_zip
 from learner.errors import LearnerError
 
-# Any file may have arrays of so many bytes in memory; a larger one ARRAY_EXPANSION times its size.
-# These are higher than for other files, because a byte becomes a float32, and masks compress well.
+# The arrays of any file may take ARRAY_BYTES of memory. Those of a larger file may take
+# ARRAY_EXPANSION times its size. These limits are higher than for other formats, because each byte
+# becomes a float32, and masks compress well.
 ARRAY_BYTES = 1 << 30
 ARRAY_EXPANSION = 500
 FLOAT_BYTES = 4
@@ -40,13 +42,13 @@ DAMAGED = OF_ZIP + OF_NUMPY
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """An array in an archive; its numbers begin `size_bytes` after the beginning of its part."""
+    """The header of one array in the archive."""
 
     part: zipfile.ZipInfo
     shape: tuple[int, ...]
     is_fortran: bool
     dtype: numpy.dtype[Any]
-    size_bytes: int
+    size_bytes: int  # the header's own size; the numbers follow it
 
     @property
     def may_stay_on_disk(self) -> bool:
@@ -56,8 +58,9 @@ class Header:
 
     @property
     def memory_bytes(self) -> int:
-        """What it takes at least as inputs or targets. Empty rows count, because each is looked
-        at."""
+        """The least memory that the array takes once it is converted. An axis of length 0 counts as
+        1, because even empty rows are processed one by one.
+        """
         values = math.prod(max(size, 1) for size in self.shape)
         return values * max(self.dtype.itemsize, FLOAT_BYTES)
 
@@ -84,8 +87,9 @@ def explained(path: Path) -> Iterator[None]:
 
 
 def checked(path: Path) -> dict[str, Header]:
-    """The headers by the arrays' names. Raises LearnerError (data) if the file is damaged, or its
-    arrays are beyond a limit."""
+    """Return the headers by the arrays' names. Raises LearnerError (data) if the file is damaged,
+    or if its arrays exceed a limit.
+    """
     headers = {}
     needed = 0
     with explained(path), path.open("rb") as file, open_zip(file) as archive:
@@ -100,13 +104,15 @@ def checked(path: Path) -> dict[str, Header]:
     if needed > (allowed := max(ARRAY_BYTES, ARRAY_EXPANSION * size)):
         limit = f"the limit for a file of {amount(size)} is {amount(allowed)}"
         raise _too_large(path, f"need {amount(needed)} of memory, and {limit}")
-    if lack := beyond_memory(needed):
-        raise _too_large(path, f"need {lack}")
+    if shortage := beyond_memory(needed):
+        raise _too_large(path, f"need {shortage}")
     return headers
 
 
 def _header(archive: zipfile.ZipFile, part: zipfile.ZipInfo, archive_bytes: int) -> Header | None:
-    """None if the part is no array. Raises one of DAMAGED."""
+    """Read and check the header of a part. Return None if the part is not an array. Raises one of
+    the exceptions in DAMAGED.
+    """
     if part.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
         # zipfile unpacks the other methods without a bound, however little is read.
         raise ValueError(f"{part.filename} is compressed in another way than numpy's")
@@ -118,12 +124,16 @@ def _header(archive: zipfile.ZipFile, part: zipfile.ZipInfo, archive_bytes: int)
     read = npy.read_array_header_1_0 if version == (1, 0) else npy.read_array_header_2_0
     shape, is_fortran, dtype = read(start)
     is_stored = part.compress_type == zipfile.ZIP_STORED
-    there = (min(part.file_size, archive_bytes) if is_stored else part.file_size) - start.tell()
-    claimed = math.prod(shape) * dtype.itemsize
+    stored_bytes = (
+        min(part.file_size, archive_bytes) if is_stored else part.file_size
+    ) - start.tell()
+    claimed_bytes = math.prod(shape) * dtype.itemsize
     if min(shape, default=0) < 0:
         raise ValueError(f"{part.filename} has the shape {shape}")
-    if claimed > there and not dtype.hasobject:
-        raise ValueError(f"{part.filename} claims {amount(claimed)} and has {amount(there)}")
+    if claimed_bytes > stored_bytes and not dtype.hasobject:
+        raise ValueError(
+            f"{part.filename} claims {amount(claimed_bytes)} and has {amount(stored_bytes)}"
+        )
     return Header(part, shape, is_fortran, dtype, start.tell())
 
 

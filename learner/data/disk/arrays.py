@@ -1,10 +1,13 @@
-"""Arrays from a data source as tensors, checked.
+"""Checks the arrays that a data source gives, and converts them to tensors.
+
+The *preparation* is the versioned preprocessing of the inputs; AS_SEEN is its version 2. `source`
+names the data source in error messages.
 
 Rules kept here:
 - inputs become float32 [n, features] or [n, channels, height, width]; images without a channel axis
   get one; uint8 values are pixels and are scaled to [0, 1];
-- from version 2 of the preparation on, images of whole numbers up to 255 are pixels in any type,
-  and images with the channels last are turned;
+- from version 2 of the preparation on, images of integers up to 255 count as pixels in any dtype,
+  and images with the channels last are transposed;
 - the job's task checks and converts the targets (`gossipd.tasks`);
 - unusable values (NaN, labels that are not class numbers, wrong shapes) are refused with the
   reason.
@@ -23,8 +26,8 @@ from gossipd.messages import Message
 from gossipd.tasks import Task
 from learner.errors import LearnerError
 
-CHANNELS = (1, 3, 4)
-MAX_PIECES = 15
+CHANNELS = (1, 3, 4)  # the usual numbers of channels: grey, RGB, RGBA
+MAX_PIECES = 15  # integers up to this are taken for codes, not for pixels
 
 
 def have_pixels(values: Any, source: str) -> bool:
@@ -33,7 +36,7 @@ def have_pixels(values: Any, source: str) -> bool:
     If no value is above MAX_PIECES, the values are taken for codes, such as those of the pieces on
     a game board. Raises LearnerError (data).
     """
-    if hasattr(values, "read"):  # samples on disk, which decide by themselves
+    if hasattr(values, "read"):  # a reader of samples on disk has decided this itself
         return bool(getattr(values, "have_pixels", False))
     x = _tensor(values, source, "x")
     if x.ndim < 3 or x.dtype in (torch.uint8, torch.bool) or x.is_complex() or not x.numel():
@@ -43,8 +46,9 @@ def have_pixels(values: Any, source: str) -> bool:
 
 
 def refuse_deciding_image(values: Any, source: str) -> None:
-    """Raises LearnerError (data) if `have_pixels` would be different without one of the images.
-    That image would change the inputs of all others, which a private job cannot allow."""
+    """Raise LearnerError (data) if removing one image would change the result of `have_pixels`.
+    That image would change the inputs of all other images, which differential privacy cannot allow.
+    """
     if hasattr(values, "read"):
         return
     x = _tensor(values, source, "x")
@@ -52,11 +56,11 @@ def refuse_deciding_image(values: Any, source: str) -> None:
         return
     x = x.flatten(1)
     highest = x.amax(1).double()
-    is_other = (x.amin(1) < 0) | (highest > 255)
+    is_not_pixels = (x.amin(1) < 0) | (highest > 255)
     if x.is_floating_point():
-        is_other |= (x != x.round()).any(1)
-    others = is_other.nonzero()
-    bright = (~is_other & (highest > MAX_PIECES)).nonzero()
+        is_not_pixels |= (x != x.round()).any(1)
+    others = is_not_pixels.nonzero()
+    bright = (~is_not_pixels & (highest > MAX_PIECES)).nonzero()
     if len(bright) and len(deciding := others if len(others) else bright) == 1:
         raise LearnerError(
             "data",
@@ -79,7 +83,9 @@ def has_channels_last(values: Any) -> bool:
 def inputs(
     values: Any, source: str, *, have_pixels: bool = False, preparation: int = UNNAMED
 ) -> Tensor:
-    """x as float32 [n, …], n ≥ 1. `have_pixels`: 255 is white. Raises LearnerError (data)."""
+    """Convert inputs to float32 [n, …], n ≥ 1. If `have_pixels` is true, 255 is white, and values
+    are scaled to [0, 1]. Raises LearnerError (data).
+    """
     x = _tensor(values, source, "x")
     if x.ndim not in (2, 3, 4) or not x.numel():
         raise LearnerError(

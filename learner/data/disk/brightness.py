@@ -1,7 +1,12 @@
-"""Compare the bit depth and the brightness of an owner's pictures with the job.
+"""Compares the bit depth and the brightness of a data owner's pictures with what the job expects.
 
-The figures come from a sample. They decide only whether the peer trains, and never change a
-picture: so no record's inputs depend on another record.
+Pictures that are much darker or brighter than at other peers were probably exported differently,
+and would harm the common model. *White* is the pixel value that the model sees as 1. The job states
+the usual brightness in `data.image_brightness`, as (mean, spread). A message's `page=` wording is
+for the browser page.
+
+The measurements come from a sample. They only decide whether the peer trains, and never change a
+picture. So no record's inputs depend on another record.
 """
 
 from __future__ import annotations
@@ -25,11 +30,12 @@ from learner.job.columns import OwnTable
 from learner.job.proposal import BRIGHTNESS
 from learner.job.settings import Data
 
-SAMPLED = 100  # pictures
+SAMPLED = 100  # the number of pictures that are measured
 MIN_PICTURES = 5  # with fewer, the brightness of a site is not compared
 FAR = 3.0  # a site may differ from the job's brightness by so many times the job's spread
-DARK = 1 / 4  # of white: the brightest pixel of all pictures leaves two bits unused
-CLIPPED = 0.05  # of the pixels; a guess at more than markers and implants cover
+DARK = 1 / 4  # pictures are too dark if no pixel exceeds this fraction of white
+# The allowed fraction of pixels above white. A guess: more than markers and implants cover.
+CLIPPED = 0.05
 DARK_COLOUR = Message(
     "the pictures in 16-bit colour are too dark, as white is 65535", "save them with 8 bits"
 )
@@ -58,8 +64,9 @@ class Survey:
 
     @property
     def better_white(self) -> float:
-        """A value for `data.image_white` that suits these pictures,
-        or 0 if the present one does."""
+        """A value for `data.image_white` that suits these pictures, or 0 if the current value is
+        fine.
+        """
         top = max(self.tops, default=0.0)
         if top <= 0 or (top > DARK * max(self.whites) and self.clipped_share <= CLIPPED):
             return 0.0
@@ -73,7 +80,7 @@ class Survey:
 
 
 def sample(files: Sequence[Path]) -> list[Path]:
-    """Pictures from all over the data, whatever their order."""
+    """Choose about SAMPLED pictures, evenly spread over the sorted paths."""
     return sorted(files, key=Path.as_posix)[:: len(files) // SAMPLED + 1]
 
 
@@ -97,8 +104,9 @@ def survey(files: Sequence[Path], white: float, window: Sequence[float]) -> Surv
 
 
 def difference(pictures: Survey, usual: Sequence[float]) -> Message:
-    """Say how the pictures differ from the job's, if they do. `usual` is
-    `data.image_brightness`."""
+    """Say how the pictures differ from the job's, or return NO_MESSAGE. `usual` is
+    `data.image_brightness`.
+    """
     if white := pictures.better_white:
         effect = "too dark" if white < max(pictures.whites) else "partly all white"
         return Message(
@@ -114,11 +122,11 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
         return DARK_COLOUR
     if not usual or len(pictures.means) < MIN_PICTURES:
         return NO_MESSAGE
-    here = statistics.median(pictures.means)
-    if abs(here - usual[0]) <= FAR * usual[1]:
+    own_brightness = statistics.median(pictures.means)
+    if abs(own_brightness - usual[0]) <= FAR * usual[1]:
         return NO_MESSAGE
-    finding = f"the pictures are much {'darker' if here < usual[0] else 'brighter'}"
-    figures = f"their brightness is {here:.2f} here, {usual[0]:g} ± {usual[1]:g}"
+    finding = f"the pictures are much {'darker' if own_brightness < usual[0] else 'brighter'}"
+    figures = f"their brightness is {own_brightness:.2f} here, {usual[0]:g} ± {usual[1]:g}"
     export = "export them with the same window and bit depth"
     return Message(
         f"{finding} than the job's: {figures} in the job",
@@ -131,7 +139,9 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
 
 
 def is_enforced(data: Data, own: OwnTable) -> bool:
-    """Whether a `difference` keeps the peer from training. Earlier jobs train as they did."""
+    """Whether a `difference` stops the peer from training. It does not for jobs with an older
+    version of the preprocessing, or if the owner has confirmed the brightness.
+    """
     return data.preparation >= WHOLE and own.factors.get(BRIGHTNESS) != 1
 
 
@@ -146,7 +156,7 @@ def with_way_out(why: Message, own: OwnTable) -> Message:
 
 
 def refuse_unlike(files: Sequence[Path], data: Data, own: OwnTable) -> None:
-    """Raises LearnerError (data) if these pictures must not be trained on."""
+    """Raise LearnerError (data) if the pictures differ too much from the job's."""
     if is_enforced(data, own):
         pictures = survey(files, data.image_white, data.image_window)
         if why := difference(pictures, data.image_brightness):

@@ -1,7 +1,9 @@
-"""The interface through which the readers of pictures and tables use a job's pretrained base.
+"""The interface through which the readers of pictures and tables use a job's *base*: a pretrained
+encoder.
 
-An encoding turns pictures or texts into the inputs of the model. `learner.data.features` has the
-implementations.
+An *encoding* turns pictures or texts into the inputs of the model that is trained. These inputs are
+the base's features if the base is frozen, and tokens or resized pictures if it is fine-tuned.
+`learner.data.features` has the implementations.
 """
 
 from __future__ import annotations
@@ -22,10 +24,10 @@ class CellEncoding(Protocol):
 
     @property
     def width(self) -> int:
-        """How many inputs a text has."""
+        """The number of input values for one text."""
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
-        """For each text its inputs, a numpy array float32 [width]."""
+        """Yield the inputs for each text, a numpy array float32 [width]."""
 
 
 class Encoding(CellEncoding, Protocol):
@@ -33,8 +35,10 @@ class Encoding(CellEncoding, Protocol):
 
     @property
     def notes(self) -> Sequence[Message | str]:
-        """What the owner should know, once the inputs are made."""
+        """Remarks for the data's owner. They are complete once the inputs have been made."""
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        """Return the inputs of the pictures, and digests uint64 [n] of what they show. If the
-        digests are None, the pictures are identified by their inputs or their files."""
+        """Return the inputs of the pictures, and a hash of each picture's pixels, uint64 [n].
+        `look` says how pictures are decoded. If the hashes are None, the caller identifies the
+        pictures by their inputs or their files.
+        """

@@ -1,9 +1,13 @@
-"""Folders of images: a sub-folder per class, resized to one size.
+"""Reads a folder of images that has one sub-folder for each class, like torchvision's ImageFolder.
+
+The class folders can be directly in the folder, or in two *parts*, such as train/ and test/. The
+*preparation* is the versioned preprocessing: AS_STORED is version 1, and BY_RECORD is version 3. A
+*group* is the images of one patient. A *base* is a pretrained encoder.
 
 Rules kept here:
 - the class names may come from the job's author, and must not lead out of the folder;
 - `listing` says which files are used, and counts the others;
-- `gossipd.inputs.pictures` prepares each image.
+- `gossipd.inputs.pictures` decodes and resizes each image.
 """
 
 from __future__ import annotations
@@ -38,8 +42,9 @@ if TYPE_CHECKING:  # `gossipd data check` lists folders, and would wait seconds 
 
 TRAINING = ("train", "training")
 HELD_OUT = ("test", "val", "valid", "validation")
-MAX_NAMED = 20  # damaged files in a message
-# So many images from all over a folder tell whether it depends on the version of the preparation.
+MAX_NAMED = 20  # the most damaged files that a message names
+# This many images from all over a folder are tested to see whether the version of the preparation
+# changes them.
 SAMPLED = 500
 AS_STORED_COLOURS = Message(
     "some pictures are transparent, inverted or have a colour profile, which counts only with"
@@ -51,18 +56,20 @@ AS_STORED_COLOURS = Message(
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """Images in the class folders of `folder`. `ids`: of those that are DICOM files."""
+    """The images of one part."""
 
-    folder: Path
+    folder: Path  # the folder that has the class folders
     paths: Sequence[Path]
-    ids: Mapping[Path, Ids] = field(default_factory=dict)
+    ids: Mapping[Path, Ids] = field(default_factory=dict)  # the ids in the headers of DICOM files
 
     def below_classes(self) -> list[PurePath]:
-        """Each path below its class folder."""
+        """Return each image's path relative to its class folder."""
         return [PurePath(*path.parts[len(self.folder.parts) + 1 :]) for path in self.paths]
 
     def by_class(self) -> list[list[PurePath]]:
-        """For each class the paths below its folder, except of files that name their patient."""
+        """Return the relative paths for each class, without files whose DICOM header names the
+        patient.
+        """
         by_name: dict[str, list[PurePath]] = {}
         patients = telling([self.ids[p].patient if p in self.ids else "" for p in self.paths])
         for path, below, patient in zip(self.paths, self.below_classes(), patients, strict=True):
@@ -73,13 +80,12 @@ class Files:
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """What a folder holds. `parts`: the folder with the classes for training, and perhaps that with
-    the held-out ones. `images`: for each part those of each class."""
+    """The files that were found in a folder."""
 
-    parts: tuple[Path, ...]
-    images: tuple[dict[str, list[Path]], ...]
-    ids: Mapping[Path, Ids]
-    left_out: LeftOut
+    parts: tuple[Path, ...]  # the folder for training, and perhaps a second one for testing
+    images: tuple[dict[str, list[Path]], ...]  # for each part: the images by class name
+    ids: Mapping[Path, Ids]  # the ids in the headers of DICOM files
+    left_out: LeftOut  # the files that are not used, with the reasons
 
     def __iter__(self) -> Iterator[tuple[bool, str, list[Path]]]:
         """For each class folder: whether its images are held out, its name, and its images."""
@@ -109,28 +115,30 @@ class Contents:
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """Images and their classes; without test images some are held out."""
+    """The images and labels that were read. Without test images, the caller holds out some
+    images.
+    """
 
-    names: tuple[str, ...]
+    names: tuple[str, ...]  # the class names
     x: Inputs
     y: Tensor
     x_test: Inputs | None = None
     y_test: Tensor | None = None
-    depends_on_preparation: bool = False
-    files: tuple[Files, ...] = ()  # of the training images, and perhaps of the test images
-    notes: tuple[Message, ...] = ()  # on the files that are not used
-    changes_in_version_3: bool = False
+    depends_on_preparation: bool = False  # whether versions 1 and 2 give different pixels
+    files: tuple[Files, ...] = ()  # the training files, and perhaps the test files
+    notes: tuple[Message, ...] = ()  # about the files that are not used
+    changes_in_version_3: bool = False  # whether versions 2 and 3 give different pixels
 
 
 @dataclass(frozen=True, slots=True)
 class Look:
     """How a picture is prepared for the model. See `gossipd.inputs.pictures.pixels`."""
 
-    size: int
-    white: float = 0.0
+    size: int  # the width and height, in pixels
+    white: float = 0.0  # the pixel value that counts as white; 0 for the format's default
     colours: str = "rgb"
     preparation: int = UNNAMED
-    window: tuple[float, ...] = ()
+    window: tuple[float, ...] = ()  # (centre, width) of the range of values to show; () for none
 
     @classmethod
     def of(cls, data: Data) -> Look:
@@ -226,11 +234,12 @@ def read(
     decode: bool = True,
     renamed: Mapping[str, str] | None = None,
 ) -> Folder:
-    """A folder of images per class, or train/ and test/ (or val/) with such folders.
+    """Read a folder of class folders, or one with train/ and test/ (or val/) that have class
+    folders.
 
-    `names` are the job's classes; if empty, the names of the folders are the classes. Without
-    `decode`, no pixels are read, and x are readers. `renamed` has the class of each folder with
-    another name. Raises LearnerError (data).
+    `names` are the job's classes; if it is empty, the folders' names are the classes. If `decode`
+    is false, no pixels are read yet, and the inputs are readers. `renamed` maps a folder's name to
+    its class, where the two differ. Raises LearnerError (data).
     """
     _refuse_paths(names)
     version = look.preparation
@@ -241,8 +250,8 @@ def read(
     classes = names or _class_names(content)
     labelled = [_labelled(content, part, classes, version) for part in range(len(content.parts))]
     files, y = labelled[0]
-    some = files.paths[:: len(files.paths) // SAMPLED + 1] if decode else ()
-    changes = any(map(pictures.changes_in_version_3, some))
+    sampled_files = files.paths[:: len(files.paths) // SAMPLED + 1] if decode else ()
+    changes = any(map(pictures.changes_in_version_3, sampled_files))
     images = _images if decode else ImageFiles
     x, *x_test = (images(part.paths, look) for part, _ in labelled)
     notes = content.left_out.notes()
@@ -254,7 +263,7 @@ def read(
         y,
         x_test[0] if x_test else None,
         labelled[1][1] if x_test else None,
-        depends_on_preparation=any(map(pictures.depends_on_preparation, some)),
+        depends_on_preparation=any(map(pictures.depends_on_preparation, sampled_files)),
         files=tuple(part for part, _ in labelled),
         notes=tuple(notes),
         changes_in_version_3=changes,
@@ -350,7 +359,9 @@ def _class_names(content: Contents) -> tuple[str, ...]:
 
 
 def _refuse_paths(names: tuple[str, ...]) -> None:
-    """The class names come from the job's author and must not lead out of the data folder."""
+    """Raise LearnerError if a class name could lead out of the data folder. The names come from the
+    job's author, who is not trusted.
+    """
     invalid = [
         n for n in names if n in ("", ".", "..") or not n.isprintable() or {"/", "\\"} & set(n)
     ]

@@ -1,7 +1,11 @@
-"""Count the files of a folder of pictures that are not used, by the reason and the next step.
+"""Counts the files in a folder of pictures that are not used, and tells the owner why and what to
+do.
 
-Notes go into logs and reports. The name of a file may have a patient's id, so only `with_names`
-shows any, for the owner's terminal.
+`learner.data.disk.listing` adds each file with a *reason*, one of the messages below. Its *fate* is
+NOT_USED or IN_PART. A message's `page=` wording is for the browser page.
+
+The resulting notes go into logs and reports. A file's name may contain a patient's id, so only
+`with_names` and `reasons` show names, for the owner's terminal.
 """
 
 from __future__ import annotations
@@ -18,7 +22,7 @@ FOLDER = "folder"
 LINK = "link"
 NOT_USED = "not used"
 IN_PART = "read only in part"
-NAMED = 3  # so many paths are kept for each reason, as examples
+NAMED = 3  # the number of example paths that are kept for each reason
 
 HIDDEN = Message("hidden, or left by an operating system", "nothing to do")
 BESIDE_CLASSES = Message(
@@ -52,6 +56,7 @@ UNKNOWN = Message(
 )
 SCRIPT = "a training script (gossipd manual scripts)"
 USE_SCRIPT = Remedy(f"read them with {SCRIPT}", page="they need a training script")
+# Reasons for formats that only the owner's own training script can read, with their extensions.
 FOR_SCRIPTS = {
     Message(
         "volumes or whole slides",
@@ -67,6 +72,7 @@ FOR_SCRIPTS = {
         ".wav .flac .mp3 .ogg .opus .m4a .aac .aif .aiff .edf .hea"
     ),
 }
+# The reason for each group of file extensions.
 BY_SUFFIX = {
     Message("raw camera files", "export them as JPEG or TIFF"): (
         ".dng .cr2 .cr3 .crw .nef .nrw .arw .raf .orf .rw2 .pef .srw .3fr .iiq .raw"
@@ -108,14 +114,16 @@ class LeftOut:
         ]
 
     def with_names(self, folder: Path) -> list[Message]:
-        """The notes, each with its first paths below `folder`."""
+        """Return the notes, each with example paths relative to `folder`."""
         lines = []
         for note, (key, _) in zip(self.notes(), self._counts.most_common(), strict=True):
             lines.append(suffixed(note, f" ({self._names(key, folder)})"))
         return lines
 
     def reasons(self, folder: Path) -> Iterator[tuple[str, str, Message, int]]:
-        """What is left out, its fate, the reason with the first paths, and the count."""
+        """Yield for each reason: FILE, FOLDER or LINK; the fate; the reason with example paths; and
+        the count.
+        """
         for key, count in self._counts.most_common():
             what, fate, reason = key
             yield what, fate, suffixed(reason, f" ({self._names(key, folder)})"), count

@@ -1,9 +1,11 @@
-"""Run the reader of a binary format in a process of its own, whose memory is limited.
+"""Runs the reader of a binary file format in a child process whose memory is limited.
 
-A few kilobytes of such a file can ask for any amount of memory, and the libraries end their process
-if they get none, or if the file is damaged. Only a limit from outside holds for all of them.
+A few kilobytes of such a file, for example a workbook, can ask for any amount of memory. The
+libraries that read it abort their process if they get no memory, or if the file is damaged. Only a
+limit on the whole process works for all of them.
 
-The file is the process's standard input; its answer is msgpack. Nothing here needs numpy.
+The parent calls `answer_of`, and the child's module calls `serve`. The child gets the file as its
+standard input, and writes its answer as msgpack. Nothing here needs numpy.
 """
 
 from __future__ import annotations
@@ -30,16 +32,17 @@ from gossipd.system import machine, processes
 REFUSED = 3
 NO_MEMORY = 4
 
-NO_MEMORY_IN_RUST = b"memory allocation of"
+NO_MEMORY_IN_RUST = b"memory allocation of"  # what a Rust library prints when it runs out of memory
+# Environment variables for the child.
 SETTINGS = {"RUST_BACKTRACE": "0", "PYTHONIOENCODING": "utf-8:replace", "OPENBLAS_NUM_THREADS": "1"}
 
 
 class Refused(ValueError):
-    """The message says why, and what to do."""
+    """The reader has refused the file. The message says why, and what to do."""
 
 
 class ReaderFailed(Exception):
-    """The process has ended without an answer; the message is its last line."""
+    """The child has ended without an answer. The message is the last line of its standard error."""
 
 
 def answer_of(module: str, file: Path | bytes, allowed_bytes: int, *arguments: str) -> Any:
@@ -69,7 +72,8 @@ def serve(read: Callable[..., Any]) -> int:
     standard error. Returns the exit code."""
     allowed, *arguments = sys.argv[1:]
     file: IO[bytes] = sys.stdin.buffer
-    if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):  # Windows calls a pipe seekable
+    # Test for a regular file, because Windows reports pipes as seekable.
+    if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
         file = io.BytesIO(file.read())
     machine.limit_own_memory(int(allowed), exit_code=NO_MEMORY)
     try:
@@ -83,5 +87,5 @@ def serve(read: Callable[..., Any]) -> int:
 
 
 def in_one_line(reason: object) -> str:
-    """A library's error, for a message."""
+    """Shorten a library's error to one line, for a message."""
     return f"{' '.join(str(reason).split()):.200}"

@@ -1,11 +1,17 @@
-"""Find the pictures under a folder. Every file is used, or counted in `left_out`.
+"""Finds the pictures under a folder. Every file is either used, or counted with a reason in
+`left_out`.
+
+`learner.data.disk.folders` asks for the pictures of each class folder. The *preparation* is the
+versioned preprocessing of a job: AS_STORED is version 1, and BY_RECORD is version 3.
 
 Rules kept here:
-- which files are used is a part of the preparation, because it decides which are held out. Versions
-  1 and 2 go by the ending and follow no link to a folder; they get the counts all the same;
+- which files are used depends on the version, because it decides which files are held out, and that
+  must not change for an existing job. Versions 1 and 2 select by file extension, and follow no link
+  to a folder. The unused files are counted for them too;
 - version 3 follows links, but never to a folder that contains the data or the link. A picture that
-  several links lead to is used once, in its own place if that is among them;
-- only headers are read. A damaged picture stays in the list, so that reading it names it.
+  several links lead to is used once, at its real path if that is among them;
+- only headers are read. A damaged picture stays in the list, so that the error names it when it is
+  read.
 """
 
 from __future__ import annotations
@@ -27,30 +33,31 @@ from learner.data.disk.left_out import FILE, FOLDER, IN_PART, LINK, LeftOut
 # dot.
 SYSTEM_FOLDERS = ("__macosx", "@eadir", "$recycle.bin", "system volume information", "lost+found")
 SYSTEM_FILES = ("thumbs.db", "desktop.ini")
+# Formats that cannot have several pages, so they need not be opened here.
 ONE_PAGE = (".jpg", ".jpeg", ".jpe", ".jfif", ".bmp", ".ppm", ".pgm", ".pnm")
 NEWER_JOB = "submit the job with it"
 
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """`pictures`: those of each folder that was asked for, sorted. `ids`: of the DICOM files."""
+    """The result of `listed`."""
 
-    pictures: list[list[Path]]
+    pictures: list[list[Path]]  # the sorted pictures of each requested folder
+    # The ids in the headers of DICOM files.
     ids: dict[Path, dicom.Ids] = field(default_factory=dict)
     left_out: LeftOut = field(default_factory=LeftOut)
 
 
 @dataclass(frozen=True, slots=True)
 class _Entry:
-    """A file or folder. `real`: its path without links. `place`: the number of the folder that was
-    asked for, None beside them. With a `problem`, it was not entered or read."""
+    """A file, folder or link that the walk has found."""
 
     path: Path
-    real: str
-    place: int | None
-    what: str = FILE
+    real: str  # the path with all links resolved
+    place: int | None  # the index of the requested folder that it is in; None if it is in none
+    what: str = FILE  # FILE, FOLDER or LINK
     is_hidden: bool = False
-    problem: Message = NO_MESSAGE
+    problem: Message = NO_MESSAGE  # if set, why it was not entered or read
 
 
 def listed(
@@ -61,8 +68,11 @@ def listed(
     white: float = 0.0,
     advice: str = NEWER_JOB,
 ) -> Listing:
-    """The pictures in `folders`, which are `root` itself or lie below it. `white`: as for `pixels`.
-    `advice`: what to do about pictures that only a newer preparation reads."""
+    """List the pictures in each of `folders`, which are `root` itself or are below it.
+
+    `white` is the pixel value that counts as white, or 0 for the default. `advice` says what to do
+    about pictures that only a newer version of the preparation reads.
+    """
     is_old = preparation < BY_RECORD
     listing = Listing([_by_ending(folder, preparation) if is_old else [] for folder in folders])
     taken = {file for files in listing.pictures for file in files}
@@ -85,10 +95,11 @@ def listed(
             listing.pictures[entry.place].append(file)
     parents = {folder.parent for folder in folders} | {root}
     for entry in beside:
-        if entry.real not in used:  # through a link
+        if entry.real not in used:  # otherwise it is used through a link
             listing.left_out.add(entry.path, _why_beside(entry, parents))
     for files in listing.pictures:
-        files.sort(key=lambda file: file.parts)  # paths of Windows would ignore the case
+        # Compare the parts as strings, because Windows' paths ignore case.
+        files.sort(key=lambda file: file.parts)
     return listing
 
 
@@ -142,6 +153,7 @@ def _examined(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
 
 
 def _refusal(file: Path, white: float, form: str = "") -> Message:
+    """Return why a picture is refused, such as for having several pages, or NO_MESSAGE."""
     if not form and file.suffix.lower() in ONE_PAGE:
         return NO_MESSAGE
     try:
@@ -171,6 +183,7 @@ def _too_new(file: Path, advice: str) -> Message:
 
 
 def _why_beside(entry: _Entry, parents: set[Path]) -> Message:
+    """Return why a file outside the class folders, or a hidden file, is not used."""
     if entry.is_hidden:
         return reasons.HIDDEN
     if not is_picture(entry.path):
@@ -185,13 +198,14 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
     top = os.path.realpath(root)
     waiting = [_Entry(root, top, places.get(root), FOLDER)]
     links: deque[_Entry] = deque()
-    known: dict[str, int] = {}  # the place of each real path
+    # For each real path: the index of the folder in which it was first found.
+    known: dict[str, int] = {}
     while waiting or links:
         entry = waiting.pop() if waiting else _followed(links.popleft(), top)
         if entry.place is not None and not entry.is_hidden and not entry.problem:
             if (first := known.get(entry.real)) is not None:
-                twice = reasons.TWICE if first == entry.place else reasons.OTHER_CLASS
-                yield _Entry(entry.path, entry.real, entry.place, LINK, problem=twice)
+                duplicate_reason = reasons.TWICE if first == entry.place else reasons.OTHER_CLASS
+                yield _Entry(entry.path, entry.real, entry.place, LINK, problem=duplicate_reason)
                 continue
             known[entry.real] = entry.place
         if entry.what == FILE or entry.problem:
@@ -242,7 +256,9 @@ def _is_link(entry: os.DirEntry[str]) -> bool:
 
 
 def _followed(link: _Entry, top: str) -> _Entry:
-    """What a link leads to. `top`: the real path of all the data."""
+    """Resolve a link to an entry for its target. `top` is the real path of the whole data
+    folder.
+    """
     real = os.path.realpath(link.real)
     if os.path.isfile(real):
         return _Entry(link.path, real, link.place)

@@ -1,7 +1,8 @@
-"""Recognise the masks of a segmentation, which a classifier would take for pictures of a class.
+"""Detects segmentation masks in a folder of pictures, which would wrongly be trained on as a class.
 
-A name alone does not tell: "mask" and "no mask" may be classes of photos. So the files must also
-be flat areas of a few colours, unlike the other pictures.
+A name alone is not enough: "mask" and "no mask" may be real classes of photos. So a file counts as
+a mask only if its path suggests that, and if it is *flat*: it has areas of only a few colours,
+unlike the other pictures.
 """
 
 from __future__ import annotations
@@ -22,35 +23,41 @@ MASKS = Message(
     f"masks of a segmentation, which needs {SCRIPT}",
     page="masks of a segmentation, which needs a training script",
 )
+# Words in a path that suggest a mask.
 NAME = re.compile(
     r"(?<![a-z])(mask(e|en)?|seg|segmentation(class)?|label|anno?|annotation|gt|gtfine|manual"
     r"|ground.?truth|trimap|contour)s?(tr|ts)?(?![a-z])",
     re.IGNORECASE,
 )
+# Names of folders that hold the original pictures beside such masks.
 ORIGINALS = re.compile(r"(jpeg|train.?)?(image|img|picture|photo|scan)s?(tr)?", re.IGNORECASE)
-SAMPLED = 9
-# In a mask, so few greys cover this share of the pixels; JPEG blurs the rest. Both are guesses.
+SAMPLED = 9  # the number of pictures that are tested
+# In a mask, GREYS grey levels cover the fraction COVERED of the pixels; JPEG blurs the rest. Both
+# are guesses.
 GREYS = 16
 COVERED = 0.95
 
 
 def in_folder(root: Path, files: Sequence[Path], classes: Collection[str] = ()) -> Message:
-    """Why the pictures below `root` cannot be classified, if so. The names of `classes` that a
-    person has confirmed are not doubted."""
-    named = list[Path]()
+    """Return a message if some pictures below `root` seem to be masks, else NO_MESSAGE. Folder
+    names in `classes` were confirmed by a person, and raise no suspicion.
+    """
+    suspected = list[Path]()
     others = list[Path]()
     folders = set[str]()
     for file in files:
         parts = [part for part in file.parts[len(root.parts) :] if part not in classes]
         is_named = NAME.search("/".join(parts)) is not None
-        (named if is_named else others).append(file)
+        (suspected if is_named else others).append(file)
         folders.update(() if is_named else parts[:-1])
-    if not named or not others:
+    if not suspected or not others:
         return NO_MESSAGE
-    is_pair = any(map(ORIGINALS.fullmatch, folders)) and NAME.fullmatch(named[0].parent.name)
-    if not are_flat(named) or (are_flat(others) and not is_pair):
+    has_images_and_masks_folders = any(map(ORIGINALS.fullmatch, folders)) and NAME.fullmatch(
+        suspected[0].parent.name
+    )
+    if not are_flat(suspected) or (are_flat(others) and not has_images_and_masks_folders):
         return NO_MESSAGE
-    finding = suffixed(MASKS.prefixed(f"{len(named):,} of the pictures seem to be "), ".")
+    finding = suffixed(MASKS.prefixed(f"{len(suspected):,} of the pictures seem to be "), ".")
     return finding.with_remedies(
         "To classify the others, move the masks out of this folder",
         Remedy(
@@ -66,7 +73,8 @@ def are_flat(files: Sequence[Path]) -> bool:
     some = files[:: len(files) // SAMPLED + 1]
     flat = 0
     for file in some:
-        with contextlib.suppress(PictureDamaged):  # named when it is read for the model
+        # A damaged file is reported later, when it is read.
+        with contextlib.suppress(PictureDamaged):
             counts = numpy.sort(seen(file).convert("L").histogram())
             if counts[-GREYS:].sum() >= COVERED * counts.sum():
                 flat += 1

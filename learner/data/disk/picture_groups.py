@@ -1,5 +1,10 @@
-"""Recognise pictures that belong together, by their sub-folders, the names of their files, or the
-patient in a DICOM header. No id appears in a note."""
+"""Finds the pictures that belong to the same patient, so that they are not split between training
+and evaluation.
+
+Such pictures form a *group*. A group's id comes from a DICOM header, or from the path by a pattern
+in `data.groups`, such as "{group}/*" (`learner.job.name_patterns`). This module can also guess such
+a pattern. No id appears in a note for the owner.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,7 @@ PATTERNS = (
     *(f"{GROUP}{mark}*" for mark in SEPARATORS),
     *(f"*{mark}{GROUP}{mark}*" for mark in SEPARATORS),
 )
-TRIED = 5000  # pictures on which a pattern is tried first: a folder may have millions
+TRIED = 5000  # a pattern is first tried on this many pictures, as a folder may have millions
 MIN_IDS = 10  # fewer different ids probably name sources or kinds of pictures, not patients
 MOSTLY = 0.9  # this share of the pictures must have an id
 REPEATED = 0.9  # the number of ids may be at most this share of the number of pictures
@@ -32,11 +37,11 @@ NO_ID = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """A value for `data.groups`, which finds `ids` groups of `pictures`."""
+    """A guessed value for `data.groups`."""
 
     pattern: str
-    ids: int
-    pictures: int
+    ids: int  # the number of groups that the pattern finds
+    pictures: int  # the number of pictures in these groups
 
     @property
     def setting(self) -> str:
@@ -72,26 +77,29 @@ def proposal(classes: Sequence[Sequence[PurePath]]) -> Proposal | None:
 
 @dataclass(frozen=True, slots=True)
 class Groups:
-    """`ids`: for each picture, '' if it has none. `named_by`: '' if nothing names groups."""
+    """The group of each picture."""
 
-    ids: list[str] = field(repr=False)
-    named_by: str = ""
+    ids: list[str] = field(repr=False)  # '' for a picture without an id
+    named_by: str = ""  # the setting or DICOM tag that gave the ids; '' if there is none
     notes: tuple[Message, ...] = ()
 
 
 def groups_of(
     paths: Sequence[PurePath], headers: Sequence[Ids | None], patterns: Sequence[str]
 ) -> Groups:
-    """The groups of pictures with these paths below their class folders. A DICOM file goes by its
-    patient, else by the `patterns` of `data.groups`, else by its examination. If no patient has two
-    files, the ids may be random, and the patterns go first."""
-    named = ids_in(paths, patterns) if patterns else [""] * len(paths)
+    """Find the group of each picture, from its path below the class folder and its DICOM header.
+
+    The id is the PatientID; if there is none, the match of the `patterns`; and if there is none
+    either, the id of the examination. If no PatientID occurs twice, these ids may be random, and
+    the patterns are preferred.
+    """
+    pattern_ids = ids_in(paths, patterns) if patterns else [""] * len(paths)
     patients = telling([header.patient if header else "" for header in headers])
-    studies = telling([header.study if header else "" for header in headers])
+    examinations = telling([header.study if header else "" for header in headers])
     is_repeated = len(set(patients) - {""}) < sum(map(bool, patients))
-    first, second = (patients, named) if is_repeated else (named, patients)
-    ids = [a or b or c for a, b, c in zip(first, second, studies, strict=True)]
-    known = zip(headers, patients, named, strict=True)
+    first, second = (patients, pattern_ids) if is_repeated else (pattern_ids, patients)
+    ids = [a or b or c for a, b, c in zip(first, second, examinations, strict=True)]
+    known = zip(headers, patients, pattern_ids, strict=True)
     notes = []
     if unknown := sum(
         header is not None and not (patient or name) for header, patient, name in known
@@ -117,7 +125,7 @@ def groups_of(
                 " rename them",
             )
         )
-    by_header = "PatientID" if any(patients) else "StudyInstanceUID" if any(studies) else ""
+    by_header = "PatientID" if any(patients) else "StudyInstanceUID" if any(examinations) else ""
     return Groups(ids, "data.groups" if patterns else by_header, tuple(notes))
 
 

@@ -1,11 +1,14 @@
-"""Read a torch Dataset in processes of its own, so that slow transforms do not delay training.
+"""Reads the owner's torch Dataset in worker processes, so that slow transforms do not delay
+training.
 
-Each process makes its own copy of the data set with the factory. What is read is the same as
-without these processes. They end with the learner.
+The owner names a *factory*, a function that returns the Dataset, as `package.module:name`. Each
+worker calls the factory to make its own copy. The samples are the same as without workers. The
+workers end with the *learner*, the process that trains.
 
-A confined learner has no semaphores and no named shared memory, because /dev/shm holds those of
-other programs too. The pools and queues of `multiprocessing` need them, so each process has a pipe.
-A request is a line of JSON. So is an answer, and the raw samples follow it.
+A sandboxed learner has no semaphores and no named shared memory, because /dev/shm also holds those
+of other programs. The pools and queues of `multiprocessing` need both, so this module gives each
+worker a plain pipe instead. A request is a line of JSON. An answer is a line of JSON, followed by
+the raw samples.
 """
 
 from __future__ import annotations
@@ -52,11 +55,13 @@ class InProcesses:
         shape: tuple[int, ...],
         preparation: int = UNNAMED,
     ) -> None:
-        """Data set `number` of those that the factory returns (0 if it is one)."""
+        """`reference` and `options` name the factory and its arguments. `number` selects one of the
+        Datasets that the factory returns; it is 0 if there is only one.
+        """
         self.shape = shape
         self._reference = reference
         self._arguments = reference, options, number, seed, preparation
-        # The pipes of idle processes. None stands for one that starts when it is needed.
+        # The pipes of the idle workers. None stands for a worker that is started when it is needed.
         self._idle = queue.LifoQueue[IO[bytes] | None](workers)
         for _ in range(workers):
             self._idle.put(None)
@@ -80,7 +85,8 @@ class InProcesses:
                 ),
             ) from error
         except BaseException:
-            self._idle.put(None)  # its answer would be taken for the next one
+            # Drop this worker: its pending answer would be taken for the next one.
+            self._idle.put(None)
             raise
         self._idle.put(pipe)
         if "error" in answer:
@@ -88,12 +94,13 @@ class InProcesses:
         return torch.from_numpy(numpy.frombuffer(values, answer["type"]).reshape(answer["shape"]))
 
     def _start(self) -> IO[bytes]:
-        # A new process instead of a copy of this one, which would keep the daemon's socket open.
+        # Spawn a new process, because a fork would keep the daemon's socket open.
         own_end, child_end = private_pair()
         with own_end, child_end:
             get_context("spawn").Process(target=_serve, args=(child_end, *self._arguments)).start()
             pipe = cast("IO[bytes]", own_end.makefile("rwb"))
-        # It ends when its pipe closes: with this reader, or before Python waits for it at exit.
+        # The worker ends when its pipe closes. That happens when this reader is deleted, or at
+        # exit, before Python waits for its children.
         util.Finalize(self, _close, (pipe,), exitpriority=0)
         return pipe
 
@@ -129,7 +136,9 @@ def call_factory(reference: str, options: dict[str, Any]) -> Any:
 
 @functools.cache
 def _adapt_data_loaders() -> None:
-    """Without semaphores, let a DataLoader of the owner's code read in the process that uses it."""
+    """If this process cannot create semaphores, patch torch's DataLoader to read without workers.
+    The owner's code may use a DataLoader, which would fail otherwise.
+    """
     with suppress(OSError):
         # "fork" starts no further process to track the lock, but Windows lacks it.
         get_context("fork" if "fork" in get_all_start_methods() else "spawn").Lock()

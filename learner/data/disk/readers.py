@@ -1,11 +1,13 @@
-"""Samples that stay on disk and are read when they are needed.
+"""Defines `Reader`, the interface for samples that stay on disk and are read when they are needed.
+
+There are readers for a memory-mapped array and for a torch Dataset. The *preparation* is the
+versioned preprocessing of the inputs. `read_ahead` reads the next batches in the background.
 
 Rules kept here:
-- data sets of up to IN_MEMORY_BYTES are tensors, which is faster; larger ones have a `Reader`;
+- data sets of up to IN_MEMORY_BYTES are tensors, which is faster; larger data sets have a `Reader`;
 - what a reader returns depends only on the samples and the epoch, so that training is deterministic
-  and can continue from a checkpoint. In a private job, secrets replace the epoch (`Epoch`).
-
-`read_ahead` reads the next batches in the background.
+  and can continue from a checkpoint. With differential privacy, secret random numbers replace the
+  epoch (`Epoch`).
 """
 
 from __future__ import annotations
@@ -26,8 +28,8 @@ from learner import seeds
 from learner.data.disk import arrays
 from learner.errors import LearnerError
 
-IN_MEMORY_BYTES = 1 << 30  # as float32
-SAMPLED = 100
+IN_MEMORY_BYTES = 1 << 30  # measured as float32
+SAMPLED = 100  # the number of images from which a mapped array's pixel range is guessed
 
 Epoch = int | Sequence[int]
 """What decides the random changes of samples: the epoch's number, from 1 (0 is for evaluation), or
@@ -51,10 +53,12 @@ Inputs = Tensor | Reader
 
 
 def sample_seeds(seed: int, purpose: str, chosen: Tensor, epoch: Epoch) -> list[int]:
-    """The seed for the random changes of each chosen sample.
+    """Return the seed for the random augmentation of each chosen sample.
 
-    A sample's secret decides alone. With the job's seed and the sample's index, one record more
-    would change all records after it in a way that others can compute, and ε would not hold."""
+    If `epoch` has secrets, each seed depends only on its sample's secret. If it depended on the
+    job's seed and the sample's index, adding one record would change all later records in a way
+    that others can compute, and the privacy guarantee would not hold.
+    """
     if not isinstance(epoch, int):
         return [seeds.integer(secret, seeds.SHARED, purpose) for secret in epoch]
     purposes = (f"{purpose} {index} in epoch {epoch}" for index in chosen.tolist())
@@ -143,8 +147,9 @@ class FromDataset:
         return arrays.inputs(stored, self._source, preparation=self._preparation)
 
     def read_unchanged(self, chosen: Tensor) -> Tensor:
-        """The samples as stored, with the same random numbers for each: so a sample is the same
-        wherever it stands, and in every job."""
+        """Return the samples as stored, with the same random seed for each. So a sample gives the
+        same values at any position and in every job, and can be hashed.
+        """
         return torch.stack([self._x(index, 0) for index in chosen.tolist()]).float()
 
     def targets(self) -> Any:
@@ -187,6 +192,9 @@ class FromDataset:
 
 @contextmanager
 def _seeded(seed: int) -> Iterator[None]:
+    """Seed the global generators of torch, numpy and Python for a block, and restore them
+    afterwards.
+    """
     of_python = random.getstate()
     of_numpy = numpy.random.get_state()
     with torch.random.fork_rng(devices=[]):

@@ -1,4 +1,6 @@
-"""Open zip archives, which .npz files and most workbooks are, within limits. No numpy."""
+"""Opens a zip archive safely, so that a hostile file cannot exhaust the memory. .npz files and most
+workbooks are zip archives. No numpy.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,9 @@ class ZipRefused(ValueError):
 
 
 class _ShortReads:
-    """A file that refuses long reads while `is_listing`: zipfile reads the list in one piece."""
+    """Wraps a file, and refuses long reads while `is_listing` is true. zipfile reads an archive's
+    directory with one call, so this limits the size of that directory.
+    """
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file

@@ -1,4 +1,10 @@
-"""Choose the `Encoding` for a job's pretrained base, and check that the base suits the data."""
+"""Chooses how a job's *base*, a pretrained encoder, turns the data into model inputs, and checks
+that the base suits the data.
+
+The result is an `Encoding`. If the base stays frozen, it is `Frozen`, which computes the base's
+features once and caches them. If the base is fine-tuned, it is `Prepared`, which only tokenizes
+texts or resizes pictures. A base is *pinned* when the job has the hashes of its files.
+"""
 
 from __future__ import annotations
 
@@ -36,8 +42,8 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding:
     data = job.data
     check_kind(base, job, source)
     if model.tunes_base:
-        shared = encoder_of(base, setting.bases_dir)
-        return Prepared(shared.prepared_by(data.preparation), setting.report)
+        shared_encoder = encoder_of(base, setting.bases_dir)
+        return Prepared(shared_encoder.prepared_by(data.preparation), setting.report)
     is_peer_folder = bool(setting.bases_dir) and os.path.isdir(setting.bases_dir)
     bases_dir = Path(setting.bases_dir) if is_peer_folder else storage.user_bases_dir()
     folder = feature_folders.folder_for(
@@ -52,10 +58,14 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding:
         return encoder.prepared_by(data.preparation)
 
     path = os.path.abspath(os.path.expanduser(source.partition(":")[2]))
-    records = json.dumps([path, data.image_white, base_columns(data.columns), *data.image_window])
+    # This text identifies the data source in the cache.
+    source_key = json.dumps(
+        [path, data.image_white, base_columns(data.columns), *data.image_window]
+    )
+    # With differential privacy, a text's features must not depend on the other texts of its batch.
     singly = job.privacy.active and base.kind != PICTURES
     is_whole = data.preparation >= WHOLE
-    return Frozen(base, load, folder, records, setting.report, singly=singly, is_whole=is_whole)
+    return Frozen(base, load, folder, source_key, setting.report, singly=singly, is_whole=is_whole)
 
 
 def check_kind(base: Base, job: Job, source: str) -> None:

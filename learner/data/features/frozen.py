@@ -1,17 +1,17 @@
-"""Compute the features that a frozen base gives pictures or texts. They are the inputs of the head,
-the small model that is trained.
+"""Computes and caches the features that a frozen pretrained encoder (the *base*) gives for pictures
+or texts. The features are the inputs of the *head*, the small model that is trained.
 
-Three digests describe a record:
-- its *key* is a digest of its content, under which its features are stored;
+Three hashes describe a record:
+- its *key* is a hash of its content, under which its features are cached;
 - its *stamp* is quick to compute, and changes whenever the content may have changed;
-- a picture's *mark* is a digest of its pixels, which decides whether it is held out.
+- a picture's *mark* is a hash of its pixels, which decides whether it is held out.
 
 Rules kept here:
-- the base is loaded only if a record is new, and is gone afterwards;
-- a picture is known by the SHA-256 of its file. That is read again only if the file's path, size or
-  times have changed;
+- the base is loaded only if a record is new, and is freed afterwards;
+- a picture's key is the SHA-256 of its file. The file is read again only if its path, size or times
+  have changed;
 - each of PyTorch's threads decodes one picture at a time;
-- a picture's mark, and so the split, does not depend on the base.
+- a picture's mark does not depend on the base, so neither does the held-out split.
 """
 
 from __future__ import annotations
@@ -49,18 +49,19 @@ if TYPE_CHECKING:
 
 # Raise the number when `seen`, `Encoder` or the constants below give other bytes for a record.
 FILE = "features-1.db"
-# Prefixes of the keys of features that are computed in another way. No UTF-8 text has these bytes.
+# Prefixes for the keys of features that are computed in another way: each text by itself, from the
+# whole record, or from a picture that was decoded at a reduced size. No UTF-8 text has these bytes.
 SINGLY = b"\xff"
 OF_WHOLE = b"\xfe"
 OF_REDUCED = b"\xfd"
-# So much is encoded between two reports of progress. The work can pause only at a report.
+# The amount that is encoded between two reports of progress. The work can pause only at a report.
 PICTURES_AT_ONCE = 8
 CHARACTERS_AT_ONCE = 8192
-# A value is the features and, for a picture, a digest of its pixels at this size: copies with other
-# metadata must be on the same side of the split.
+# A cached value is the features, followed by the mark. The mark is computed at MARK_SIZE, so that
+# copies of a picture with other metadata get the same mark, and are held out together.
 MARK_BYTES = 8
 MARK_SIZE = (64, 64)
-SETTLED_S = 2.0  # some file systems give the same times to a file that changes again so soon
+SETTLED_S = 2.0  # a file that changed this recently may change again without getting new times
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,18 +90,22 @@ class Frozen:
         singly: bool = False,
         is_whole: bool = False,
     ) -> None:
-        """`folder` keeps the features. `source` is the same whenever the same records are read.
-        `singly`: each text is encoded without the others. In a batch, the longest text decides the
-        padding of all, and that changes the features of some bases, such as ConvBERT. `is_whole`:
-        the encoder reads whole records."""
+        """`folder` holds the cache. `source` is a text that is the same whenever the same records
+        are read. `load` loads the base, and `report` is called with the progress.
+
+        If `singly` is true, each text is encoded by itself. In a batch, the longest text decides
+        the padding of all texts, and that changes the features of some bases, such as ConvBERT.
+        `is_whole` is true if the job's version of the preprocessing lets the encoder read whole
+        records.
+        """
         self._singly = singly
-        self._apart = SINGLY if singly else b""
+        self._key_prefix = SINGLY if singly else b""
         if is_whole:
-            self._apart += OF_WHOLE
+            self._key_prefix += OF_WHOLE
         self._base = base
         self._load = load
         self._folder = folder
-        self._source = _digest(self._apart + source.encode(errors="replace"))[:8]
+        self._source = _digest(self._key_prefix + source.encode(errors="replace"))[:8]
         self._report = report
         self.width = base.width
         self.notes: list[Message | str] = []
@@ -113,7 +118,7 @@ class Frozen:
             return reduced + _stamp(files[index], look)
 
         def key(index: int) -> bytes:
-            return self._apart + reduced + _key(files[index], look)
+            return self._key_prefix + reduced + _key(files[index], look)
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
             marks: dict[int, bytes] = {}
@@ -139,7 +144,7 @@ class Frozen:
         cuts: list[Cut] = []
 
         def key(index: int) -> bytes:
-            return _digest(self._apart + texts[index].encode(errors="surrogatepass"))
+            return _digest(self._key_prefix + texts[index].encode(errors="surrogatepass"))
 
         def batches(indices: list[int]) -> Iterator[list[int]]:
             ends = itertools.accumulate(len(texts[index]) + 16 for index in indices)
@@ -181,6 +186,7 @@ class Frozen:
             marks[index] = int.from_bytes(value[-MARK_BYTES:])
 
         file = self._folder / FILE
+        # A damaged cache is deleted, so try a second time.
         for is_last in (False, True):
             try:
                 with contextlib.closing(Store(file, self._source)) as store:
@@ -211,7 +217,9 @@ class Frozen:
         load: Callable[[], Encoder],
         costs: Any,
     ) -> None:
-        """Take the stored values, then compute and store the others. Raises Damaged."""
+        """Call `put` with every record's value: first the cached values, and then the others, which
+        are computed and cached. Raises Damaged.
+        """
         store.begin()
         new = []
         for index in range(kind.count):
@@ -220,12 +228,12 @@ class Frozen:
             else:
                 put(index, value)
         done = kind.count - len(new)
-        left = int(costs[new].sum())
-        worked = 0
+        cost_left = int(costs[new].sum())
+        cost_done = 0
         worked_s = 0.0
         for batch in kind.batches(new):
             store.write_if_due()
-            self._report(done, kind.count, left * worked_s / worked if worked else None)
+            self._report(done, kind.count, cost_left * worked_s / cost_done if cost_done else None)
             began = time.monotonic()
             cost = int(costs[batch].sum())
             known = {index: (kind.stamp(index), kind.key(index)) for index in batch}
@@ -237,23 +245,26 @@ class Frozen:
                     put(index, value)
                     store.use(stamp, key)
             if unknown:
-                asked = time.monotonic()
+                load_began = time.monotonic()
                 encoder = load()
-                began += time.monotonic() - asked
+                # Do not count the loading of the base in the estimate of the remaining time.
+                began += time.monotonic() - load_began
                 for index, value in kind.values(encoder, unknown).items():
                     put(index, value)
                     stamp, key = known[index]
-                    if kind.stamp(index) == stamp or kind.key(index) == key:  # it has not changed
+                    # Cache it only if the file has not changed meanwhile.
+                    if kind.stamp(index) == stamp or kind.key(index) == key:
                         store.use(stamp, key, value)
             done += len(batch)
-            left -= cost
-            worked += cost
+            cost_left -= cost
+            cost_done += cost
             worked_s += time.monotonic() - began
         store.finish()
         if new:
             self._report(kind.count, kind.count, 0.0)
 
     def _checked(self, features: torch.Tensor) -> list[bytes]:
+        """Check the features' width and that they are finite, and return each row as bytes."""
         name = self._base.name
         if features.shape[1] != self.width:
             gives = f"{name} gives {features.shape[1]} features"
@@ -271,7 +282,9 @@ class Frozen:
 
 
 class Unseen:
-    """An `Encoding` without a base: it splits pictures as `Frozen` does, and computes nothing."""
+    """An `Encoding` that runs no base. It gives pictures the same marks as `Frozen`, and so the
+    same split, but all features are 0.
+    """
 
     width = 1
     notes = ()

@@ -1,7 +1,10 @@
-"""The inputs of a network that fine-tunes its base: pictures and tokens as the base reads them.
+"""Makes the inputs for a network that fine-tunes a pretrained encoder (the *base*): resized
+pictures, or the tokens of texts.
 
-Pictures stay on disk, and are prepared again in each epoch: at a base's size they are too large to
-keep. They are known by the same marks as with a frozen base, so the held-out ones are the same.
+Pictures stay on disk, and are decoded again in each epoch, because at the base's size they are too
+large to keep in memory. Each picture also gets a *mark*, a hash of its pixels that decides whether
+it is held out. The marks are the same as with a frozen base (`frozen`), so the same pictures are
+held out.
 """
 
 from __future__ import annotations
@@ -27,7 +30,9 @@ TEXTS_AT_ONCE = 1024
 
 
 class Prepared:
-    """An `Encoding` that does not run the base."""
+    """An `Encoding` that prepares the base's inputs, and does not run the base. `report` is called
+    with the progress.
+    """
 
     width = tuned.TOKENS
 
@@ -37,6 +42,7 @@ class Prepared:
         self.notes: list[str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
+        """Return a reader of the prepared pictures, and their marks, uint64 [n]."""
         marks = numpy.zeros(len(files), numpy.uint64)
         damaged = []
         began = time.monotonic()
@@ -55,6 +61,9 @@ class Prepared:
         return PreparedPictures(self._encoder, files, look), marks
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
+        """Yield the tokens of each text. If texts are too long and are cut, add a note for the
+        owner.
+        """
         if (cut := self._encoder.cut(texts, length=self.width)).texts:
             self.notes.append(str(cut))
         for start in range(0, len(texts), TEXTS_AT_ONCE):

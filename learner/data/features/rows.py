@@ -1,4 +1,6 @@
-"""The features of all records of a data set: in memory, or in a temporary file if they are many."""
+"""Holds the features that a pretrained encoder has computed for all records of a data set. Small
+data sets are in memory; large data sets are in a temporary file.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,9 @@ class Rows:
     thread_safe = True
 
     def __init__(self, count: int, width: int, folder: Path) -> None:
-        """Raises LearnerError (disk)."""
+        """Make room for `count` rows of `width` features. A temporary file goes into `folder`, if
+        that is writable. Raises LearnerError (disk).
+        """
         self.shape: tuple[int, ...] = (count, width)
         self._row_bytes = 4 * width
         self._folder = folder
@@ -46,7 +50,7 @@ class Rows:
 
     @property
     def inputs(self) -> Tensor | Rows:
-        """All rows, as a data set has them."""
+        """The inputs for a `Dataset`: a tensor if the rows are in memory, else this reader."""
         return self if self._memory is None else torch.from_numpy(self._memory)
 
     def put(self, index: int, row: bytes) -> None:

@@ -1,4 +1,6 @@
-"""What the caller decides when a pretrained base makes features: folder, device and progress."""
+"""The caller's settings for running a *base*, the pretrained encoder that computes a job's
+features: its folder, its device, and how progress is reported.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +9,17 @@ from dataclasses import dataclass
 
 import torch
 
-Report = Callable[[int, int, float | None], None]  # records done, of how many, and seconds left
+# Arguments: records done, total records, and estimated seconds left.
+Report = Callable[[int, int, float | None], None]
 
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """Where and how a base runs. `bases_dir`: a peer's folder of bases, beside which features are
-    kept; '' for this user's. `device` is asked only if the base has to run."""
+    """Where and how a base runs."""
 
+    # The folder of pretrained models, next to which the features are cached; '' for the current
+    # user's folder.
     bases_dir: str = ""
+    # Returns the device. It is called only if the base has to run.
     device: Callable[[], torch.device] = lambda: torch.device("cpu")
     report: Report = lambda done, total, left_s: None

@@ -1,13 +1,17 @@
-"""The features of one base on disk: an SQLite file, which several processes may use at once.
+"""A cache on disk for the features that one pretrained encoder has computed. It is an SQLite file,
+which several processes may use at once. `learner.data.features.frozen` uses it.
+
+A *value* is one record's features. Its *key* is a hash of the record's content. A *stamp* is a hash
+that is quick to compute; for a file, it covers the path, size and times. A *source* is one data
+set.
 
 Rules kept here:
-- a value's key is a digest of its record's content, and a checksum covers both. A value that fails
-  it is missing. A file that SQLite cannot read raises `Damaged`;
-- each data source lists the values that it uses, by stamps that are quick to compute (of a file:
-  its path, size and times). What no source lists is deleted, and so are sources that nobody has
-  read for UNUSED_S;
-- a killed process loses the values of at most WRITE_EVERY_S;
-- a file that cannot be written (a full disk) stops nothing: `problem` says why.
+- a checksum covers each key and value. A value with a wrong checksum counts as missing. A file that
+  SQLite cannot read raises `Damaged`;
+- each source lists the values that it uses, by their stamps. Values that no source lists are
+  deleted, and so are sources that have not been read for UNUSED_S;
+- a killed process loses only the values of the last WRITE_EVERY_S;
+- if the file cannot be written, as on a full disk, the work goes on, and `problem` says why.
 """
 
 from __future__ import annotations
@@ -27,6 +31,7 @@ from learner.job.bases.feature_folders import UNUSED_S
 WRITE_EVERY_S = 2.0
 MAX_WAITING = 2048  # values that are not written yet
 LOCKED_S = 30.0  # how long another process may take to write
+# SQLite's error codes that do not mean a damaged file.
 NOT_DAMAGED = (
     *(sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_BUSY),
     *(sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM),
@@ -50,16 +55,19 @@ class Damaged(Exception):
 
 
 class Store:
-    """The database as one data source uses it while it is read once. `damaged` collects the keys of
-    values that failed their checksum."""
+    """The cache as one source uses it during one reading of its records. `damaged` collects the
+    keys of values with a wrong checksum.
+    """
 
     def __init__(self, file: Path, source: bytes) -> None:
         self._file = file
         self._source = source
         self._db: sqlite3.Connection | None = None
-        self._listed: dict[bytes, bytes] = {}  # stamps of the source that have not occurred yet
-        self._values: dict[bytes, bytes] = {}  # to be written, by key
-        self._uses: dict[bytes, bytes] = {}  # the same, by stamp
+        # The source's stamps from its last reading that have not been seen again yet, with their
+        # keys.
+        self._listed: dict[bytes, bytes] = {}
+        self._values: dict[bytes, bytes] = {}  # values that are not written yet, by key
+        self._uses: dict[bytes, bytes] = {}  # keys that are not written yet, by stamp
         self._written_at = time.monotonic()
         self.damaged = set[bytes]()
         self.problem = ""
@@ -79,7 +87,9 @@ class Store:
         self._listed = dict(self._rows("SELECT stamp, key FROM uses WHERE source=?", self._source))
 
     def by_stamp(self, stamp: bytes) -> bytes | None:
-        """Return the value that this stamp had the last time, and keep it in use."""
+        """Return the value that this stamp had in the last reading, or None. The value stays in
+        use.
+        """
         key = self._listed.get(stamp)
         if (value := self.get(key) if isinstance(key, bytes) else None) is not None:
             del self._listed[stamp]
@@ -140,7 +150,9 @@ class Store:
 
     def _opened(self) -> sqlite3.Connection:
         if self._db is None:
-            if not self._file.exists():  # closing a descriptor would end this process's locks
+            # Open it only if it is new: closing any descriptor of a file releases this process's
+            # locks on it.
+            if not self._file.exists():
                 os.close(open_private(self._file, os.O_RDWR | os.O_CREAT))
             db = sqlite3.connect(self._file, timeout=LOCKED_S)
             try:
@@ -155,6 +167,9 @@ class Store:
 
     @contextmanager
     def _guarded(self) -> Iterator[None]:
+        """Record harmless errors in `problem`. If the database is damaged, delete it and raise
+        Damaged.
+        """
         try:
             yield
         except OSError as error:

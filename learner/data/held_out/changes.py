@@ -1,5 +1,7 @@
 """Keeps training records out of the evaluation when an owner's data change during a run.
 
+A record's *split* is training or held out. *Figures* are metrics.
+
 A run splits its records into *training* and *held-out* ones, and stores that in its `History`.
 The owner may then add, delete or correct records. This module finds the old records in the new
 data, and splits the others. Its terms (see `records`):

@@ -1,7 +1,8 @@
 """Splits the held-out records into a validation half and a test half.
 
-Models are *chosen* on the first half, and their figures are reported on the second. A record's half
-depends only on its group, so it stays the same when the data grow or are sorted anew.
+The best model is *chosen* on the first half, and its metrics are reported on the second half, so
+that the choice does not bias them. A *group* is the records of one person. A record's half depends
+only on a hash of its group, so it stays the same when the data grow or are reordered.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ from torch import Tensor
 from gossipd.tasks import Task
 from learner.data.held_out import digests
 
-# The minimum for each half. An accuracy on 30 records has a standard error of up to 9 points, and a
-# sensitivity on 5 events one of up to 22. With fewer, noise decides the choice, and the other half
-# is too small to report anything.
+# The minimum size of each half. An accuracy on 30 records has a standard error of up to 9 points,
+# and a sensitivity on 5 events has one of up to 22 points. With fewer records, noise decides the
+# choice, and the other half is too small to report anything.
 MIN_GROUPS = 30
 MIN_EVENTS = 5
 TOO_FEW = (
@@ -23,14 +24,14 @@ TOO_FEW = (
     f" half needs {MIN_GROUPS} records (or groups), {MIN_EVENTS} of them outside its most"
     " frequent class (of a time to an event: with the event)"
 )
-SALT = 2  # independent of whether a record is held out
+SALT = 2  # makes this hash independent of the hash that decides which records are held out
 
 
 def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) -> Tensor:
     """Return the mask of the validation half, bool [n]. It is all False if the records are too few.
 
-    `y` are the targets; class numbers are whole and [n]. `groups`, int64 [n], are ids that stay
-    the same when the data change. Without them, a record's position is its id.
+    `y` has the targets. `groups`, int64 [n], has ids that stay the same when the data change.
+    Without them, a record's position is its id.
     """
     ids = numpy.arange(len(y)) if groups is None else groups.cpu().numpy()
     is_first = digests.mixed(ids, SALT) < numpy.uint64(2**63)

@@ -1,5 +1,9 @@
 """Fast 64-bit hashes (*digests*) of many records at once. They are not cryptographic.
 
+The digests decide which records are held out, and find the same records again after the owner has
+changed the data. A *run*, one training of a job, stores them. The *preparation* is the versioned
+preprocessing of the data.
+
 Rules kept here:
 - these functions never change, because runs store the digests, and version 3 of the data
   preparation splits the records by them;
@@ -27,7 +31,7 @@ Numbers = numpy.ndarray[Any, numpy.dtype[numpy.int64]]
 
 HALF = numpy.uint64(32)
 LOW_HALF = numpy.uint64(2**32 - 1)
-EXACT_DIGITS = 15  # of a float64
+EXACT_DIGITS = 15  # the decimal digits that a float64 holds exactly
 BLOCK = 1 << 15  # numbers that are worked on at once: they stay in the processor's cache
 
 
@@ -62,8 +66,9 @@ def of_numbers(values: Any) -> Digests:
 
 
 def of_ids(texts: Sequence[str]) -> tuple[Digests, Mask]:
-    """A digest of each id, and which are not empty. "007" is 7, as a spreadsheet saves it, and
-    capital letters do not count."""
+    """Return a digest of each id, and the mask of the ids that are not empty. Case is ignored, and
+    "007" equals 7, because a spreadsheet may save it that way.
+    """
     words = [text.strip().casefold() for text in texts]
     is_number = numpy.array(
         [len(word) <= EXACT_DIGITS and NUMBER.fullmatch(word) is not None for word in words], bool

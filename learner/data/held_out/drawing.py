@@ -1,6 +1,11 @@
-"""Draws the held-out records at random: by their hashes, or by row number as in earlier releases.
+"""Chooses at random which records are held out for evaluation.
 
-A *unit* is a set of records that stay together (`records`).
+A *unit* is a set of records that must stay together, such as the records of one patient
+(`records`). Its *key* is a hash of its content. `share` is the fraction to hold out. There are two
+methods:
+- `by_digest` decides by each unit's key, so a unit's result does not depend on the order of the
+  data;
+- `stratified_holdout` decides by row number and seed, as earlier releases did.
 """
 
 from __future__ import annotations
@@ -17,7 +22,7 @@ from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests, Mask, Numbers
 from learner.errors import LearnerError
 
-SALT = 4
+SALT = 4  # makes this hash independent of other hashes of the same keys
 
 
 def draws(keys: Digests) -> Digests:
@@ -38,11 +43,14 @@ def by_digest(
     is_free: Mask | None = None,
     is_private: bool = False,
 ) -> Mask:
-    """Return the mask of the held-out units. Each has the chance `share`, independently.
+    """Return the mask of the held-out units. Each unit is held out with the probability `share`.
+
+    If `held` and `is_free` are given, only the units in `is_free` are drawn; the others keep their
+    value in `held`.
 
     The draw is corrected only if a class gets less than half or more than twice its share, or has
-    nothing left to train on. Units outside `is_free` stay as in `held`. A private job's draw is
-    never corrected, because one more record must not move any other.
+    nothing left to train on. With differential privacy (`is_private`), it is never corrected,
+    because one more record must not move any other record.
     """
     drawn = draws(keys)
     is_held = drawn < numpy.uint64(int(share * 2**64))
@@ -69,18 +77,19 @@ def by_digest(
 
 def _bounds(counts: Numbers, share: float) -> tuple[Numbers, Numbers]:
     """Return the minimum and the maximum number of held-out units for each class."""
-    due = counts * share
-    minimum = numpy.ceil(due / 2 - 0.25).astype(numpy.int64)
-    if due.sum() >= numpy.count_nonzero(counts):
+    expected = counts * share
+    minimum = numpy.ceil(expected / 2 - 0.25).astype(numpy.int64)
+    if expected.sum() >= numpy.count_nonzero(counts):
         minimum = minimum.clip(min=1)
     minimum[counts.argmax()] = max(1, minimum.max())
-    maximum = numpy.minimum(numpy.ceil(2 * due).astype(numpy.int64), counts - 1).clip(min=0)
+    maximum = numpy.minimum(numpy.ceil(2 * expected).astype(numpy.int64), counts - 1).clip(min=0)
     return numpy.minimum(minimum, maximum), maximum
 
 
 def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
-    """Sorted indices int64 of the held-out samples: ⌈share · n⌉ of n, stratified by class. They
-    follow from the seed and the samples' positions, as in versions 1 and 2 of the preparation.
+    """Return the sorted indices, int64, of ⌈share · n⌉ held-out samples, stratified by class. They
+    follow from the seed and the samples' positions, as in versions 1 and 2 of the data
+    preprocessing.
 
     Each class keeps at least one training sample. Raises LearnerError (data) if nothing can be held
     out.

@@ -1,4 +1,5 @@
-"""Stores which records a run trains on and which it holds out, so that the split survives changes.
+"""Stores which records a *run* (one training of a job) trains on and which it holds out, so that
+the split survives changes of the data.
 
 Terms:
 - a record's *side* is its part of the split: training, held out, or unused;
@@ -58,7 +59,7 @@ def _no_digests() -> Digests:
 class History:
     """The split of the data as they were last read. The fields' names are the file's keys."""
 
-    # One entry for each record, as in `Records`. An array is empty where that has None.
+    # One entry for each record. An array is empty where `Records` has None.
     sides: Sides
     keys: Digests  # hashes of the inputs
     groups: Digests = field(default_factory=_no_digests)  # hashes of the persons' ids
@@ -70,13 +71,13 @@ class History:
     share: float = 0.0  # the fraction of the records that the job asked to hold out
     is_counted: bool = False  # whether equal rows got different keys (`Records.counted`)
     is_shared: bool = False  # whether other peers have the same data set
-    held_out_by: str = ""  # as in `Dataset`
+    held_out_by: str = ""  # what has decided the split: "digest", "position" or "source"
     reading: str = ""  # a hash of the records in their order, and of the settings
     fingerprint: str = ""  # a hash of the records and their sides
     changed: str = ""  # a sentence on the last change of the data
     since: int = 0  # the round after which that change came
     doubt: str = ""  # a warning, if the run may have trained on held-out records
-    shown_fingerprint: str = ""  # replaces `fingerprint` outside this file
+    shown_fingerprint: str = ""  # the fingerprint that is shown outside this file
 
     def summary(self) -> History:
         """Return a copy without the hashes of records, which a backup may contain."""
@@ -103,14 +104,14 @@ class ByPosition:
 
 @dataclass(frozen=True, slots=True)
 class Past:
-    """All that a run's folder says about its split. For a new model, no split is set."""
+    """All that a run's folder says about its split. For a new run, the optional fields are None."""
 
     is_shared: bool  # whether other peers have the same data set
     history: History | None = None
     by_position: ByPosition | None = None  # in place of a history, for a run of an earlier release
     is_inherited: bool = False  # whether the split comes from an earlier run
     is_lost: bool = False  # whether the history's file is damaged or missing
-    summary: History | None = None  # may be left when the history is lost
+    summary: History | None = None  # the summary, if the history itself is lost
 
     @property
     def is_new(self) -> bool:

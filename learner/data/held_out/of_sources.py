@@ -1,4 +1,10 @@
-"""Hashes the records of arrays, Datasets and pictures. For tables, see `tables.samples`."""
+"""Computes the hashes that identify each record of an array, a torch Dataset or a folder of
+pictures. For tables, see `tables.samples`.
+
+The hashes decide which records are held out, and find the same records again after the data have
+changed. A *group* is the records of one person. The *preparation* is the versioned preprocessing of
+the inputs.
+"""
 
 from __future__ import annotations
 
@@ -23,12 +29,14 @@ from learner.data.held_out.records import Records, with_groups
 # A picture that stays on disk is identified by its size and by PIECES samples of its bytes.
 PIECES = 4
 PIECE_BYTES = 1024
-READ_AT_ONCE = 1 << 22  # numbers
+READ_AT_ONCE = 1 << 22  # the most numbers that are read at once
 
 
 def of_inputs(x: Any, *, may_read: bool) -> Records:
     """Hash the inputs x as the source gives them, so that the hashes are the same in each version
-    of the preparation. Without `may_read`, samples on disk are identified by their positions."""
+    of the preparation. If `may_read` is false, samples on disk are not read, and are identified by
+    their positions.
+    """
     if isinstance(x, Tensor):
         x = (x.float() if x.dtype == torch.bfloat16 else x).numpy(force=True)
     if isinstance(x, numpy.ndarray) or not hasattr(x, "read"):
@@ -51,7 +59,7 @@ def of_dataset(dataset: Any, reader: Inputs, source: str) -> tuple[Records, tupl
     with `targets` need not be read, so its records are identified by their positions.
     """
     if (own_ids := getattr(dataset, "ids", None)) is not None:
-        with contextlib.suppress(ValueError):  # its `ids` mean something else
+        with contextlib.suppress(ValueError):  # the attribute `ids` means something else
             ids, has_id = _of_ids(own_ids, reader.shape[0])
             if has_id.all():
                 return Records(ids, has_halves=False), ()
@@ -64,7 +72,7 @@ def of_dataset(dataset: Any, reader: Inputs, source: str) -> tuple[Records, tupl
 
 
 def grouped(records: Records, group_ids: Any) -> Records:
-    """The records with the ids of their groups: numbers or texts [n]. Raises ValueError."""
+    """Add the ids of their groups to the records: numbers or texts, [n]. Raises ValueError."""
     return with_groups(records, *_of_ids(group_ids, len(records)), "groups")
 
 
@@ -110,6 +118,9 @@ def _of_ids(raw_ids: Any, count: int) -> tuple[Digests, Mask]:
 
 
 def _sampled_bytes(file: Path) -> bytes:
+    """Return a file's size and a few short samples of its bytes, which is quicker than reading it
+    all.
+    """
     try:
         with file.open("rb") as opened:
             size = opened.seek(0, 2)

@@ -22,12 +22,14 @@ import numpy
 from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests, Mask, Numbers
 
-# Equal rows count as different records if a record has so many equals by chance alone. Below it,
-# too few rows are joined by mistake to change a figure.
+# Equal rows count as different records if, by chance alone, a record is expected to have this many
+# equal records. Below this limit, too few rows are joined by mistake to change a metric.
 EQUAL_BY_CHANCE = 0.05
-SAMPLED = 20_000  # records from which that is estimated
-ODD = numpy.uint64(0x9E3779B97F4A7C15)  # times a key: a random number from both its halves
-# A record that more groups have is an empty form, not a patient under several ids.
+SAMPLED = 20_000  # the number of records from which that is estimated
+# Multiplying a key by this gives a random number that depends on both its halves.
+ODD = numpy.uint64(0x9E3779B97F4A7C15)
+# Equal records link their groups only if at most this many groups have them. More suggests an empty
+# form, not one patient under several ids.
 MAX_SHARING = 5
 
 
@@ -46,7 +48,7 @@ class Records:
         return len(self.keys)
 
     def __add__(self, other: Records) -> Records:
-        """These records and then the others. A record without a group is its own."""
+        """Concatenate the records. A record without a group is a group by itself."""
         both = (self, other)
         groups = [part.keys if part.groups is None else part.groups for part in both]
         return replace(
@@ -76,8 +78,11 @@ class Records:
         return combined
 
     def are_equal_by_chance(self) -> bool:
-        """Whether different records often have the same inputs. The chance is estimated from how
-        often they share a half of them, which copies of one record do not change."""
+        """Estimate whether different people often have the same inputs by chance.
+
+        A key has two halves, from the even and the odd inputs. The estimate multiplies how often
+        distinct keys share each half. True copies of a record do not affect it.
+        """
         if not self.has_halves or len(self) < 2:
             return False
         sampled_keys = self.keys
@@ -93,18 +98,19 @@ class Records:
         return is_one_input or len(different) / share * first * second >= EQUAL_BY_CHANCE
 
     def counted(self, is_test: Mask | None) -> Records:
-        """The records with keys that tell equal ones apart: the first, the second, … Those of a
-        test set are counted by themselves."""
+        """Return the records with distinct keys for equal records, by numbering them. The records
+        of a test set are numbered separately.
+        """
         alike = self.contents if is_test is None else self.contents + is_test
         return replace(self, keys=digests.numbered(alike), has_halves=False)
 
 
 @dataclass(frozen=True, slots=True)
 class Units:
-    """The sets of records that stay together. `keys`: a digest of each, from which its side
-    follows. `of_record`: the number of each record's unit, None if each record is one."""
+    """The sets of records that stay together."""
 
-    keys: Digests
+    keys: Digests  # a hash for each unit, which decides whether it is held out
+    # The index of each record's unit; None if each record is a unit.
     of_record: Numbers | None = None
 
     def __len__(self) -> int:
@@ -123,7 +129,9 @@ class Units:
         return values if self.of_record is None else values[self.of_record]
 
     def classes(self, labels: Numbers) -> Numbers:
-        """The rarest class of each unit: a patient who once had the event counts as an event."""
+        """Return the rarest class among each unit's records. So a patient who had the event once
+        counts as an event.
+        """
         if self.of_record is None:
             return labels
         by_rarity = numpy.argsort(numpy.bincount(labels), kind="stable")
@@ -148,7 +156,7 @@ def units_of(records: Records) -> Units:
 
 
 def with_groups(records: Records, groups: Digests, has_id: Mask, name: str) -> Records:
-    """The records with these groups. One without an id is its own group."""
+    """Return the records with these groups. A record without an id is a group by itself."""
     return replace(records, groups=numpy.where(has_id, groups, records.keys), grouped_by=name)
 
 
@@ -162,6 +170,8 @@ def _first_linked(keys: Digests, group: Numbers, count: int) -> Numbers:
     key = numpy.unique(key[is_link], return_inverse=True)[1]
     group = group[is_link]
     first = numpy.arange(count)
+    # Label propagation: give each group the lowest label among its linked groups, until nothing
+    # changes.
     while True:
         of_key = numpy.full(len(key), count)
         lower = first.copy()
@@ -175,6 +185,7 @@ def _first_linked(keys: Digests, group: Numbers, count: int) -> Numbers:
 
 
 def _chance_of_equal(values: Digests) -> float:
+    """Return the probability that two of these values, drawn at random, are equal."""
     counts = numpy.unique(values, return_counts=True)[1]
     return float((counts * (counts - 1)).sum()) / (len(values) * (len(values) - 1))
 

@@ -1,12 +1,17 @@
-"""Decides each record's *side*: training, held out, or unused (see `history`).
+"""Decides each record's *side*: training, held out, or unused. `learner.data.loading` calls
+`split`.
+
+A *run* is one training of a job. It stores its sides in a *history*; a *summary* is the history
+without the records' hashes, and `Past` is what the run's folder has of both (see `history`). A
+*unit* is a set of records that stay together, such as one patient's records. The *preparation* is
+the versioned preprocessing of the data. A message's `page=` wording is for the browser page.
 
 Rules kept here:
-- a record that a run has trained on is never held out in that run, or in one that continues it;
+- a record that a run has trained on is never held out in that run, or in a run that continues it;
 - a peer's own data are split by the records' hashes (`drawing`), and then keep their sides
   (`changes`);
 - peers that share a data set must train on the same records, so only the job decides their split:
-  by hashes from version 3 of the preparation on, and by row number before. The laboratory does the
-  same;
+  by hashes from version 3 of the preparation on, and by row number before. Simulations do the same;
 - if such a split, or the source's own test set, holds out a record that was trained on, the record
   is unused;
 - a run keeps its split while its data stay the same, even a split made by an earlier release.
@@ -49,8 +54,8 @@ ALL_EQUAL = "all test records are training records too, so their figures are too
 class Wanted:
     """The split that the job and the data source ask for."""
 
-    strata: Numbers  # the class of each record, or 0
-    is_test: Mask | None  # the source's own test set
+    strata: Numbers  # the class of each record, or 0 for a task without classes
+    is_test: Mask | None  # the mask of the source's own test set; None if it has none
     holdout: float  # without a test set: the fraction to hold out
     most: float  # the maximum number of records to hold out
     seed: int
@@ -60,7 +65,9 @@ class Wanted:
     @property
     def share(self) -> float:
         """The share of the records that is held out."""
-        count = len(self.strata)  # one record more must not move the share of a private job
+        # With differential privacy, one more record must not change the share, so the count is
+        # rounded up to a power of two below.
+        count = len(self.strata)
         return min(
             self.holdout, self.most / (1 << count.bit_length() if self.is_private else count)
         )
@@ -68,12 +75,12 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Split:
-    """`history` has the sides, for the run to remember. `changed` and `notes` are for the owner."""
+    """The result of `split`."""
 
-    history: History
+    history: History  # has the sides; the run stores it
     units: Units
-    changed: str
-    notes: tuple[Message, ...]
+    changed: str  # tells the owner how the data have changed; '' if they have not
+    notes: tuple[Message, ...]  # warnings for the owner
 
 
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
@@ -87,6 +94,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         records = records.counted(wanted.is_test)
     units = units_of(records)
     is_own = past is not None and not past.is_shared
+    # The held-out mask, if the source or the job alone decides it. Otherwise it is None.
     fixed = wanted.is_test
     if fixed is None and not is_own:
         fixed = _draw_held_out(units, wanted)
@@ -98,6 +106,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     is_lost = past is not None and past.is_lost
     doubt = before.doubt if before else LOST if is_lost else ""
 
+    # Four cases: unchanged data, a fixed split, a first reading of own data, and changed own data.
     if before is not None and before.reading == reading and not (past and past.is_inherited):
         sides = before.sides
     elif fixed is not None:
@@ -173,11 +182,12 @@ def _without_trained(
     records: Records, units: Units, held: Mask, before: History | None, *, is_strict: bool
 ) -> Sides:
     """Return the sides for a fixed `held` mask. Held-out records that were trained on become
-    unused. With `is_strict`, so do those in one unit with a current training record."""
+    unused. If `is_strict` is true, so do held-out records whose unit has a current training record.
+    """
     trained = numpy.zeros(len(records), numpy.bool_)
     if is_strict:
         trained = units.for_records(units.having(~held))
-        if trained.all():  # the owner's choice, which a note warns of
+        if trained.all():  # this is the owner's choice, and a note warns of it
             return held.astype(numpy.uint8)
     if before is not None:
         trained |= units.for_records(units.having(changes.recognised(records, before).trained))
@@ -202,13 +212,14 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
         return replace(history, reading=reading)
     if wanted.is_test is not None:
         return replace(history, fingerprint="")
-    # Up to a few sizes of the data leave that many training records.
+    # The data have changed. Assume that rows were appended, and find the few earlier sizes that
+    # give the known number of training records.
     guess = int(min(run.samples / (1 - run.holdout), run.samples + wanted.most))
     near = range(max(guess - 1, run.samples + 1), min(count, guess + 12))
     sizes = [
         n for n in near if n - math.ceil(min(run.holdout * n, wanted.most) - 1e-9) == run.samples
     ]
-    if not sizes or records.names is not None:  # new pictures are anywhere in a folder
+    if not sizes or records.names is not None:  # new pictures can be anywhere in a folder's order
         sides = numpy.full(count, TRAINING, numpy.uint8)
         return replace(history, sides=sides, fingerprint="")
     sides = numpy.full(sizes[-1], HELD_OUT, numpy.uint8)
@@ -220,7 +231,7 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
 
 
 def _from_summary(records: Records, fixed: Mask | None, summary: History) -> History | None:
-    """Make a run's history again; None unless the records are those of its summary."""
+    """Rebuild a run's history from its summary. Return None if the records have changed since."""
     reading = _hash_of_inputs(records, fixed, summary.share)
     if one_way(reading) != summary.reading:
         return None
@@ -305,8 +316,8 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
                 " others of their group are or were trained on"
             )
         )
-    due = wanted.share * len(units) if wanted.is_test is None else 0
-    if not count or (units.having(held).sum() < due / 3 and due >= 3):
+    expected_count = wanted.share * len(units) if wanted.is_test is None else 0
+    if not count or (units.having(held).sum() < expected_count / 3 and expected_count >= 3):
         how_many = f"only {count:,} records are" if count else "nothing is"
         notes.append(
             Message(

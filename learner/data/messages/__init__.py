@@ -1,4 +1,9 @@
-"""Building blocks for the messages about an owner's data (see `gossipd.messages`)."""
+"""Building blocks for the messages that tell a data owner about problems with the data.
+
+A `Message` (`gossipd.messages`) has a finding and *remedies*, which say what to do. Each has two
+wordings: one for the terminal, and one for the *page*, the peer's interface in the browser. `field`
+names the input on the page that solves the problem.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,8 @@ from dataclasses import dataclass
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 
-AS_MISSING = "enter that as a code for missing values"  # on the page, in the field `missing`
+# The page's wording; its input is the field `missing`.
+AS_MISSING = "enter that as a code for missing values"
 
 
 class OwnSetting(Remedy):
@@ -16,13 +22,13 @@ class OwnSetting(Remedy):
 
 @dataclass(frozen=True, slots=True)
 class FlagAnswer(OwnSetting):
-    """An answer to a question. `gossipd data check` has `flags` in place of the setting."""
+    """A remedy that the owner can also give as options of `gossipd data check`."""
 
-    flags: str = ""
+    flags: str = ""  # the wording with those options, in place of the setting
 
 
 def is_question(message: Message) -> bool:
-    """Return whether flags of `gossipd data check` answer the message."""
+    """Return whether options of `gossipd data check` can resolve the message."""
     return any(isinstance(remedy, FlagAnswer) for remedy in message.remedies)
 
 
@@ -41,12 +47,12 @@ def asks_for_setting(message: Message) -> bool:
 
 
 def terminal_only(advice: str) -> Remedy:
-    """Return a remedy for which the page has no input."""
+    """Return a remedy that is shown only in the terminal, because the page has no input for it."""
     return Remedy(advice, page="")
 
 
 def chained(messages: Iterable[Message]) -> Message:
-    """Join messages into one. The later ones follow the remedies of the first."""
+    """Join messages into one. The later messages follow the remedies of the first message."""
     result = NO_MESSAGE
     for message in filter(None, messages):
         if result:

@@ -1,5 +1,10 @@
-"""Handle columns of the job that an owner's table lacks: train without them, or tell the owner how
-to match them to columns with other names."""
+"""Handles columns that the job lists but a data owner's table lacks: train without them, or tell
+the owner how to match them to columns with other names.
+
+`pairs` maps each of the job's columns to the heading that was found for it in the table. `fitted`
+collects the converted columns, problems and notes (`table_fit.Fit`). A message's `page=` wording is
+for the browser page.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +29,13 @@ from learner.schema import toml_value
 ABSENT = Message("there is no such column")
 WITHOUT = "the model does without it"
 UNMEASURED = Message("is in data.unmeasured", page="is marked as not measured")
-MAX_STATES = 6  # a column with at most so many different values may be the event's column
+MAX_STATES = 6  # a column with at most this many distinct values may be the event's column
 
 
 def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, str]) -> Problem:
-    """Say that the table lacks the column `name`, and how to name it. `chosen` is the owner's own
-    name for it, or ''."""
+    """Build the problem that the table lacks the job's column `name`, with advice. `chosen` is the
+    heading that the owner has set for it in `data.names`, or ''.
+    """
     code = reasons.NO_COLUMN
     if chosen:
         finding = f"there is no column {chosen!r}"
@@ -38,26 +44,33 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
             Remedy("", page="choose another column"),
             page=f"{finding}, which your matching names",
         )
-        # The same column, now in another unit.
+        # The table may have the chosen column with another unit in its heading.
         if renamed := rules.matched([chosen], table.columns).get(chosen):
             argument = shell.quote(f"{name}={renamed}")
             advice = f"if it is {renamed!r} now: data check --match {argument}"
             message = message.with_remedies(terminal_only(advice))
-        # Do not use this column by itself: the owner's factors and values may be meant for the
-        # other one.
+        # Do not fall back silently to the column with the job's name: the owner's factors and
+        # values may be meant for the chosen column.
         if name in table.columns:
             advice = "if this table is written as the job says, use --config with an empty file"
             message = message.with_remedies(terminal_only(advice))
         return Problem(name, message, code)
     used = set(pairs.values())
-    rest = [other for other in table.columns if other not in used]
-    if not rest:
+    unused_headings = [other for other in table.columns if other not in used]
+    if not unused_headings:
         return Problem(name, ABSENT, code)
-    near = difflib.get_close_matches(name, rest, n=1)
-    which = near[0] if near else rest[0] if len(rest) == 1 else f"one of {named(rest)}"
+    near = difflib.get_close_matches(name, unused_headings, n=1)
+    which = (
+        near[0]
+        if near
+        else unused_headings[0]
+        if len(unused_headings) == 1
+        else f"one of {named(unused_headings)}"
+    )
     # A spare column may mean anything, and the owner would paste a guess without checking it.
     example = near[0] if near else "…"
-    if near and rules.plain(near[0]) == rules.plain(name):  # their brackets differ
+    # Only the text in their brackets differs.
+    if near and rules.plain(near[0]) == rules.plain(name):
         which = f"the same as {which}"
         example = "…"
     remedy = OwnSetting(
@@ -68,7 +81,10 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
 
 
 def check_absent_event(fitted: Fit, table: Table, name: str, pairs: Mapping[str, str]) -> None:
-    """The table lacks the event's column `name`. That is a problem if it may have another name."""
+    """Handle a survival table that lacks the event's column `name`. Every row then counts as an
+    event. That is only noted, unless an unused column looks like the event's column; then it is a
+    problem.
+    """
     others = sorted(table.columns.keys() - pairs.values())
     likely = [other for other in others if 1 < len(table.columns[other].counts) <= MAX_STATES]
     finding = f"{ABSENT}, so every row counts as an event"

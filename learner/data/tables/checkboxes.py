@@ -1,7 +1,9 @@
-"""Read checkboxes: columns whose cells are ticked or empty, as in CDISC files and hand-made sheets.
+"""Reads *checkboxes* in a data owner's table: columns whose cells are either ticked or empty, as in
+CDISC files and hand-made sheets.
 
-An empty cell means "no" only if the job says so (a column's key `checkbox`). If a table writes "no"
-in some cells, its empty cells have another reason, and stay missing values.
+An empty cell means "no" only if the job says so, with the column's key `checkbox`. If a table
+writes "no" in some cells of such a column, its empty cells must have another reason, and stay
+missing values.
 """
 
 from __future__ import annotations
@@ -30,9 +32,12 @@ def as_answers(cells: Cells) -> Cells:
 def fill_checkboxes(
     table: Table, columns: Mapping[str, Column], headings: Mapping[str, str]
 ) -> dict[str, Message]:
-    """Write the answers into the table's checkboxes, and return notes by the job's names.
+    """Replace the cells of the table's checkbox columns by yes and no, in place.
 
-    Call it before the owner's codes for missing values become empty cells."""
+    `headings` maps the job's column names to the table's headings. Returns notes for the owner, by
+    the job's names. Call this before the owner's codes for missing values are turned into empty
+    cells.
+    """
     notes = {}
     for name, heading in headings.items():
         if not columns[name].checkbox or heading not in table.columns:

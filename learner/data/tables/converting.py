@@ -1,5 +1,10 @@
-"""Convert one column of an owner's table to the kind that the job gives it, and report what is
-wrong with it.
+"""Converts one column of a data owner's table to the *kind* that the job gives it (number, date,
+yes/no, category or text), and reports what is wrong with it.
+
+A `Problem` stops the peer from training; a `Note` only informs the owner. Each has *remedies*,
+which say what to do. A message's `page=` wording is for the browser page. The owner's *words* are
+the table's own spellings of the job's values. A column's *levels* are its numbers, if the job lists
+them. *Odd* cells are neither empty nor of the column's kind.
 
 Rules kept here:
 - a column is checked in the same way whether its cells came as numbers or as texts;
@@ -38,7 +43,7 @@ from learner.job.columns import DATE_NUMBERS, SPREADSHEET, YES_OR_NO, Column, Ow
 from learner.job.own_words import OwnWords, all_words, word_pairs
 from learner.schema import toml_value
 
-MAX_HINTED = 20  # values in a hint
+MAX_HINTED = 20  # the most values that a hint lists
 CORRECT_OR_ADD = Remedy(
     "correct these cells, or ask the job's author to add such values",
     page="correct these cells, or ask the study's contact to add such values",
@@ -55,7 +60,8 @@ class Note:
 
     column: str
     message: Message
-    names_lines: bool = field(default=False, kw_only=True)  # the message says where the cells are
+    # Whether the message says in which lines the cells are.
+    names_lines: bool = field(default=False, kw_only=True)
 
     def with_column(self) -> Message:
         """Return the message with the column's name before it."""
@@ -67,32 +73,30 @@ class Note:
 
 @dataclass(frozen=True, slots=True)
 class Problem(Note):
-    """A reason why a table does not fit the job.
+    """A reason why a table does not fit the job. The message is only for the table's owner."""
 
-    The message is for the table's owner. Other members learn only the column and the `code` of the
-    reason (`learner.job.reasons`). `is_guess`: only the numbers suggest the problem.
-    """
-
+    # The reason code (`learner.job.reasons`). Other peers learn only this code and the column.
     code: str
-    is_guess: bool = False
+    is_guess: bool = False  # true if only the distribution of the numbers suggests the problem
 
 
 @dataclass(slots=True)
 class Conversion:
-    """The conversion of one column. `here` is its heading in the owner's table, and `name` its name
-    in the job. The methods add what they find to `problems` and `notes`."""
+    """The conversion of one column. The methods add what they find to `problems` and `notes`."""
 
     table: Table
-    name: str
-    here: str
-    column: Column
-    own: OwnTable
+    name: str  # the column's name in the job
+    here: str  # its heading in the owner's table
+    column: Column  # what the job says about it
+    own: OwnTable  # the owner's settings for reading the table
     problems: list[Problem] = field(default_factory=list)
     notes: list[Note] = field(default_factory=list)
 
     def before_labels(self, cells: Cells) -> Cells:
-        """Replace the owner's words early, if some cells have the job's labels. Later, `values`
-        would mistake the code of a label for one of the owner's words."""
+        """If some cells have the job's value labels, replace the owner's words now, before the
+        labels are turned into codes. Later, `values` would mistake such a code for one of the
+        owner's words.
+        """
         words = self.own.values.get(self.name)
         if not words or by_labels(cells, self.column, all_words(words)) is None:
             return cells
@@ -102,10 +106,11 @@ class Conversion:
         return cells
 
     def values(self, cells: Cells, empty: Mask) -> Numbers:
-        """Convert the cells to values as `table_fit.Fit` has them. `empty` marks the rows that have
-        none."""
+        """Convert the cells to numbers, in the form of `table_fit.Fit.values`. `empty` marks the
+        rows without a value.
+        """
         self._check_brackets()
-        # `texts` may also list those of other parts of the file.
+        # `cells.texts` may also list texts that occur only in other parts of a long file.
         listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
         if errors := [text for text in listed if cells.rows_with([text]).any()]:
             places = self.table.places(cells.rows_with(errors))
@@ -131,7 +136,9 @@ class Conversion:
     def _setting(
         self, lead: str, section: str, value: str, *, page: str, field: str = ""
     ) -> Remedy:
-        """Return the remedy that sets this column in a section. Both wordings begin with `lead`."""
+        """Build the remedy that sets this column to `value` under [data.`section`]. Both the
+        terminal's and the page's wording begin with `lead`.
+        """
         setting = f"write under [data.{section}]: {toml_value(self.name)} = {value}"
         return OwnSetting(lead + setting, page=lead + page, field=field)
 
@@ -142,7 +149,9 @@ class Conversion:
         return self._setting(lead, "missing", codes, page=AS_MISSING, field="missing")
 
     def _own_words(self, lead: str, values: Iterable[str]) -> Remedy:
-        """Return the remedy that gives the owner's words for these values of the job."""
+        """Build the remedy that asks the owner for the table's words for these values of the
+        job.
+        """
         words = {
             **dict.fromkeys([*values][:MAX_HINTED], "…"),
             **self.own.values.get(self.name, {}),
@@ -173,6 +182,7 @@ class Conversion:
             self._note(f"your {self.here!r} is taken for it", confirm)
 
     def _in_jobs_words(self, cells: Cells) -> Cells:
+        """Replace the owner's words by the job's values, and refuse a mapping that is ambiguous."""
         words = self.own.values[self.name]
         own_words = {rules.folded(here) for here in all_words(words)}
         read = rules.yes_or_no if self.column.kind == "yes/no" else rules.number
@@ -189,7 +199,7 @@ class Conversion:
             )
         if self.column.kind == "number" and len(cells.counts) >= suspicions.MEASURED:
             return in_jobs_words(cells, words)  # a code may stand for a number that also occurs
-        for text in cells.counts:  # {yes = "2"} alone would leave 1 as yes, too
+        for text in cells.counts:  # for example, {yes = "2"} alone would leave 1 as yes, too
             if (
                 rules.number(text) is not None
                 and rules.folded(text) not in own_words
@@ -220,6 +230,7 @@ class Conversion:
         return {value: word for value, word in words.items() if folded(value) not in listed}
 
     def _category(self, cells: Cells) -> Numbers:
+        """Convert each cell to the index of its value. Unlisted values get a hash bucket, or −1."""
         column = self.column
         words = self.own.values.get(self.name, {})
         folded = partial(rules.folded, exact=column.exact)
@@ -254,8 +265,11 @@ class Conversion:
     def _report_unlisted_values(
         self, counts: dict[str, int], others: dict[str, int], absent: list[str]
     ) -> None:
-        """Report `others`, the values that the job does not list. `absent` are the values that only
-        the job has."""
+        """Report the values that the job does not list, as a note or as a problem.
+
+        `counts` has the rows of each value in the table, and `others` has the unlisted values among
+        them. `absent` are the job's values that the table lacks.
+        """
         column = self.column
         rows = sum(others.values())
         known = sum(counts.values())
@@ -307,6 +321,7 @@ class Conversion:
         self._refuse(message, reasons.VALUES)
 
     def _answers(self, cells: Cells, empty: Mask) -> Numbers:
+        """Convert a yes/no column."""
         values = cells.converted(rules.yes_or_no)
         if (odd := numpy.isnan(values) & ~empty).any():
             own = _sorted_numbers(text for text in cells.counts if not rules.is_missing(text))
@@ -342,7 +357,7 @@ class Conversion:
         if (~numpy.isnan(numbers)).sum() > (~empty).sum() / 2 and self.column.spread:
             counted = suspicions.known_sample(numbers)
             likely = suspicions.likely_count(counted, self.column) if len(counted) else ""
-            # Birthdays spread so far that 60 years are only a few spreads.
+            # Use a strict limit: birthdays spread so widely that 60 years are only a few spreads.
             is_far = likely != SPREADSHEET and suspicions.are_far(median, self.column, 2.0)
             if is_far or odd.sum() > (1 - MOSTLY) * (~empty).sum():
                 self._ask_for_count(float(numbers[~numpy.isnan(numbers)][0]), likely)
@@ -359,6 +374,7 @@ class Conversion:
         return values
 
     def _ask_for_count(self, example: float, likely: str) -> None:
+        """Refuse dates that are stored as numbers, and ask the owner from which day they count."""
         how = (
             f"they fit the job's dates as {likely}"
             if likely
@@ -398,7 +414,7 @@ class Conversion:
             self._ask_for_factor(
                 Message(f"{units} in the job", page=f"{units} in the study"), is_guess=False
             )
-        elif not self._check_coding(known) and (times := suspicions.other_unit(known, column)):
+        elif not self._has_other_coding(known) and (times := suspicions.other_unit(known, column)):
             self._refuse_far_numbers(known, times, on_codes)
         if on_codes and len(self.problems) == before:
             self.notes.append(Note(self.name, on_codes))
@@ -407,11 +423,13 @@ class Conversion:
     def _with_spaced_numbers(
         self, cells: Cells, values: Numbers, empty: Mask, unit: str
     ) -> Numbers:
-        """Read numbers such as 1 234 in a job whose preparation does not.
+        """Handle numbers such as 1 234 in a job whose version of the preprocessing does not read
+        them.
 
-        A few of them have always been missing values, and stay so because models were trained that
-        way; in a column without a scale, all of them. Otherwise the table was refused, so no model
-        changes."""
+        If there are only a few, or if the column has no scale, they stay missing values, because
+        existing models were trained that way. Otherwise they are read: such a table used to be
+        refused, so no model changes.
+        """
         if not any(map(has_spaced_number, cells.texts)):
             return values
         odd = numpy.isnan(values) & ~empty
@@ -467,9 +485,10 @@ class Conversion:
         )
         self._refuse(finding.with_remedies(remedy), reasons.UNIT, is_guess=is_guess)
 
-    def _check_coding(self, known: Numbers) -> bool:
-        """Whether the numbers seem to code the answers in another way than the job. If so, this
-        also adds a problem."""
+    def _has_other_coding(self, known: Numbers) -> bool:
+        """Return whether the numbers seem to code the answers differently from the job, such as 1/2
+        for 0/1. If so, also add a problem.
+        """
         if self.name in self.own.values or not len(known):
             return False
         if not suspicions.are_answers([known.min(), known.max()]):
@@ -501,8 +520,9 @@ class Conversion:
         return False
 
     def _check_factor(self, known: Numbers, factor: float) -> None:
-        """Note a factor that does not lead to the job's unit. With 1, the owner says that the
-        numbers are right as they are."""
+        """Report a factor that does not lead to the job's unit. A factor of 1 is the owner's
+        confirmation that the numbers are right.
+        """
         if factor == 1 or not (times := suspicions.other_unit(known * factor, self.column)):
             return
         far = f"multiplied by {factor:g}, the numbers are far from those"

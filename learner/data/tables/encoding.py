@@ -1,7 +1,11 @@
-"""Compute the model's inputs from one column, for many rows at once.
+"""Computes the model's inputs from one converted table column, for many rows at once.
 
-`gossipd.inputs.columns` states the rules and follows them for a single row; a test compares
-both.
+A number is standardized, a category is one-hot encoded, and the words of a text are hashed into
+*buckets*. A column can also have a *flag*: one more input, which is 1 where the value is missing. A
+*base* is a pretrained encoder for texts or pictures.
+
+`gossipd.inputs.columns` states the rules and follows them for a single row; a test compares both
+implementations.
 """
 
 from __future__ import annotations
@@ -22,8 +26,11 @@ ROWS_AT_ONCE = 100_000
 
 
 def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = None) -> None:
-    """Fill x, float32 [n, the column's inputs] of zeros. `values` are as in `table_fit.Fit`; a
-    column of kind text also has its `texts`, or else gets only its flag (`write_encoded`)."""
+    """Write a column's inputs into x, float32 [n, the column's inputs], which must be all zeros.
+
+    `values` has the form of `table_fit.Fit.values`. For a column of texts, pass its cells as
+    `texts`. Without them, only the flag is written, and `write_encoded` must write the rest.
+    """
     gaps = numpy.flatnonzero(numpy.isnan(values))
     if column.kind == "category":
         _write_category(x, column, values)
@@ -41,6 +48,9 @@ def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = 
 
 
 def _write_category(x: Any, column: Column, places: Numbers) -> None:
+    """One-hot encode the value indices `places`, and subtract each value's frequency if the job has
+    it.
+    """
     rows = numpy.flatnonzero(places >= 0)
     x[rows, places[rows].astype(numpy.int64)] = 1.0
     for place, value in enumerate(column.values):
@@ -50,17 +60,22 @@ def _write_category(x: Any, column: Column, places: Numbers) -> None:
 
 def _write_words(x: Any, column: Column, cells: Cells) -> None:
     assert cells.places is not None
-    of_text = [list(buckets_of(text, column.buckets)) for text in cells.texts]
+    buckets_by_text = [list(buckets_of(text, column.buckets)) for text in cells.texts]
     for begin in range(0, len(x), ROWS_AT_ONCE):
-        of_row = [of_text[place] for place in cells.places[begin : begin + ROWS_AT_ONCE].tolist()]
-        rows = numpy.repeat(numpy.arange(begin, begin + len(of_row)), [*map(len, of_row)])
-        x[rows, numpy.fromiter(chain.from_iterable(of_row), numpy.int64)] = 1.0
+        buckets_by_row = [
+            buckets_by_text[place] for place in cells.places[begin : begin + ROWS_AT_ONCE].tolist()
+        ]
+        rows = numpy.repeat(
+            numpy.arange(begin, begin + len(buckets_by_row)), [*map(len, buckets_by_row)]
+        )
+        x[rows, numpy.fromiter(chain.from_iterable(buckets_by_row), numpy.int64)] = 1.0
 
 
 def write_encoded(columns: Sequence[tuple[Any, Numbers, Cells]], encoding: CellEncoding) -> None:
-    """Fill the inputs of texts or pictures by a base: each has its x, `values` and `texts` as in
-    `write_inputs`. Each different text is encoded once, and those of similar length follow each
-    other, so that batches need little padding."""
+    """Write the inputs that a base makes for texts or pictures. Each entry of `columns` is (x,
+    values, texts), as for `write_inputs`. Each distinct text is encoded once, in the order of
+    length, so that batches need little padding.
+    """
     places: dict[str, list[tuple[Any, Places]]] = {}
     for x, values, cells in columns:
         assert cells.places is not None
@@ -77,7 +92,8 @@ def write_encoded(columns: Sequence[tuple[Any, Numbers, Cells]], encoding: CellE
 
 def logarithms(values: Numbers, around: float) -> Numbers:
     """Transform values to the scale on which a column's `typical` and `spread` are given. `around`
-    is its `log_around`; 0 leaves the values unchanged."""
+    is the column's `log_around`, which is set for skewed amounts; 0 leaves the values unchanged.
+    """
     if not around:
         return values
     with numpy.errstate(over="ignore"):
@@ -94,13 +110,15 @@ def _scaled(column: Column, values: Numbers) -> Numbers:
 
 
 def unusual(column: Column, values: Numbers) -> Mask:
-    """Mask of the numbers or dates that are far from those of training."""
+    """Return the mask of the numbers or dates that are far from those seen in training."""
     if column.kind not in rules.SCALED:
         return numpy.zeros(len(values), numpy.bool_)
     return abs(_scaled(column, values)) > rules.UNUSUAL
 
 
 def as_rule(column: Column) -> dict[str, Any]:
-    """The column as `gossipd.inputs.columns` takes it, and as exported models carry it."""
+    """Convert a column to the dictionary that `gossipd.inputs.columns` takes, and that exported
+    models carry.
+    """
     fields = {key: getattr(column, key) for key in Column.__slots__}
     return {**fields, "values": list(column.values), "levels": list(column.levels)}

@@ -1,12 +1,15 @@
-"""Read time-to-event (survival) targets: one predicted column has the times, the other `events`.
+"""Reads the targets of a survival analysis from a table. The job predicts two columns: one has the
+follow-up times, and the other says whether the event happened. A row without the event is
+*censored*. For example:
 
     "days" = {kind = "number", typical = 900, spread = 700, predict = true}
     "state" = {kind = "category", values = ["alive", "dead"], predict = true, events = ["dead"]}
 
-With `censored_at`, rows without the event take their time from that column. If it is empty, they
-use the time column, unless its value looks like a code for a missing value. A row with the event
+The time column's key `censored_at` can name another column, from which censored rows take their
+time. If their cell there is empty, they use the time column, unless its value looks like a code for
+a missing value. A row with the event
 never uses `censored_at`, because the day of the last visit is not the day of death.
-With `since`, the times are dates, and count in days from the date in that column.
+If the key `since` names a column, the times are dates, and count in days from the date there.
 
 A time of 0 is valid. A row with a negative time is left out, with a note.
 """
@@ -27,8 +30,9 @@ from learner.job.columns import Column
 
 
 def time_and_event(columns: Mapping[str, Column]) -> tuple[str, str] | None:
-    """The names of the time column and the event column.
-    None if the job predicts something else."""
+    """Return the names of the time column and the event column, or None if the job predicts
+    something else.
+    """
     names = [name for name, column in columns.items() if column.predict]
     names.sort(key=lambda name: bool(columns[name].events))
     return (names[0], names[1]) if len(names) == 2 and columns[names[1]].events else None
@@ -42,10 +46,10 @@ def no_value_in(name: str) -> Message:
 def followed(
     name: str, column: Column, cells: Mapping[str, Cells], has_event: Numbers
 ) -> tuple[Numbers, dict[Message, Mask]]:
-    """Return the follow-up times of the column `name`, and the rows without a time by the reason.
+    """Return the follow-up time of each row, and the masks of the rows without a time, by reason.
 
-    `cells` has that column, its `since`, and perhaps its `censored_at`. `has_event` is the result
-    of `happened`.
+    `name` and `column` describe the time column. `cells` has its cells, and those of the columns
+    that its `since` and `censored_at` name. `has_event` is the result of `happened`.
     """
 
     def read(source: str) -> Numbers:
@@ -69,10 +73,10 @@ def followed(
     if column.since:
         explain(column.since, numpy.isnan(starts))
     if column.censored_at in cells:
-        last = read(column.censored_at)
+        censoring_times = read(column.censored_at)
         codes = [] if column.since else [*usual_codes(known_sample(times))]
-        stands_in = numpy.isnan(last) & ~numpy.isin(times, codes)
-        times = numpy.where((has_event == 1) | stands_in, times, last)
+        uses_time_column = numpy.isnan(censoring_times) & ~numpy.isin(times, codes)
+        times = numpy.where((has_event == 1) | uses_time_column, times, censoring_times)
         explain(column.censored_at, numpy.isnan(times) & (has_event == 0))
     explain(name, numpy.isnan(times))
     return times - starts, lacking
@@ -93,7 +97,9 @@ def without_negative(times: Numbers, table: Table) -> tuple[Numbers, Message, bo
 
 
 def happened(column: Column, values: Numbers) -> Numbers:
-    """1 for an event, 0 for none, NaN if it is not known; from the `values` of a `Fit`."""
+    """Convert the event column's values to 1 for an event, 0 for a censored row, and NaN if
+    unknown.
+    """
     places = (values > 0) if column.kind == "yes/no" else values
     wanted = [column.classes.index(event) for event in column.events]
     return numpy.where(numpy.isnan(values), numpy.nan, numpy.isin(places, wanted))

@@ -1,4 +1,10 @@
-"""Choose the form of a column's cells that its kind needs: numbers, texts as written, or labels."""
+"""Chooses in which form a table's column is read, according to what the job says about the column.
+
+The same column (`Cells`) can have several forms: parsed numbers, the texts exactly as written
+(000071), or, in files of SPSS and Stata, the *value labels* of its numeric *codes* (1 = "female").
+A column with value labels has a `legend`. A *draft* is a job that `gossipd init` writes from a
+table.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +19,7 @@ from learner.data.tables.files.notation import MOSTLY, tidy
 from learner.data.tables.value_labels import by_labels
 from learner.job.columns import Column
 
-SQL_NULL = "\\N"  # a job of an earlier release may have it among the values of a category
+SQL_NULL = "\\N"  # SQL exports write this for NULL; an older job may list it as a category's value
 
 
 def for_draft(cells: Cells) -> Cells:
@@ -25,15 +31,18 @@ def for_draft(cells: Cells) -> Cells:
 
 
 def as_codes(cells: Cells) -> Cells:
-    """The cells for a category with `exact`: as they are written, or their labels."""
+    """Return the cells for a category that is compared exactly: as they are written, or their
+    labels.
+    """
     return cells if cells.legend else cells.written.with_texts(tidy)
 
 
 def for_column(
     cells: Cells, column: Column, own_words: Iterable[str] = ()
 ) -> tuple[Cells, Message]:
-    """The cells for a column of the job, and perhaps a note. `own_words`: the owner's for its
-    values."""
+    """Return the form of the cells that fits a column of the job, and a note for the owner or
+    NO_MESSAGE. `own_words` are the owner's spellings of the job's values.
+    """
     if (labelled := by_labels(cells, column, own_words)) is not None:
         return labelled, NO_MESSAGE
     if cells.legend:
@@ -63,15 +72,17 @@ def _labels_or_codes(
     if column.kind == "category":
         known = {folded(value) for value in (*column.values, *own_words)}
         by_label, by_code = (
-            _share(form, lambda text: folded(text) in known) for form in (labels, codes)
+            _fitting_fraction(form, lambda text: folded(text) in known) for form in (labels, codes)
         )
         has_labels = by_label > by_code or (by_label == by_code and labels is cells)
     elif column.kind == "yes/no":
-        has_labels = _share(labels, lambda text: yes_or_no(text) is not None) > 1 / 2
+        has_labels = _fitting_fraction(labels, lambda text: yes_or_no(text) is not None) > 1 / 2
     elif column.kind == "text":
         has_labels = True
     else:  # labels may be the numbers themselves: 1 = "10 mg", 2 = "20 mg"
-        is_numbers = _share(labels, lambda text: number(text, column.unit) is not None) >= MOSTLY
+        is_numbers = (
+            _fitting_fraction(labels, lambda text: number(text, column.unit) is not None) >= MOSTLY
+        )
         has_labels = labels is cells and is_numbers
     if has_labels:
         return labels, NO_MESSAGE
@@ -84,7 +95,7 @@ def _labels_or_codes(
     return codes, Message(f"read as its codes ({cells.legend})", remedy)
 
 
-def _share(cells: Cells, fits: Callable[[str], bool]) -> float:
-    """The share of cells that `fits` accepts, among those that have a value."""
+def _fitting_fraction(cells: Cells, fits: Callable[[str], bool]) -> float:
+    """Return the fraction of the cells that `fits` accepts, among the cells that have a value."""
     counts = {text: count for text, count in cells.counts.items() if not is_missing(text)}
     return sum(count for text, count in counts.items() if fits(text)) / max(1, sum(counts.values()))

@@ -1,9 +1,10 @@
-"""Read and detect group columns: those with the id of a patient, a customer or a device.
+"""Reads and detects *group* columns in a table: columns with the id of a patient, a customer or a
+device. All rows of one group must be on the same side of the split into training and held-out data.
 
 Ages, postcodes and scores repeat too, so repeated values are not enough. A column counts as a group
-if its name says so ("patient", "customer_id", "MRN"). If it has another name for an id ("pnr_key"),
-or codes as its values, rows with the same value must also resemble each other. `unnamed_ids` finds
-the remaining ones.
+if its name says so ("patient", "customer_id", "MRN"). If its name only suggests some id
+("pnr_key"), or if its values look like codes, rows with the same value must also resemble each
+other. `unnamed_ids` finds group columns without any such hint.
 """
 
 from __future__ import annotations
@@ -31,14 +32,16 @@ WHO = re.compile(f"({_ID})?({_WHO})({_ID})?|id|uuid|recordid|medicalrecord({_ID}
 PLACE = re.compile("zip|post|plz|city|town|county|region|district|icd|diag|concept|itemid")
 # Names of columns that number records: patient_id, Case No.
 RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")
-# Fewer ids cannot be split. A column "patient" with so few values probably names a kind of person.
+# The fewest distinct ids in a column whose name says that it is a group, and in any other column.
+# Fewer ids cannot be split, and a column "patient" with so few values probably names a kind of
+# person.
 MIN_NAMED = 5
 MIN_OTHERS = 21
-# Two rows of one id resemble each other in a column if they differ less than this share of what
-# any two rows do.
+# Two rows with the same id resemble each other in a column if they differ by less than this
+# fraction of what two random rows do.
 CLOSER = 0.5
-# Ids are counted with one byte for each number in their range, if that range is at most so many
-# times the rows. That needs no more memory than their digests.
+# Numeric ids are counted with one byte for each number in their range, if that range is at most
+# DENSE times the number of rows. That needs no more memory than their hashes.
 DENSE = 8
 COMPARED_COLUMNS = 30
 COMPARED_PAIRS = 5000
@@ -46,18 +49,18 @@ COMPARED_PAIRS = 5000
 
 @dataclass(frozen=True, slots=True)
 class Repeating:
-    """A column of which `ids` different values stand in `rows` rows."""
+    """A column whose values repeat."""
 
     name: str
-    ids: int
-    rows: int
+    ids: int  # the number of distinct values
+    rows: int  # the number of rows that have a value
 
     def __str__(self) -> str:
         return f"{self.ids:,} ids in {self.rows:,} rows"
 
 
 def ids_in(cells: Cells) -> tuple[Digests, Mask]:
-    """A digest of each row's id, and which rows have one."""
+    """Return a hash of each row's id, and the mask of the rows that have an id."""
     if (numbers := cells.numbers) is None:
         ids, has_id = digests.of_ids(cells.texts)
         return ids[cells.places], has_id[cells.places]
@@ -77,7 +80,7 @@ def ids_in(cells: Cells) -> tuple[Digests, Mask]:
 
 
 def _has_longer_form(numbers: Numbers, written: Cells) -> Mask:
-    """The rows whose number another row writes with fewer digits."""
+    """Return the mask of the rows whose number is written with fewer digits in another row."""
     lengths = written.converted(len)
     different, places = numpy.unique(numbers, return_inverse=True)
     shortest = numpy.full(len(different), numpy.inf)
@@ -99,8 +102,9 @@ def are_enough(rows: Mask, group: tuple[Digests, Mask] | None, least: int) -> bo
 
 
 def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> list[Repeating]:
-    """Which of these columns are repeating identifiers, the likeliest first. `by_name`: only those
-    whose names say so, which is fast."""
+    """Return those of the columns `names` that are repeating ids, the likeliest first. If `by_name`
+    is true, consider only columns whose names say so, which is fast.
+    """
     ranked = []
     for name in names:
         cells = table.columns[name]
@@ -165,6 +169,9 @@ def _closer(
     second: digests.Numbers,
     anyone: digests.Numbers,
 ) -> Iterator[bool]:
+    """Yield for each column whether the rows `first` are much closer to `second`, which have the
+    same ids, than to the random rows `anyone`. Constant columns are skipped.
+    """
     for cells in columns:
         if cells.numbers is not None:
             values = numpy.nan_to_num(cells.numbers[numpy.stack([first, second, anyone])])

@@ -1,13 +1,15 @@
-"""Find heaps: one value in several rows, far from the other numbers of its column.
+"""Finds *heaps* in a numeric table column: one value that occurs in several rows, far from the
+other numbers. `suspicions` then asks the owner about them.
 
 A heap is probably a code, such as 300 for an age over 89, 0 for a blood pressure that was not
-taken, or the day 1970-01-01. Real measurements become rare towards their ends, and seldom repeat
-there.
+taken, or the day 1970-01-01. Real measurements become rare towards the ends of their range, and
+seldom repeat there.
 
-The gap before a heap must be large compared with each of three things:
-- the spread of the other values. Otherwise it is an end of the scale, such as a cost of 0;
-- the length of their tail. Otherwise it is a large value of a skewed amount;
-- the steps between its neighbours. Otherwise it is the last of some rounded values, or a dose.
+The *gap* between a heap and the *rest* of the values must be large compared with each of three
+things:
+- the spread of the rest. Otherwise the value is just an end of the scale, such as a cost of 0;
+- the length of the rest's tail. Otherwise it is a large value of a skewed amount;
+- the steps between the nearest values. Otherwise it is the last of some rounded values, or a dose.
 """
 
 from __future__ import annotations
@@ -16,19 +18,23 @@ import numpy
 
 from learner.data.tables.files.cells import Numbers, Places
 
-MIN_ROWS = 3  # two equal outliers happen; they count only beyond twice the span of the rest
+# Two equal outliers can happen; they count only if the gap exceeds twice the rest's span.
+MIN_ROWS = 3
 MIN_OTHER_ROWS = 10
-MIN_MEASURED = 10  # different values; fewer may be doses, or the answers on a form
-MAX_ANSWER = 10
+MIN_MEASURED = 10  # a column with fewer distinct values may have doses, or the answers on a form
+MAX_ANSWER = 10  # the largest number that counts as an answer on a form
 MAX_DECIMALS = 2  # as in 99.99; a number with more was computed
-MAX_AT_END = 8  # different values among which codes are sought, as in 777, 888, 999 and a typo
-SHARE_OF_SPAN = 1 / 3  # of the rest without its outliers: 1.5 standard deviations, if normal
+# Heaps are sought among this many distinct values at each end, as in 777, 888, 999 and a typo.
+MAX_AT_END = 8
+# The gap must exceed this fraction of the rest's span without outliers. For a normal distribution,
+# that is 1.5 standard deviations.
+SHARE_OF_SPAN = 1 / 3
 TAIL = 0.1  # the share of the rows that form a tail
-STRAYS = 0.1  # so many rows for each row of a heap may lie in its gap
-# An exponential tail leaves a gap of so many times its mean length in 2 % of all columns, and
-# seldom has equal values behind it.
+STRAYS = 0.1  # the gap may contain this many single rows for each row of the heap
+# The gap must exceed the tail's mean length by this factor. An exponential tail leaves such a gap
+# in 2 % of all columns, and seldom has equal values beyond it.
 TAIL_LENGTHS = 4.0
-STEPS = 3.0  # doses and rounded amounts grow by less: 10, 20, 50, 100
+STEPS = 3.0  # the gap must exceed the nearest steps by this factor; 10, 20, 50, 100 grow by less
 COMPARED_STEPS = 3
 
 
@@ -50,7 +56,9 @@ def heaps(known: Numbers) -> dict[float, int]:
 
 
 def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbers:
-    """Return the heaps at the upper end of sorted values, which are negated if `is_mirrored`."""
+    """Return the heaps at the upper end of sorted distinct values; `counts` has their rows.
+    `is_mirrored` is true if the values were negated to search the lower end.
+    """
     for place in range(max(2, len(values) - MAX_AT_END), len(values)):
         count = int(counts[place])
         is_in_thin_tail = (counts[place + 1 :] == 1).sum() >= count / 2
@@ -72,7 +80,9 @@ def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbe
 def _is_far(
     value: float, count: int, rest: Numbers, counts: Places, *, is_only_negative: bool
 ) -> bool:
-    """Return whether a value in `count` rows is far above the `rest`."""
+    """Return whether a value in `count` rows is far above the `rest`. `is_only_negative` is true if
+    the value is a negative integer in a column that has no other negative numbers.
+    """
     gap = value - rest[-1]
     span = rest[-1] - rest[0]
     step = numpy.diff(rest[-COMPARED_STEPS - 1 :]).max()
@@ -86,7 +96,7 @@ def _is_far(
     if count < MIN_ROWS:
         return bool(gap > 2 * span)
     if gap <= span and count < counts[-COMPARED_STEPS:].mean() / 2:
-        return False  # its neighbours are larger heaps, as among the lengths of a few routes
+        return False  # the nearest values repeat even more, as among the lengths of a few routes
 
     rows = numpy.repeat(rest, counts)
     tail = rows[-max(MIN_OTHER_ROWS, int(TAIL * len(rows))) :]

@@ -1,10 +1,13 @@
-"""Several labels in one cell, as in `Effusion|Mass`.
+"""Reads multi-label targets that a table writes as a list in one cell, such as `Effusion|Mass`.
 
-The job has a predicted yes/no column for each label, whose `listed_in` names the column with the
-lists. An owner may have either that column, or one for each label.
+The job has a predicted yes/no column for each label. Its key `listed_in` names the column with the
+lists. An owner's table may have either that column, or one column for each label. An empty cell is
+a list without labels. But if the job has a label for that case, such as "No Finding", an empty cell
+is a missing value.
 
-An empty cell is a list without labels, unless the job has a label for that, such as "No Finding":
-then it is a missing value.
+`labels_of` serves `gossipd init`, which drafts a job from a table. `split_for_job` reads a table
+for an existing job. The *account* lists what is left out or changed. A message's `page=` wording is
+for the browser page.
 """
 
 from __future__ import annotations
@@ -30,18 +33,23 @@ from learner.schema import toml_value
 SEPARATOR = re.compile(r"[|;]")
 NOTHING = re.compile(r"no[ _-]?findings?|normal|healthy|negative")
 EMPTY_LISTS = ("", NONE, "nil", "-")
-ROWS_A_LABEL = 3  # on average; with fewer, the column is free text, which must not get into a job
+# A label must have this many rows on average. With fewer, the column is free text, which must not
+# get into a job.
+ROWS_A_LABEL = 3
 
 
 def labels_of(table: Table, name: str, others: Sequence[str], account: Account) -> list[str]:
-    """The labels in a column of lists, and the `others` of other owners; [] for another column.
-    A label of a single row may be a remark about a person, so it is left out."""
+    """Return the labels in the column `name`, together with `others`, the labels of other owners.
+    Return [] if the column does not have lists. A label that only one row has may be a remark about
+    a person, so it is left out.
+    """
     cells = table.columns[name]
     if not any(map(SEPARATOR.search, cells.texts)):
         return []
     counts = _counts(cells)
     labels = {label.casefold(): label for label, _ in reversed(counts.most_common())}
-    # In classes such as "ill; sent home", no part occurs in two different cells.
+    # In a real list, some label occurs in different cells. In a class such as "ill; sent home", no
+    # part does.
     do_combine = sum(len(_labels(text)) for text in cells.counts) > len(labels)
     if not do_combine or not 2 <= len(labels) <= len(cells) / ROWS_A_LABEL:
         return []
@@ -87,7 +95,9 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
 def split_for_job(
     table: Table, columns: Mapping[str, Column], own: OwnTable, account: Account
 ) -> list[Problem]:
-    """Replace the table's lists by the job's columns of labels. Returns what does not fit."""
+    """Replace each column of lists in the table by the job's yes/no columns, in place. Return the
+    problems.
+    """
     problems = []
     for name in sorted({column.listed_in for column in columns.values()} - {""}):
         here = own.names.get(name) or matched([name], table.columns).get(name, "")
@@ -101,7 +111,8 @@ def split_for_job(
         known = {word.casefold() for word in words.values()}
         counts = _counts(table.columns[here])
         others = [label for label in counts if label.casefold() not in known]
-        # A draft leaves out the labels of single rows. They are no problem beside known ones.
+        # Drafting a job leaves out labels that only one row has. So such labels are no problem, as
+        # long as some other labels are known.
         are_remarks = len(others) < len(counts) and all(counts[label] == 1 for label in others)
         if others and not are_remarks and name not in own.values:
             remedy = OwnSetting(
@@ -129,7 +140,9 @@ def split_for_job(
 
 
 def _split(table: Table, name: str, words: Mapping[str, str], account: Account) -> None:
-    """`words`: how the table writes each label."""
+    """Replace the column `name` by one yes/no column for each label. `words` maps each label to the
+    table's spelling of it.
+    """
     cells = table.columns[name].as_texts
     lists = {text: {label.casefold() for label in _labels(text)} for text in cells.texts}
     known = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
@@ -151,7 +164,7 @@ def _labels(text: str) -> list[str]:
 
 
 def _counts(cells: Cells) -> Counter[str]:
-    """The rows of each label, as it is written."""
+    """Count the rows of each label, as it is written."""
     rows_by_label = Counter[str]()
     for text, count in cells.counts.items():
         rows_by_label.update(dict.fromkeys(_labels(text), count))

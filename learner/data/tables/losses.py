@@ -1,11 +1,16 @@
-"""Count the cells, rows and columns that a table loses on its way to the model, and find the losses
-that must stop a job.
+"""Counts the cells, rows and columns that a table loses on its way to the model, and finds the
+losses that must stop a job.
+
+A *loss* here is lost data, not a loss function. The losses are collected in an `Account` for the
+table's owner. The *outcome* is the predicted column. The *founder* drafts the job from a first
+table; a *partner* is any other owner, who must fit a table to that job. A message's `page=` wording
+is for the browser page.
 
 Rules kept here:
-- losses are found by comparing the cells with the values that were made of them, so a new rule of
+- losses are found by comparing the cells with the values that were made from them, so a new rule of
   reading cannot drop a cell unnoticed;
 - a dropped row is counted once, under its outcome and its first reason;
-- a loss that depends on the outcome biases every answer of the model, so it is a `Stop`.
+- a loss that depends on the outcome biases every prediction of the model, so it is a `Stop`.
 """
 
 from __future__ import annotations
@@ -44,17 +49,15 @@ ONLY_IN_DROPPED_ROWS = Message(
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """A loss in a `column` that would make the model wrong, and so needs the owner's answer.
-
-    The founder answers while drafting the job; a partner can only say how its table is read."""
+    """A loss in a column that would make the model wrong, and so needs the owner's answer."""
 
     column: str
-    for_founder: Message
-    for_partner: Message
+    for_founder: Message  # with remedies that change the job
+    for_partner: Message  # with remedies that only change how the owner's table is read
 
 
 def column_flag(name: str, kind: str) -> str:
-    """The flag that gives a column this kind, as it is typed."""
+    """Return the command-line option that gives a column this kind."""
     return f"--column {shell.quote(f'{name}={kind}')}"
 
 
@@ -71,8 +74,9 @@ def count_reading(account: Account, table: Table) -> None:
 
 
 def count_cells(account: Account, name: str, column: Column, cells: Cells, values: Numbers) -> None:
-    """Add the cells of a column that got no value, or the value of other cells. `values` are as in
-    `table_fit.Fit`."""
+    """Add the cells of a column that got no value, or that were merged with other values. `values`
+    are the converted cells, as in `table_fit.Fit`.
+    """
     gaps = numpy.isnan(values)
     words = {
         text: count
@@ -87,7 +91,7 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
         why = "empty in every row" if gaps.all() else NO_SCALE
         account.add(Lost.COLUMNS, why, name=name)
         return
-    if empty and not column.predict:  # those of an outcome count as rows
+    if empty and not column.predict:  # empty cells of an outcome are counted as lost rows
         account.add(Lost.CELLS, EMPTY, name=name, count=empty)
     if column.kind == "category":
         _count_merged(account, name, column, cells, values)
@@ -99,6 +103,7 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
 def _count_merged(
     account: Account, name: str, column: Column, cells: Cells, places: Numbers
 ) -> None:
+    """Add the values of a category that the model cannot tell apart."""
     if others := int(((places < 0) | (places >= len(column.values))).sum()):
         account.add(Lost.MERGED, UNLISTED, name=name, count=others)
     may_hide_zeros = cells.numbers is not None and (cells.are_codes or has_fractions(cells.numbers))
@@ -143,6 +148,7 @@ def has_fractions(numbers: Numbers) -> bool:
 def _count_limited(
     account: Account, name: str, column: Column, cells: Cells, values: Numbers
 ) -> None:
+    """Add the numbers that are read as a limit ("<5"), or that are clipped."""
     limits = [text for text in cells.texts if text.startswith(tuple(rules.LIMITS))]
     if limits and (count := int((cells.rows_with(limits) & ~numpy.isnan(values)).sum())):
         account.add(Lost.MERGED, "a number after < or > is read without it", name=name, count=count)
@@ -159,7 +165,9 @@ def _count_limited(
 
 
 def unread_class(name: str, column: Column, cells: Cells, values: Numbers) -> Iterator[Stop]:
-    """A stop if many rows of an outcome are dropped for a word that may mean "no finding"."""
+    """Yield a stop if many rows are dropped because their outcome is a word such as "none", which
+    may mean "no finding" and not "unknown".
+    """
     gaps = numpy.isnan(values)
     few = (1 - MOSTLY) * len(values)
     if gaps.sum() <= few or (column.kind == "yes/no" and (values < 0).any()):
@@ -200,8 +208,9 @@ def count_rows(
     values: Mapping[str, Numbers],
     reasons: Mapping[Message, Mask],
 ) -> list[Stop]:
-    """Add the rows that lack something to predict, and return the stops that follow. `reasons`
-    tells of some of them what they have instead, such as 'a negative time'."""
+    """Add the rows that lack an outcome, and return the stops that follow. `reasons` has masks of
+    such rows for which a more exact reason is known, such as 'a negative time'.
+    """
     targets = [name for name, column in columns.items() if column.predict]
     if not targets or not values.keys() >= set(targets):
         return []
@@ -246,7 +255,9 @@ def _lost_classes(
     values: Mapping[str, Numbers],
     causes: Mapping[Message, Mask],
 ) -> Iterator[Stop]:
-    """The classes that lose all their rows, or nearly all while the others keep most."""
+    """Yield a stop for each class that loses all its rows, or nearly all while the other classes
+    keep most.
+    """
     column = columns[name]
     total = _by_class(column, values[name])
     lost = {reason: _by_class(column, values[name][rows]) for reason, rows in causes.items()}

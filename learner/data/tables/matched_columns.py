@@ -1,6 +1,10 @@
-"""Read the columns that a table has into its `Fit`: inputs, targets, times to an event and groups.
+"""Reads the columns of a data owner's table that match the job's columns: inputs, targets, times to
+an event, and patient ids (*groups*). `matching.fit` calls these functions.
 
-`converting` turns the cells into numbers. This module checks the result, and notes what is wrong.
+`converting` turns the cells into numbers. This module checks the result, and stores it with its
+problems and notes in a `Fit`. `name` is a column's name in the job, and `here` is its heading in
+the table; `pairs` maps the first to the second. `own` has the owner's settings for reading the
+table. A message's `page=` wording is for the browser page.
 """
 
 from __future__ import annotations
@@ -41,7 +45,9 @@ NO_SCALE = Message(
 def read_column(
     fitted: Fit, table: Table, name: str, column: Column, here: str, own: OwnTable
 ) -> None:
-    """Convert one column and note what is wrong with it."""
+    """Convert one column into `fitted`, and note what is wrong with it. This removes the column
+    from `table`.
+    """
     words = all_words(own.values.get(name, {}))
     conversion = Conversion(table, name, here, column, own)
     original, note = for_column(conversion.before_labels(table.columns.pop(here)), column, words)
@@ -96,8 +102,9 @@ def read_column(
 def read_time(
     fitted: Fit, table: Table, cells: Mapping[str, Cells], pairs: Mapping[str, str], own: OwnTable
 ) -> dict[Message, Mask]:
-    """Read the time to an event from `cells`, which are by the job's names. Returns the rows
-    without a time, by their reason."""
+    """Read the time to an event into `fitted`. `cells` has the columns that give the time, by their
+    names in the job. Returns the masks of the rows without a time, by reason.
+    """
     name, event = events.time_and_event(fitted.columns) or ("", "")
     column = fitted.columns[name]
     lacking: dict[Message, Mask] = {}
@@ -107,7 +114,7 @@ def read_time(
                 Problem(name, question.prefixed(f"needs {other}: "), reasons.UNCLEAR)
             )
             return {}
-        # Without `censored_at`, an owner may have all times in one column.
+        # The column `censored_at` may be absent, because an owner may have all times in one column.
         if other not in cells and (other == column.since or other in own.names):
             problem = absence_problem(other, own.names.get(other, ""), table, pairs)
             fitted.problems.append(
@@ -135,7 +142,7 @@ def read_time(
 
 
 def _note_date_codes(fitted: Fit, cells: Mapping[str, Cells], own: OwnTable) -> None:
-    """Add a note on dates that seem to be codes (`heaps`), in the columns that give a time."""
+    """Note dates that seem to be codes for a missing value, in the columns that give a time."""
     for source, source_cells in cells.items():
         real_days = own.values.get(source, {})
         if codes := suspicions.date_codes(source_cells, is_time=True, explained=real_days):
@@ -143,7 +150,9 @@ def _note_date_codes(fitted: Fit, cells: Mapping[str, Cells], own: OwnTable) -> 
 
 
 def _without_real_days(own: OwnTable, name: str) -> OwnTable:
-    """Drop the answers that a day is real, for a column whose dates have become times."""
+    """Remove the owner's confirmations that a suspicious date is real. They no longer apply once
+    the column's dates have become durations.
+    """
     words = {
         value: word
         for value, word in own.values.get(name, {}).items()

@@ -1,13 +1,15 @@
-"""Compare an owner's table with the job's columns, and read those that match.
+"""Compares a data owner's table with the job's columns, and converts the columns that match.
 
-`samples` makes the model's inputs of the result.
+The result is a `Fit`, from which `samples` makes the model's inputs. In it, a *problem* stops this
+peer from training, and a *note* only informs the owner. The *account* lists all data that are left
+out or changed. A stored *matching* maps the owner's headings, words and units to the job's. `own`
+has the owner's settings for reading the table. A message's `page=` wording is for the browser page.
 
 Rules kept here:
-- columns and values match by name, whatever their order and capital letters; an owner's own words
-  for them stay with the owner;
-- a column that is missing, has another unit or other classes is a problem: this peer does not
-  train. An empty input column, or a few cells that cannot be read, are missing values, and are
-  reported (`converting`);
+- columns and values match by name, whatever their order and case; an owner's own words for them
+  stay with the owner;
+- a column that is missing, or has another unit or other classes, is a problem. An empty input
+  column, or a few cells that cannot be read, are missing values, and get a note (`converting`);
 - every row, cell and column is used, or is in the account (`losses`);
 - other owners learn which column does not fit, and nothing from its cells.
 """
@@ -53,7 +55,8 @@ MATCH_AGAIN = Remedy(
     "match this table anew: gossipd data check FILE --job JOB --accept",
     page="choose this file as your data, and match it anew",
 )
-# Similar names are looked for so many times: all columns of a wrong table may be missing.
+# Similar headings are suggested only for this many problems, because a wrong table may lack every
+# column.
 MAX_HINTS = 10
 
 
@@ -82,6 +85,7 @@ def fit(
     fitted.problems += label_lists.split_for_job(table, columns, own, fitted.account)
     names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
     wanted = {name: column for name, column in columns.items() if column.kind not in rules.UNSEEN}
+    # For each of the job's columns, its heading in the table.
     pairs = rules.matched([name for name in columns if name not in own.names], table.columns)
     pairs |= {name: own.names[name] for name in columns if name in own.names}
     if is_split:
@@ -103,7 +107,7 @@ def fit(
     sources = (time, columns[time].censored_at, columns[time].since) if time else ()
     times = {name: table.columns[pairs[name]] for name in sources if pairs.get(name) in names}
     lacking: dict[Message, Mask] = {}
-    # The time comes last, because the event tells which column has it.
+    # The time comes last, because the event decides from which column each row's time is taken.
     for name, column in sorted(wanted.items(), key=lambda item: item[0] == time):
         here = pairs.get(name, "")
         if name in own.unmeasured and not column.predict:
@@ -175,7 +179,9 @@ def _with_matching(fitted: Fit, table: Table, own: OwnTable) -> OwnTable:
 
 
 def _report_losses(fitted: Fit, rows: int, *, is_strict: bool) -> None:
-    """Turn the stops and the emptied inputs into problems or notes."""
+    """Report the stops, and the inputs that have values only in dropped rows, as problems or
+    notes.
+    """
     stops = [(stop.column, stop.for_partner) for stop in fitted.stops]
     has_input = any(
         not fitted.columns[name].predict
@@ -196,7 +202,9 @@ def _report_losses(fitted: Fit, rows: int, *, is_strict: bool) -> None:
 
 
 def _count_losses(fitted: Fit, present: list[str], lacking: Mapping[Message, Mask]) -> None:
-    """Add whole columns and rows to the account. The table has the job's columns `present`."""
+    """Add whole columns and rows to the account. `present` names the job's columns that the table
+    has.
+    """
     for name in present:
         if fitted.columns[name].kind == "left out":
             fitted.account.add(

@@ -1,5 +1,9 @@
-"""Apply the owner's settings to a column: codes for missing values, the owner's own words for
-values, and dates that are stored as a number of days."""
+"""Applies a data owner's settings to the columns of a table, before they are compared with the job.
+
+The settings (`own`) can declare codes for missing values, such as 999; the owner's own *words* for
+the job's values, such as "F" for "female"; and dates that are stored as a number of days. `Cells`
+is one column of the table.
+"""
 
 from __future__ import annotations
 
@@ -19,21 +23,24 @@ from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, Column, OwnTable
 from learner.job.own_words import OwnWords, word_pairs
 
 FIRST_DAY, LAST_DAY = ((day - ORIGIN).days for day in (datetime.date.min, datetime.date.max))
-# Marks of missing values that may also mean a finding: no complication, a negative test.
+# Cells that usually mean a missing value, but may also mean a finding: no complication, or a
+# negative test.
 NO_FINDING = frozenset({"nil", "none", "-", "--", "–", "—"})
 
 
 def by_column(setting: Mapping[str, Any], names: Iterable[str], own: OwnTable) -> dict[str, Any]:
-    """Key a setting by the table's column `names`. The owner may have used the job's names or the
-    table's."""
+    """Return a setting keyed by the table's column `names`. The owner may have keyed it by the
+    job's names or by the table's.
+    """
     pairs = matched([own.names.get(key, key) for key in setting], names)
     chosen = {own.names.get(key, key): value for key, value in setting.items()}
     return {here: chosen[key] for key, here in pairs.items()}
 
 
 def with_job_names(own: OwnTable, names: Collection[str], in_table: Collection[str]) -> OwnTable:
-    """Key `own.values` by the job's `names`. A founder gave the values before the job had names, so
-    they are keyed by the headings `in_table`."""
+    """Return `own` with its `values` keyed by the job's column `names`. The owner who drafted the
+    job gave the values before the job had names, so they may be keyed by the headings `in_table`.
+    """
     headings = [key for key in own.values if key not in names and key in in_table]
     if not headings:
         return own
@@ -56,7 +63,9 @@ def unknown_columns(names: Iterable[str], own: OwnTable) -> list[Message]:
 
 
 def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
-    """The columns without the owner's codes for missing values, and with dates for counted days."""
+    """Return the columns with the owner's codes for missing values emptied, and with day numbers
+    turned into dates.
+    """
     rewritten = dict(columns)
     codes = by_column(own.missing, columns, own)
     for name, cells in columns.items() if own.missing else ():
@@ -72,7 +81,7 @@ def rows_with_codes(cells: Cells, codes: set[str]) -> Mask:
     """Which rows have one of the codes, as a number, a date or a label."""
     if cells.numbers is None:
         rows = cells.rows_with(text for text in cells.texts if folded(text) in codes)
-        for code in codes:  # the cells' dates have been rewritten
+        for code in codes:  # the cells' dates are in standard form by now, and the code may not be
             if not (dates := possible_dates(code)).isdisjoint(cells.texts):
                 same = cells if len(dates) == 1 else cells.written
                 rows |= same.rows_with(t for t in same.texts if t in dates or t.startswith(code))
@@ -85,7 +94,7 @@ def rows_with_codes(cells: Cells, codes: set[str]) -> Mask:
 
 
 def _emptied(cells: Cells, rows: Mask) -> Cells:
-    """The column, in all its forms, without the cells of these rows."""
+    """Return the column with the cells of these rows emptied, in its numbers, labels and texts."""
     again = cells.read_again
     forms = replace(
         cells,
@@ -101,8 +110,11 @@ def _emptied(cells: Cells, rows: Mask) -> Cells:
 
 
 def without_words(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells:
-    """The column without the cells that its `missing_words` stands for. The job's values and the
-    owner's words for them stay, and so do words that replace all numbers, such as low and high."""
+    """If the job's column has `missing_words`, empty the cells with words for a missing value.
+
+    The job's values, and the owner's words for them, stay. So do words that take the place of all
+    numbers, such as "low" and "high".
+    """
     if not column.missing_words:
         return cells
     kept = {folded(word, exact=column.exact) for word in (*column.values, *own_words)}
@@ -114,7 +126,9 @@ def without_words(cells: Cells, column: Column, own_words: Iterable[str]) -> Cel
 
 
 def counted_days(numbers: Numbers, count: str) -> Numbers:
-    """The days from 2000 for numbers that count as `count`, a key of DATE_NUMBERS, says."""
+    """Convert stored numbers to days since 2000. `count`, a key of DATE_NUMBERS, says how they
+    count.
+    """
     first, per_day = DATE_NUMBERS[count]
     return numpy.floor(numbers / per_day) + (first - ORIGIN).days
 
@@ -134,7 +148,8 @@ def _dated(cells: Cells, count: str) -> Cells:
 
 
 def in_jobs_words(cells: Cells, words: OwnWords) -> Cells:
-    """A column in which the owner's words are replaced by the job's; `words` has the job's as
-    keys."""
+    """Replace the owner's words in a column by the job's values. `words` maps each value to the
+    owner's words.
+    """
     jobs = {folded(here): value for value, here in word_pairs(words)}
     return cells.as_texts.with_texts(lambda text: jobs.get(folded(text), text))

@@ -1,6 +1,9 @@
-"""Compute the rounded means and spreads of an owner's columns, for `gossipctl data share`.
+"""Computes the rounded mean and standard deviation (*spread*) of each numeric column of a data
+owner's table, for `gossipctl data share`.
 
-The owners agree on one scale from them. A column that too few records have is left out.
+The owners share these numbers, and agree on one scale for each column (`learner.job.scales`). For
+privacy, a column is left out if too few people have a value in it. This runs in a child process,
+and `question` has its arguments.
 """
 
 from __future__ import annotations

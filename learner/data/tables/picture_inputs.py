@@ -1,7 +1,11 @@
-"""Turn a table's columns of pictures into inputs, and take the rows' ids from the files.
+"""Computes the model's inputs for a table's columns of pictures, whose cells are paths of files.
 
-As in a folder, a record is identified by what its pictures show, and DICOM files name their
-patient. So the same pictures are held out whatever the files are called.
+A pretrained encoder (`Encoding`) turns each picture into features. A `Fit` collects the table's
+converted columns, and what is wrong with them.
+
+This module also identifies the rows, for the split into training and held-out data. As in a folder
+of pictures, a row is identified by the pixels of its pictures, and DICOM files name their patient.
+So the same pictures are held out whatever the files are called.
 """
 
 from __future__ import annotations
@@ -30,10 +34,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ByPath:
-    """A `CellEncoding` of paths, which have `places` in the features `x`."""
+    """A `CellEncoding` that looks up the features of a picture by its path."""
 
-    x: Inputs
-    places: dict[str, int]
+    x: Inputs  # the features of all pictures
+    places: dict[str, int]  # for each path, its row in `x`
     width: int
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
@@ -52,7 +56,7 @@ def columns_of(fitted: Fit) -> list[str]:
 
 
 def files_of(fitted: Fit) -> list[Path]:
-    """The pictures of the rows that have all targets."""
+    """Return the distinct picture files of the rows that have all targets, sorted."""
     targets = [fitted.values[name] for name, column in fitted.columns.items() if column.predict]
     rows = ~numpy.isnan(targets).any(0)
     return sorted(
@@ -61,27 +65,30 @@ def files_of(fitted: Fit) -> list[Path]:
 
 
 def encoded(fitted: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPath:
-    """The features of the pictures. Sets the `keys` of `fitted`, and its `group` if it has none.
-    Raises LearnerError."""
+    """Compute the features of the pictures. Also set `fitted.keys`, and set `fitted.group` from
+    DICOM headers if the table has no group column. Raises LearnerError.
+    """
     files = files_of(fitted)
     brightness.refuse_unlike(files, data, own)
     x, marks = encoding.pictures(files, Look.of(data))
     places = {str(file): place for place, file in enumerate(files)}
     if not files:
         return ByPath(x, places, encoding.width)
-    # [columns, rows]; −1 without a picture
-    at = numpy.array(
+    # The index in `files` of each cell's picture, [columns, rows]; −1 for a cell without one.
+    file_indices = numpy.array(
         [[places.get(p, -1) for p in fitted.texts[name]] for name in columns_of(fitted)]
     )
-    has_picture = (at >= 0).any(0)
-    shown = digests.of_bytes(mark.tobytes() for mark in marks)[at] * (at >= 0)
+    has_picture = (file_indices >= 0).any(0)
+    pixel_hashes = digests.of_bytes(mark.tobytes() for mark in marks)[file_indices] * (
+        file_indices >= 0
+    )
     inputs = {
         name: values for name, values in fitted.values.items() if not fitted.columns[name].predict
     }
-    fitted.keys = numpy.where(has_picture, shown.sum(0), digests.of_columns(inputs))
+    fitted.keys = numpy.where(has_picture, pixel_hashes.sum(0), digests.of_columns(inputs))
     if fitted.group is None:
         groups = groups_of(files, [*map(ids_of, files)], ())
         if groups.named_by:
-            ids, has_id = (of_file[at.max(0)] for of_file in digests.of_ids(groups.ids))
+            ids, has_id = (of_file[file_indices.max(0)] for of_file in digests.of_ids(groups.ids))
             fitted.group = groups.named_by, ids, has_id & has_picture
     return ByPath(x, places, encoding.width)

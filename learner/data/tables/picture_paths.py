@@ -1,8 +1,11 @@
-"""Find the files that a table's column of pictures names, and recognise such a column.
+"""Finds the files that a table's column of pictures names, and recognises such a column when a job
+is drafted from a table.
 
-A cell is a path, absolute or from the table's folder. It may also be a file's name, with or
-without its ending, if exactly one picture up to DEPTH folders below the table has that name.
-A table that was uploaded on the page can name only files of its own upload.
+A cell is a path, either absolute or relative to the table's folder. It may also be just a file's
+name, with or without its extension, if exactly one picture up to DEPTH folders below the table has
+that name.
+
+A table that was uploaded through the browser page can name only files of the same upload.
 """
 
 from __future__ import annotations
@@ -28,9 +31,12 @@ from learner.job.columns import Column
 from learner.job.data_sources import upload_with
 
 DEPTH = 2
-MIN_ROWS_PER_CLASS = 3  # on average; then an outcome such as "alarm.wav" is a class
-SAMPLED = 50  # cells that tell what a column is
-# Cells without an ending are looked up only under such headings; numbers only under the first.
+# With this many rows for each value on average, a predicted column has classes, even if they look
+# like file names ("alarm.wav").
+MIN_ROWS_PER_CLASS = 3
+SAMPLED = 50  # the number of cells that decide whether a column names files
+# Cells without a file extension are looked up only if the heading matches one of these. Numbers are
+# looked up only if it matches OF_FILES.
 OF_FILES = re.compile(r"image|img|picture|photo|foto|bild|scan|file|datei|path|dicom", re.I)
 OF_IDS = re.compile(r"id(?![a-z])|name", re.I)
 WHERE = Remedy(
@@ -69,8 +75,9 @@ class Finder:
 
     @functools.cached_property
     def _by_name(self) -> dict[str, str]:
-        """The pictures' paths, keyed by each tail of the path.
-        '' if several pictures share a tail."""
+        """The pictures' paths, keyed by each ending part of the path, with and without the
+        extension. The value is '' if several pictures have that key.
+        """
         paths: dict[str, str] = {}
         for folder, inner, files in os.walk(self._folder, followlinks=True):
             parts = Path(folder).relative_to(self._folder).parts
@@ -102,26 +109,36 @@ def located(table: Table, cells: Cells) -> tuple[Cells, Message, bool]:
 
 
 def files_in(paths: Cells) -> list[Path]:
-    """The different files of a `located` column."""
+    """Return the distinct files of a column that `located` has resolved."""
     return [Path(text) for text in paths.counts if text]
 
 
 def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, Message] | None:
-    """The column for a job and a comment, if the cells of this column name files."""
+    """If a column's cells name files, return how a job should describe the column, and a comment
+    for the owner. Otherwise return None.
+    """
     cells = table.columns[name]
-    is_called_so = OF_FILES.search(name) is not None
-    if cells.numbers is not None and (is_predicted or not is_called_so):
+    heading_suggests_files = OF_FILES.search(name) is not None
+    if cells.numbers is not None and (is_predicted or not heading_suggests_files):
         return None
     texts = cells.texts or cells.written.texts
-    some = [text.strip() for text in texts[:: len(texts) // SAMPLED + 1] if _has_value(text)]
+    sampled_texts = [
+        text.strip() for text in texts[:: len(texts) // SAMPLED + 1] if _has_value(text)
+    ]
     are_classes = is_predicted and len(texts) <= len(cells) / MIN_ROWS_PER_CLASS
-    if not some or are_classes:
+    if not sampled_texts or are_classes:
         return None
-    why, count = Counter(by_suffix(Path(text)) for text in some).most_common(1)[0]
-    if why in FOR_SCRIPTS and 2 * count > len(some) and not any("@" in text for text in some):
+    why, count = Counter(by_suffix(Path(text)) for text in sampled_texts).most_common(1)[0]
+    if (
+        why in FOR_SCRIPTS
+        and 2 * count > len(sampled_texts)
+        and not any("@" in text for text in sampled_texts)
+    ):
         return Column("left out"), why
-    have_endings = 2 * sum(text.lower().endswith(SUFFIXES) for text in some) > len(some)
-    may_be_names = (is_called_so or OF_IDS.search(name)) and 2 * len(texts) > len(cells)
+    have_endings = 2 * sum(text.lower().endswith(SUFFIXES) for text in sampled_texts) > len(
+        sampled_texts
+    )
+    may_be_names = (heading_suggests_files or OF_IDS.search(name)) and 2 * len(texts) > len(cells)
     if not have_endings and (is_predicted or not may_be_names):
         return None
     if is_predicted:
@@ -130,7 +147,7 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     files = files_in(paths)
     if are_many_lost or not any(map(is_picture, files[:SAMPLED])):
         return (Column("left out"), NOT_FOUND) if have_endings or len(files) > SAMPLED else None
-    if masks.NAME.search(f"{name} {some[0]}") and masks.are_flat(files):
+    if masks.NAME.search(f"{name} {sampled_texts[0]}") and masks.are_flat(files):
         return Column("left out"), masks.MASKS
     return Column("picture", flag="" in paths.counts), Message(
         "files, found from the table's folder"

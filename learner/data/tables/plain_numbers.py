@@ -1,7 +1,7 @@
-"""A table of plain numbers: a line of names, then numbers with commas between them.
+"""Reads the simplest kind of table: a line of names, and then numbers with commas between them.
 
-This is the only table that version 1 of the preparation knows. Nothing is interpreted: `#` begins a
-comment, and names may be equal, empty or numbers.
+Jobs with version 1 of the data preprocessing know only this kind, and must keep reading it in the
+same way. Nothing is interpreted: `#` begins a comment, and names may be equal, empty or numbers.
 """
 
 from __future__ import annotations
@@ -21,16 +21,17 @@ from learner.data.tables.files.text_form import MAX_BYTES, check_plain_size
 
 @dataclass(frozen=True, slots=True)
 class PlainNumbers:
-    """x float64 [n, inputs] with the names `inputs`, and y float64 [n, targets]."""
+    """A table's numbers, split into inputs and targets."""
 
-    inputs: tuple[str, ...]
-    x: Any
-    y: Any
+    inputs: tuple[str, ...]  # the names of the input columns
+    x: Any  # float64 [n, inputs]
+    y: Any  # float64 [n, targets]
 
 
 def read(source: str, targets: Sequence[str]) -> PlainNumbers | None:
-    """None if the file is no such table, is beyond the limits of tables, or lacks one of the
-    `targets`."""
+    """Read the file `source`; `targets` names the columns to predict. Return None if the file is
+    not such a table, is too large, or lacks one of the targets.
+    """
     try:
         path = Path(source).expanduser()
         check_plain_size(Packed(path, path.stat().st_size))
@@ -39,7 +40,7 @@ def read(source: str, targets: Sequence[str]) -> PlainNumbers | None:
             header = [name.strip() for name in next(csv.reader(lines), [])]
             if not targets or not set(targets) < set(header):
                 return None
-            with warnings.catch_warnings(action="ignore"):  # of a file without rows
+            with warnings.catch_warnings(action="ignore"):  # numpy warns about a file without rows
                 table = numpy.loadtxt(lines, delimiter=",", ndmin=2, quotechar='"')
     except (OSError, ValueError, MemoryError, csv.Error):
         return None

@@ -1,4 +1,9 @@
-"""Turn a table that fits the job (`matching`) into the model's inputs and targets."""
+"""Turns a data owner's table into the model's inputs and targets, after `matching` has checked it
+against the job.
+
+A `Fit` collects the table's converted columns, and what is wrong with them. A *base* is a
+pretrained encoder for texts or pictures, and an `encoding` applies it.
+"""
 
 from __future__ import annotations
 
@@ -24,44 +29,46 @@ from learner.errors import LearnerError
 
 @dataclass(frozen=True, slots=True)
 class Samples:
-    """x float32 [n, inputs]; y int64 [n] classes, or float32 [n, k] numbers or labels. `empty`: for
-    each input column the rows in which it has no value."""
+    """The samples that a table gives."""
 
-    x: Any
-    y: Any
-    records: Records
-    empty: Mapping[str, Places]
-    rows_without_target: int
+    x: Any  # float32 [n, inputs]
+    y: Any  # class numbers, int64 [n]; or numbers or labels, float32 [n, k]
+    records: Records  # the hashes that identify the rows, for the held-out split
+    empty: Mapping[str, Places]  # for each input column, the indices of the rows without a value
+    rows_without_target: int  # how many rows were left out
 
 
 def samples(fitted: Fit, encoding: CellEncoding | None = None) -> Samples:
-    """Build the model's inputs and targets, leaving out rows without a target. This takes the
-    values out of `fitted`. Raises ValueError if no row is left."""
+    """Build the model's inputs and targets, leaving out rows without a target. To save memory, this
+    removes the values from `fitted`. Raises ValueError if no row is left.
+    """
     targets = [name for name, column in fitted.columns.items() if column.predict]
     usable: Mask = numpy.ones(len(fitted.values[targets[0]]), numpy.bool_)
     for name in targets:
         usable &= ~numpy.isnan(fitted.values[name])
     if not usable.any():
         raise ValueError(f"no row has a value for {named(targets)}")
-    if left := int((~usable).sum()):
-        some = f"{left} rows" if left > 1 else "1 row"
-        are = "are" if left > 1 else "is"
+    if dropped_count := int((~usable).sum()):
+        some = f"{dropped_count} rows" if dropped_count > 1 else "1 row"
+        are = "are" if dropped_count > 1 else "is"
         fitted.note("", f"{some} without {named(targets)} {are} left out")
-    rows = slice(None) if not left else usable
-    read = {name: values for name, values in fitted.values.items() if name not in targets}
+    rows = slice(None) if not dropped_count else usable
+    input_values = {name: values for name, values in fitted.values.items() if name not in targets}
     records = records_of(fitted).only(rows)
-    empty = {name: numpy.flatnonzero(numpy.isnan(values[rows])) for name, values in read.items()}
-    del read
+    empty = {
+        name: numpy.flatnonzero(numpy.isnan(values[rows])) for name, values in input_values.items()
+    }
+    del input_values
     y = _targets(fitted, targets, usable)
-    return Samples(inputs(fitted, usable, encoding), y, records, empty, left)
+    return Samples(inputs(fitted, usable, encoding), y, records, empty, dropped_count)
 
 
 def records_of(fitted: Fit) -> Records:
     """Return the digests and the groups of all rows."""
     targets = [name for name, column in fitted.columns.items() if column.predict]
-    read = {name: values for name, values in fitted.values.items() if name not in targets}
+    input_values = {name: values for name, values in fitted.values.items() if name not in targets}
     records = Records(
-        digests.of_columns(read),
+        digests.of_columns(input_values),
         digests.of_columns({name: fitted.values[name] for name in targets}),
     )
     if fitted.keys is not None:
@@ -73,8 +80,9 @@ def records_of(fitted: Fit) -> Records:
 
 
 def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> Any:
-    """The model's inputs for the `usable` rows, float32 [n, inputs]; a base's `encoding` makes
-    those of texts. It takes the values out of `fitted`. Raises LearnerError (data)."""
+    """Build the model's inputs for the `usable` rows, float32 [n, inputs]. This removes the values
+    from `fitted`. Raises LearnerError (data).
+    """
     tables: rules.Columns = {name: as_rule(column) for name, column in fitted.columns.items()}
     if encoding is not None:
         tables = rules.with_features(tables, encoding.width)
@@ -92,7 +100,8 @@ def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> A
                 ),
             ),
         )
-    # Store x column by column: writing every 20th number of a large table takes much longer.
+    # Store x in column-major order, because it is filled column by column. Strided writes into a
+    # large table take much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
     begin = 0
     are_all = bool(usable.all())
@@ -114,12 +123,15 @@ def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> A
 
 
 def _targets(fitted: Fit, names: list[str], usable: Mask) -> Any:
+    """Build the targets: class numbers, standardized numbers, labels of 0 or 1, or (time,
+    event).
+    """
     if pair := events.time_and_event(fitted.columns):
         time, state = (fitted.values.pop(name)[usable] for name in pair)
         happened = events.happened(fitted.columns[pair[1]], state)
         if not happened.any():
             fitted.note(pair[1], "no row has the event, so this table teaches nothing")
-        with numpy.errstate(over="ignore"):  # the task refuses what is infinite
+        with numpy.errstate(over="ignore"):  # the task refuses infinite values later
             return numpy.stack([time, happened], 1).astype(numpy.float32)
     columns = [fitted.columns[name] for name in names]
     y = numpy.stack([fitted.values.pop(name)[usable] for name in names], 1)

@@ -1,5 +1,11 @@
-"""A table as a data source: by the job's columns, or a table of plain numbers if the job has
-none."""
+"""Loads a table as the data source of a job. `learner.data.sources` calls this module.
+
+There are two cases. If the job describes its columns (`data.columns`), `by_columns` matches the
+table with them. Otherwise `of_numbers` takes the table's numbers as they are.
+
+`own` has the owner's settings for reading the table. The *preparation* is the version of the
+preprocessing that the job uses. A message's `page=` wording is for the browser page.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +37,8 @@ from learner.job.settings import Data
 from learner.schema import suggestion
 
 SHOWN_PROBLEMS = 4
-# If the largest class number reaches this and most smaller ones are absent, the numbers are
-# probably amounts.
+# If the largest class number is at least this, and most smaller numbers do not occur, the targets
+# are probably amounts and not classes.
 MAX_CLASSES = 20
 DRAFT = Remedy(
     "gossipd init --data FILE --predict COLUMN writes a job for such a table",
@@ -42,15 +48,14 @@ DRAFT = Remedy(
 
 @dataclass(frozen=True, slots=True)
 class TableSamples:
-    """x float32 or float64 [n, inputs]; y int64 [n], or float [n] or [n, k]. `inputs`: their names,
-    if the job does not have them."""
+    """The samples that a table gives."""
 
-    x: Any
-    y: Any
+    x: Any  # float32 or float64 [n, inputs]
+    y: Any  # int64 [n], or float [n] or [n, k]
     classes: tuple[str, ...] = ()
-    inputs: tuple[str, ...] = ()
+    inputs: tuple[str, ...] = ()  # the names of the inputs, if the job does not have them
     notes: tuple[Message, ...] = ()
-    by_columns: Samples | None = None
+    by_columns: Samples | None = None  # further results, if the job describes its columns
 
 
 def by_columns(
@@ -60,8 +65,10 @@ def by_columns(
     encoding: Encoding | None = None,
     data: Data | None = None,
 ) -> TableSamples:
-    """The samples of a table that fits the job's `data.columns`. `data` says how pictures are
-    read. Raises LearnerError (data)."""
+    """Read a table, check it against the job's `columns`, and return its samples. `data` has the
+    job's settings for reading, and `encoding` applies its pretrained encoder. Raises LearnerError
+    (data).
+    """
     wanted = meaning.read(columns)
     table = opened(source, own, preparation=data.preparation if data else NEWEST)
     fitted = fit(table, wanted, own, is_strict=data is not None and data.preparation >= WHOLE)
@@ -98,7 +105,7 @@ def does_not_fit(source: str, problems: Sequence[Problem], own: OwnTable) -> Lea
 
 
 def _with_place(message: Message, own: OwnTable) -> Message:
-    """Add the file into which the settings go that a message asks for."""
+    """If a message asks for settings, add the name of the file in which to write them."""
     if not asks_for_setting(message):
         return message
     place = f" (in {own.file}, which you may have to create with its folder; then restart gossipd)"
@@ -112,7 +119,9 @@ def _notes(table: Table, fitted: Fit) -> tuple[Message, ...]:
 def opened(
     source: str, own: OwnTable, *, preparation: int = NEWEST, in_parts: bool = False
 ) -> Table:
-    """The table in a file; see `read`. Raises LearnerError (data)."""
+    """Read a table, with the notation of the owner's stored matching if that still applies. For the
+    arguments, see `files.reading.read`. Raises LearnerError (data).
+    """
     with _errors_of(source, own):
         if notation := own.matching.get("notation"):
             as_accepted = replace(own, **notation)
@@ -123,7 +132,9 @@ def opened(
 
 
 def parts_of(table: Table, source: str, own: OwnTable) -> Iterator[Table]:
-    """The table itself, or the parts of which it is a sample. Raises LearnerError (data)."""
+    """Yield the table itself or, if it is only a sample of a long file, all parts of that file.
+    Raises LearnerError (data).
+    """
     with _errors_of(source, own):
         yield from [table] if table.parts is None else table.parts()
 
@@ -148,21 +159,22 @@ def _errors_of(source: str, own: OwnTable) -> Iterator[None]:
 
 
 def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
-    """The samples of a table of plain numbers. The columns in the option `target` are y, the others
-    x, in the file's order. Raises LearnerError (data).
+    """Return the samples of a table of plain numbers. The columns that `data.options.target` names
+    are y; the others are x, in the file's order. Raises LearnerError (data).
 
-    Two readers may take a file. The one that came with the job's version of the preparation goes
-    first, so that a run keeps its rows; the other one reads what that refuses."""
+    There are two readers. The reader that belongs to the job's version of the preparation is tried
+    first, so that a run keeps its rows. The other reader gets the files that the first one refuses.
+    """
     wanted = data.options.get("target", "")
     names = [wanted] if isinstance(wanted, str) else list(wanted)
-    is_first = data.preparation == AS_STORED
-    table = _as_written(source, names) if is_first else None
+    is_version_1 = data.preparation == AS_STORED
+    table = _as_written(source, names) if is_version_1 else None
     try:
         table = table or _interpreted(source, names, data, own)
     except LearnerError:
-        if is_first or (table := _as_written(source, names)) is None:
+        if is_version_1 or (table := _as_written(source, names)) is None:
             raise
-    if not data.task.has_classes or data.classes or table.classes or is_first:
+    if not data.task.has_classes or data.classes or table.classes or is_version_1:
         return table
     return replace(table, notes=table.notes + _on_class_numbers(source, names[0], table.y))
 
@@ -203,7 +215,7 @@ def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -
     y = table.columns[names[0]]
     if len(names) == 1 and data.task.has_classes and y.numbers is None:
         if missing(y).any():
-            raise _gap(source, table, names[0])
+            raise _empty_cells_error(source, table, names[0])
         classes = tuple(sorted(y.counts))
         labels = y.converted({text: float(place) for place, text in enumerate(classes)}.get)
         return TableSamples(x, labels.astype(numpy.int64), classes, _compared(inputs), notes)
@@ -214,14 +226,14 @@ def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -
 
 
 def _compared(inputs: Sequence[str]) -> tuple[str, ...]:
-    """The names as peers compare them: apart from capital letters and units."""
+    """Normalize the names as peers compare them: without regard to case and units."""
     return tuple(map(plain, inputs))
 
 
 def _numbers(source: str, table: Table, name: str) -> Any:
     cells = table.columns[name]
     if missing(cells).any():
-        raise _gap(source, table, name)
+        raise _empty_cells_error(source, table, name)
     if cells.numbers is None:
         raise LearnerError(
             "data", Message(f"{source}: {name} has texts ({named(list(cells.counts), 3)})", DRAFT)
@@ -229,7 +241,7 @@ def _numbers(source: str, table: Table, name: str) -> Any:
     return cells.numbers
 
 
-def _gap(source: str, table: Table, name: str) -> LearnerError:
+def _empty_cells_error(source: str, table: Table, name: str) -> LearnerError:
     empty = missing(table.columns[name])
     verb = "cell is" if empty.sum() == 1 else "cells are"
     return LearnerError(
@@ -241,8 +253,9 @@ def _gap(source: str, table: Table, name: str) -> LearnerError:
 
 
 def _on_class_numbers(source: str, name: str, values: Any) -> tuple[Message, ...]:
-    """A note if most class numbers up to the largest do not occur. Raises LearnerError (data) if
-    hardly any occurs twice: prices are no classes."""
+    """Return a note if most class numbers up to the largest do not occur. Raises LearnerError
+    (data) if hardly any value occurs twice: such values, like prices, are not classes.
+    """
     different = numpy.unique(values)
     if not len(different) or different[-1] < max(MAX_CLASSES, 2 * len(different)):
         return ()

@@ -1,7 +1,9 @@
-"""Check whether an accepted matching (`learner.job.proposal`) still holds for a table's columns.
+"""Checks whether a stored *matching* still holds for a data owner's table.
 
-Values and factors hold only for the heading and the unit that the accepted check saw. A factor from
-pounds would otherwise be applied to next year's export in kilograms.
+A matching maps the table's headings, words and units to the job's columns; the owner has accepted
+it once (`learner.job.proposal`). Its words and unit factors hold only for the heading and the unit
+that the column had then. Otherwise a factor for pounds would be applied to next year's export in
+kilograms.
 """
 
 from __future__ import annotations
@@ -16,11 +18,14 @@ from learner.data.tables.files.codebook import Entry
 from learner.data.tables.files.reading import Table
 from learner.job.columns import OwnTable
 
+# A cell such as "70 kg". The group is what follows the number.
 NUMBER_AND_REST = re.compile(r"[<>≤≥=\s]*[-+]?[\d.,]+\s*(\D.*)")
 
 
 def stated_unit(heading: str, cells: Cells, entry: Entry) -> str:
-    """Return the unit in a column's heading or codebook, or the only one in its cells; or ''."""
+    """Return the unit that a column's heading or its codebook `entry` states. Failing that, return
+    the unit after the numbers in its cells, if all agree. Otherwise return ''.
+    """
     if unit := unit_in(heading) or unit_in(entry.description) or entry.unit:
         return unit
     endings = {parts[1] for text in cells.texts if (parts := NUMBER_AND_REST.fullmatch(text))}
@@ -28,9 +33,10 @@ def stated_unit(heading: str, cells: Cells, entry: Entry) -> str:
 
 
 def outdated(table: Table, own: OwnTable, codebook: Mapping[str, Entry]) -> dict[str, str]:
-    """Say how columns differ from those for which their matching was accepted, by the job's name.
-
-    `own` still has its `matching`."""
+    """Find the columns whose heading or unit has changed since the matching was accepted. Return a
+    description of each change, by the column's name in the job. `own` has the owner's settings,
+    with the matching not yet applied.
+    """
     if not own.has_matching_for(table.columns):
         return {}
     seen = own.matching.get("headings", {})

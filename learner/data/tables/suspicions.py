@@ -1,5 +1,10 @@
-"""Detect likely mistakes in a column whose cells are all valid numbers: another unit, another
-coding of the answers, days counted from another year, or a code for missing values.
+"""Detects likely mistakes in a table column whose cells are all valid numbers: another unit,
+another coding of the answers, days counted from another year, or a code for missing values.
+
+The owner's numbers are compared with what the job says about the column: its `typical` value and
+`spread` (standard deviation), its `levels` if it has only a few numbers, and its `log_around` if it
+is a skewed amount. `known` is always the numbers that are not missing. A *heap* is a repeated value
+far from the others (`heaps`).
 
 Rules kept here:
 - a site may simply have other patients, so a shifted mean alone raises no suspicion;
@@ -27,36 +32,37 @@ from learner.data.tables.unread_amounts import MAX_NUMBER
 from learner.job.columns import DATE_NUMBERS, Column
 from learner.schema import toml_value
 
-# An owner's numbers have another unit if their median is so many spreads and a factor of 2 from
-# what is typical, or if both their mean and their spread are so many times those of the job. A ward
-# of old patients has neither.
+# The numbers seem to have another unit in two cases. Either their median is FAR_SPREADS spreads and
+# a FACTOR away from the typical value. Or both their mean and their spread differ from the job's by
+# a factor of FAR_TIMES, and these two factors agree within SIMILAR_TIMES. A ward of old patients
+# fits neither case.
 FAR_SPREADS = 3.0
 FACTOR = 2.0
 FAR_TIMES = 5.0
 SIMILAR_TIMES = 3.0
-# The same for the median of a skewed amount: a factor of 10, less the 1.5 that the rounding of
-# `log_around` may take.
+# The limit for the median of a skewed amount: a factor of 10, divided by the 1.5 that the rounding
+# of `log_around` may cause.
 SKEWED_TIMES = 6.5
 MIN_COMPARED_ROWS = 20  # with fewer rows, only the median is compared
 ENOUGH = 100_000  # no comparison uses more rows
-LARGEST_CODE = 10  # of answers such as 1 = male, 2 = female
-# What forms and statistics programs have for "unknown", "refused" and "does not apply".
+LARGEST_CODE = 10  # the largest code of an answer, such as 1 = male, 2 = female
+# The numbers that forms and statistics programs use for "unknown", "refused" and "does not apply".
 _HIGH = {nines - less for nines in (99, 999, 9999, 99999, 999999) for less in (0, 1, 2)}
 _HIGH |= {int(digit * count) for digit in "78" for count in (2, 3, 4, 5)}
 CODES = frozenset({*_HIGH, *(-code for code in _HIGH), 999.9, -999.9, 9, 0, -1, -7, -8, -9})
-MEASURED = 10  # a column with so many different numbers is a measurement
-# Dates of one study are rarely further apart, and the closest origins of DATE_NUMBERS differ by so
-# many days.
+MEASURED = 10  # a column with at least this many distinct numbers is a measurement
+# Ten years. Dates of one study are rarely further apart, and the closest origins in DATE_NUMBERS
+# differ by that much.
 NEAR_DAYS = 3652
-# Databases write for "no date" these days, and years such as 0001, 2999 and 9999. Other future
-# dates are real: they may be shifted for privacy, or count Buddhist years.
+# For "no date", databases write these days, or years outside REAL_DATES, such as 0001, 2999 and
+# 9999. Other future dates are real: they may be shifted for privacy, or count Buddhist years.
 NO_DATES = ("1753-01-01", "1800-01-01", "1899-12-30", "1899-12-31", "1900-01-01", "2099-12-31")
 REAL_DATES = ("1200-01-01", "2900-01-01")
 MAY_BE_MISSING = "may stand for a missing value"
 
 
 def placeholder_dates(dates: Numbers) -> Mask:
-    """Which of these days from 2000 stand for no date."""
+    """Return the mask of the dates (in days since 2000) that stand for "no date"."""
     first, last, *others = (
         (datetime.date.fromisoformat(text) - ORIGIN).days for text in (*REAL_DATES, *NO_DATES)
     )
@@ -64,20 +70,24 @@ def placeholder_dates(dates: Numbers) -> Mask:
 
 
 def known_sample(values: Numbers) -> Numbers:
-    """Enough of the numbers that are not missing, and not too large to compute with."""
+    """Sample about ENOUGH of the numbers, without those that are missing or too large to compute
+    with.
+    """
     some = values[:: len(values) // ENOUGH + 1]
     return some[abs(some) <= MAX_NUMBER]
 
 
 def middle(known: Numbers, column: Column) -> tuple[float, float]:
-    """The owner's median, and what the job has in its place."""
+    """Return the owner's median, and the job's value to compare it with."""
     if column.log_around and (known > 0).any():
         return float(numpy.median(known[known > 0])), column.log_around
     return float(numpy.median(known)), column.log_around or column.typical
 
 
 def other_unit(known: Numbers, column: Column) -> str:
-    """' (81 times)' if the numbers probably have another unit than the job's, else ''."""
+    """If the numbers probably have another unit than the job's, return their ratio as a text, such
+    as ' (81 times)', or ' ' if there is no positive ratio. Otherwise return ''.
+    """
     if not len(known) or not column.spread:
         return ""
     (median, typical) = middle(known, column)
@@ -106,12 +116,15 @@ def other_unit(known: Numbers, column: Column) -> str:
 
 
 def fitting_end(known: Numbers, column: Column) -> str:
-    """'first' or 'last' if only the rows at that end seem to have the job's unit, else ''."""
+    """Return 'first' or 'last' if only the rows at that end of the table seem to have the job's
+    unit, as after a change of the unit. Otherwise return ''.
+    """
     if (count := max(MIN_COMPARED_ROWS, len(known) // 10)) > len(known) / 2:
         return ""
-    if (steps := numpy.diff(known)).min() >= 0 or steps.max() <= 0:  # sorted by this column
+    # In a table that is sorted by this column, the ends differ anyway.
+    if (steps := numpy.diff(known)).min() >= 0 or steps.max() <= 0:
         inner = numpy.sort(abs(known))[count - 1 : 1 - count]
-        if not ((inner[:-1] > 0) & (inner[1:] > FACTOR * inner[:-1])).any():  # and without a jump
+        if not ((inner[:-1] > 0) & (inner[1:] > FACTOR * inner[:-1])).any():  # so require a jump
             return ""
     ends = {"first": known[:count], "last": known[-count:]}
     fitting = [end for end, some in ends.items() if not other_unit(some, column)]
@@ -145,7 +158,9 @@ def may_be_other_coding(own: Sequence[float], column: Column) -> bool:
 
 
 def likely_count(numbers: Numbers, column: Column) -> str:
-    """The key of DATE_NUMBERS that brings numbers near to the job's dates, or ''."""
+    """Guess how dates that are stored as numbers count: return the key of DATE_NUMBERS that brings
+    them near the job's dates, or ''.
+    """
     median = numpy.median(numbers, keepdims=True)
     days = {count: float(counted_days(median, count)[0]) for count in DATE_NUMBERS}
     best = min(days, key=lambda count: abs(days[count] - column.typical))
@@ -159,9 +174,9 @@ def are_far(days: float, column: Column, spreads: float = UNUSUAL) -> bool:
 
 
 def missing_codes(known: Numbers, column: Column | None = None) -> dict[float, int]:
-    """Return the numbers that seem to be codes and no measurements, with the number of their rows.
-
-    They are heaps of any value, and usual codes, for which less evidence is enough."""
+    """Return the numbers that seem to be codes and not measurements, each with its number of rows.
+    These are heaps of any value, and the usual CODES, for which less evidence is enough.
+    """
     codes = heaps(known) | usual_codes(known, column)
     # A number that the job lists as an answer is no code.
     for level in column.levels if column else ():
@@ -173,10 +188,13 @@ def missing_codes(known: Numbers, column: Column | None = None) -> dict[float, i
 def date_codes(
     cells: Cells, *, is_time: bool = False, explained: Container[str] = ()
 ) -> dict[str, int]:
-    """Return the days that seem to stand for no date, such as 1970-01-01, with their rows.
+    """Return the days that seem to stand for "no date", such as 1970-01-01, each with its number of
+    rows.
 
-    If the dates are part of a time to an event, the usual placeholders are no dates anyway. The
-    owner has said that the `explained` days are real."""
+    `is_time` is true if the dates give a time to an event; the usual placeholders then count as
+    missing anyway, and are not returned. The owner has confirmed that the `explained` days are
+    real.
+    """
     dates = cells.converted(days_of)
     known = known_sample(dates)
     is_placeholder = placeholder_dates(known)
@@ -188,9 +206,11 @@ def date_codes(
 
 
 def usual_codes(known: Numbers, column: Column | None = None) -> dict[float, int]:
-    """Return the CODES at an end of a column, apart from its other numbers or the job's.
+    """Return the CODES at either end of a column that lie apart from its other numbers, or from the
+    job's.
 
-    One row is enough. The times of stored jobs are read by this rule, so it must not change."""
+    One row is enough. Stored jobs read their survival times by this rule, so it must not change.
+    """
     if not len(known) or not {float(known.min()), float(known.max())} & CODES:
         return {}
     different, counts = numpy.unique(known, return_counts=True)
@@ -202,7 +222,7 @@ def usual_codes(known: Numbers, column: Column | None = None) -> dict[float, int
     rows_by_code: dict[float, int] = {}
     low = 0
     high = len(different)
-    # From the inside, so that -9 is found beside -8, and 99 beside 999.
+    # Test from the inside outwards, so that -9 is found beside -8, and 99 beside 999.
     while high - low > 1 and different[high - 1] in CODES and different[high - 1] >= 9:
         high -= 1
     while high - low > 1 and different[low] in CODES and different[low] < 0:
@@ -268,7 +288,9 @@ def _are_zeros_codes(count: int, rest: Numbers, counts: Places) -> bool:
 
 
 def code_question(name: str, codes: Mapping[str, int], *, are_numbers: bool) -> Message:
-    """Ask an owner whether the `codes`, which have so many rows, are missing values."""
+    """Ask an owner whether the `codes` are missing values. `codes` has the number of rows of
+    each.
+    """
     column = toml_value(name)
     listed = f"[{', '.join(codes)}]" if are_numbers else toml_value(list(codes))
     as_missing = FlagAnswer(

@@ -1,4 +1,6 @@
-"""The result of matching a table with the job's columns: values, problems and notes."""
+"""Defines `Fit`, the result of matching a data owner's table with the job's columns
+(`matching.fit`). All dictionaries in it are keyed by the columns' names in the job.
+"""
 
 from __future__ import annotations
 
@@ -16,29 +18,31 @@ from learner.job.columns import Column
 
 @dataclass(slots=True)
 class Fit:
-    """A table's columns, converted as the job says, and what is wrong with them.
+    """A table's columns, converted as the job says, and what is wrong with them."""
 
-    `values` has float64 [n] for each column that the model reads or predicts, with NaN where a
-    value is missing:
-    - for a category, the index in its `values` and then its `buckets`, or −1 for another value;
-    - for a text, a hash. `texts` has the cells themselves.
-    """
-
-    columns: Mapping[str, Column]
-    problems: list[Problem] = field(default_factory=list)
-    notes: list[Note] = field(default_factory=list)
+    columns: Mapping[str, Column]  # what the job says about each column
+    problems: list[Problem] = field(default_factory=list)  # these stop the peer from training
+    notes: list[Note] = field(default_factory=list)  # these only inform the owner
+    # For each column that the model reads or predicts: float64 [n], with NaN for a missing value. A
+    # category has the index of each value among the job's `values`, followed by its hash `buckets`,
+    # or −1 for any other value. A text has a hash.
     values: dict[str, Numbers] = field(default_factory=dict)
+    # The cells of the columns of texts or pictures.
     texts: dict[str, Cells] = field(default_factory=dict)
-    unlisted: dict[str, Cells] = field(default_factory=dict)  # a category's cells, if it has others
-    unused: list[str] = field(default_factory=list)
-    missing: dict[str, int] = field(default_factory=dict)  # cells without a value, by column
-    group: tuple[str, Digests, Mask] | None = None  # its name, the rows' ids, and which have one
-    keys: Digests | None = None  # of the rows, if their pictures tell them apart
-    account: Account = field(default_factory=Account)
+    # The cells of each category that has values which the job does not list.
+    unlisted: dict[str, Cells] = field(default_factory=dict)
+    unused: list[str] = field(default_factory=list)  # the table's headings that are not in the job
+    missing: dict[str, int] = field(default_factory=dict)  # the number of cells without a value
+    # The column of patient ids, if any: its name, a hash of each row's id, and which rows have one.
+    group: tuple[str, Digests, Mask] | None = None
+    keys: Digests | None = None  # a hash of each row, if its pictures identify it
+    account: Account = field(default_factory=Account)  # everything that is left out or changed
+    # Losses of data that would bias the model.
     stops: list[losses.Stop] = field(default_factory=list)
-    # About cells that state an amount. Until their owner answers, they are read as before.
+    # Questions about cells such as "90+", which state an amount but are no number. Until the owner
+    # answers, these cells are read as before.
     questions: list[Problem] = field(default_factory=list)
-    emptied: list[str] = field(default_factory=list)  # inputs with values only in unusable rows
+    emptied: list[str] = field(default_factory=list)  # inputs that have values only in dropped rows
 
     def note(self, column: str, message: Message | str) -> None:
         """Add a note on a column of the job, or on the whole table if `column` is ''."""

@@ -1,18 +1,21 @@
-"""Detect columns of patient ids by their values alone, when the heading gives no hint.
+"""Detects a table's columns of patient ids by their values alone, when the heading gives no hint.
+Such a column matters because one patient's rows must not be split between training and evaluation.
 
 The rows of one patient agree in the patient's own columns, such as age and sex. So a column may be
-an id if its values form many small groups, and each group has one value in some other column.
-
-These columns also repeat, and are told apart from ids as follows:
+an id if its values form many small groups, and each group has a single value in some other column.
+Other columns also repeat, and are told apart from ids as follows:
 - an age, a dose or another coarse measurement joins the rows of different patients, which disagree;
-- an age agrees with its band, and a weight with itself in pounds. But such a column follows the
-  value, so that neighbouring values agree as well. Neighbouring ids are unrelated patients;
+- an age agrees with its age band, and a weight with the same weight in pounds. But such a column is
+  a function of the value, so neighbouring values agree as well. Neighbouring ids are unrelated
+  patients;
 - a year agrees with that year's prices. It is recognised by its range;
 - a centre or a diagnosis has few values, or large groups, or a few values that dominate;
-- a patient's income repeats like the id beside it. But it is spread like a measurement, or some
-  patients share it, who have nothing else in common.
+- a patient's income repeats like the id beside it. But it is distributed like a measurement, or
+  some patients who have nothing else in common share it.
 
-A heading is no evidence for an id here, but one such as "age" or "weight (kg)" is evidence against.
+A heading is no evidence for an id here, but a heading such as "age" or "weight (kg)" is evidence
+against. Columns are compared by their *ranks*: the index of each value among the sorted distinct
+values.
 """
 
 from __future__ import annotations
@@ -30,24 +33,28 @@ from learner.data.tables.files.notation import MOSTLY
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.groups import MIN_OTHERS, PLACE, RECORD, Repeating
 
-MIN_IDS = 10  # that repeat; fewer may agree by chance
-MAX_ROWS_OF_ID = 50  # in the group of the average row; larger groups are centres or categories
+MIN_IDS = 10  # the fewest ids that must repeat; fewer may agree by chance
+MAX_ROWS_OF_ID = 50  # for the group of an average row; larger groups are centres or categories
 LARGE_GROUP = 15  # a category has a few such groups among many small ones
 COMPARED_COLUMNS = 60
 COMPARED_PAIRS = 5000
 FIRST_ROWS = 5000  # they suffice to reject most columns of a long table
-# A column agrees if the rows of an id differ in it less than this share of what neighbouring ids
-# do. That allows for a birthday between two visits, and for mistakes.
+# A column agrees with an id if the rows of one id differ in it less often than this fraction of
+# what chance gives. That allows for a birthday between two visits, and for mistakes.
 AGREEMENT = 0.1
-# Rows with neighbouring values count as unrelated ("strangers") in a column if they differ as much
-# as any two rows, up to this share. In a function of the value they hardly differ, and in a cycle,
-# such as odd and even, they always do.
+# Rows with neighbouring ids count as unrelated ("strangers") in a column if they differ about as
+# much as two random rows, within this fraction. In a function of the id they hardly differ, and in
+# a cycle, such as odd and even, they always do.
 STRANGERS = 0.75
-MIN_DIFFERENCES = 7  # expected by chance among the pairs; none of them occurs with e**-7 = 0.1 %
-MIN_CHANGES = 4  # from one value to the next; a column with fewer is cut into blocks, such as arms
+# A column is judged only if chance predicts this many differences among the pairs. Then finding
+# none has the probability e**-7 = 0.1 %.
+MIN_DIFFERENCES = 7
+# A column that changes less often from one id to the next is cut into blocks, such as a trial's
+# arms.
+MIN_CHANGES = 4
 YEARS = (1800, 2100)
 MIN_LONG = 10_000  # few measurements in whole numbers are larger, unless they are rounded
-KOLMOGOROV = 1.95  # the test's critical value at 0.1 %, times the root of the sample's size
+KOLMOGOROV = 1.95  # the Kolmogorov–Smirnov critical value at 0.1 %, times √n
 MEASUREMENT = re.compile(
     r"(?<![a-z])(age|weight|height|dose|score|count|time|day|month|year|income|cost|price)s?(?![a-z])"
 )
@@ -58,14 +65,12 @@ Matrix = numpy.ndarray[tuple[int, int], numpy.dtype[numpy.float64]]
 
 @dataclass(frozen=True, slots=True)
 class UnnamedId:
-    """A column that seems to hold ids: rows with the same value agree in the columns `agreeing`.
-
-    `is_plain` means that the evidence is strong: the values also look like assigned ids, and the
-    rows agree in many columns.
-    """
+    """A column that seems to hold ids."""
 
     column: Repeating
-    agreeing: tuple[str, ...]
+    agreeing: tuple[str, ...]  # the columns in which rows with the same id agree
+    # Whether the evidence is strong: the values also look like assigned ids, and the rows agree in
+    # many columns.
     is_plain: bool
 
 
@@ -89,7 +94,8 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
         key=lambda suspect: (not suspect.is_plain, -suspect.column.ids),
     )
 
-    # Whatever is constant within an id agrees as the id does. So judge it on one row of each id.
+    # Any column that is constant within a real id agrees with the same columns as that id. So judge
+    # such a column again, on one row of each id.
     accepted: list[UnnamedId] = []
     accepted_ranks = [_ranks(table.columns[name]) for name in known]
     for suspect in likeliest_first:
@@ -123,7 +129,9 @@ class _Comparison:
             ranks[ranks < 0] = numpy.nan
 
     def judge(self, name: str, ranks: Places, rows: Places) -> UnnamedId | None:
-        """Return the evidence among these `rows` that a column is an id; None if it is none."""
+        """Test whether the column `name` is an id, using only these `rows`. Return the evidence, or
+        None.
+        """
         random = numpy.random.default_rng(0)
         # Shuffled, because in a sorted table two patients of one age would hardly ever meet.
         rows = random.permutation(rows[ranks[rows] >= 0])
@@ -135,8 +143,9 @@ class _Comparison:
         rows = rows[numpy.argsort(ranks[rows], kind="stable")]
         is_same = ranks[rows[1:]] == ranks[rows[:-1]]
         pairs = numpy.stack([rows[:-1], rows[1:]])
-        within = _some(pairs[:, is_same])
-        neighbours = _some(pairs[:, ~is_same])
+        # Three sets of pairs of rows: with the same id, with neighbouring ids, and at random.
+        within = _sample_pairs(pairs[:, is_same])
+        neighbours = _sample_pairs(pairs[:, ~is_same])
         strangers = numpy.stack([neighbours[0], random.permutation(neighbours[1])])
 
         differences = self._differences(within)
@@ -175,7 +184,7 @@ class _Comparison:
         return numpy.where(self._is_number[:, None], distances, numpy.sign(distances))
 
 
-def _some(pairs: numpy.ndarray) -> numpy.ndarray:
+def _sample_pairs(pairs: numpy.ndarray) -> numpy.ndarray:
     return pairs[:, :: pairs.shape[1] // COMPARED_PAIRS + 1]
 
 

@@ -1,4 +1,5 @@
-"""Find the cells among numbers that state an amount, but give no usable number.
+"""Finds cells in a table's numeric column that state an amount, but give no usable number, and
+builds the question to the table's owner about them.
 
 Examples are '90+ years', '5-10', 'undetectable' and 1e300. They are often the most extreme
 patients, so taking them for missing values would bias the results. Only their owner knows which
@@ -24,10 +25,11 @@ from learner.schema import toml_value
 
 MAX_NUMBER = float(numpy.finfo(numpy.float32).max)  # models compute in float32
 MAX_WORDS = 5  # a longer cell is a remark
-MAX_ASKED = 5  # different cells of a column in one question
-# A number with an open end, a range, or a number beside a word of any language. Typing errors such
-# as 1..5 or 7O are none of these.
+MAX_ASKED = 5  # the most distinct cells of a column in one question
+# Matches a cell with digits that is a number with an open end, a range, or a number beside a word
+# of any language. Typing errors such as 1..5 or 7O do not match.
 WITH_NUMBER = re.compile(rf"[{LIMITS}]|\d ?\+|\d ?[-–~] ?\d|~ ?\d|[^\W\d_]{{2}}|[^\x00-\u024f]")
+# Matches a cell without digits that still states an amount.
 WITHOUT_NUMBER = re.compile(
     rf"[{LIMITS}]|\b(below|above|under|over|less|more|older|younger|high|low|traces?|zero|ninety"
     r"|neg|negati[fv][aeo]?|négatif|undetect\w+|(not|non).detect\w+|[lu]?lo[dq]|b[dl][lq]|bql"
@@ -38,7 +40,9 @@ WITHOUT_NUMBER = re.compile(
 
 
 def unread_amounts(cells: Cells, values: Numbers) -> dict[str, int]:
-    """Return these cells with the number of their rows. `values` are the cells as they are read."""
+    """Return the text of each such cell with its number of rows, the most frequent first. `values`
+    are the numbers that were read from the cells, with NaN where that failed.
+    """
     is_too_large = numpy.isfinite(values) & (abs(values) > MAX_NUMBER)
     amounts = dict(cells.only(is_too_large).counts) if is_too_large.any() else {}
     is_unread = numpy.isnan(values)
@@ -58,7 +62,9 @@ def _may_be_amount(text: str) -> bool:
 
 
 def amount_question(name: str, amounts: Mapping[str, int]) -> Message:
-    """Ask an owner what the `amounts` of a column, which have so many rows, stand for."""
+    """Ask an owner what the cells in `amounts` stand for. `amounts` has the number of rows of
+    each.
+    """
     shown = [f"{text} ({counted(rows, 'row')})" for text, rows in amounts.items()]
     finding = f"{named(shown, MAX_ASKED)} may mean an amount, but cannot be used as a number"
     asked = list(amounts)[:MAX_ASKED]

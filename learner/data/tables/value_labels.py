@@ -1,4 +1,8 @@
-"""Read a column whose cells have the job's labels in place of its values."""
+"""Reads a table column whose cells have the job's *value labels* in place of its values.
+
+A job can give each value of a column a label, such as 1 = "female". Some exports write the value,
+and others write the label. This module turns the labels back into values.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +17,11 @@ from learner.job.columns import Column
 
 
 def by_labels(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells | None:
-    """Replace the job's labels in the cells by the job's values. None if the cells have no such
-    labels.
+    """Replace the job's labels in the cells by the job's values. Return None if the cells have no
+    such labels.
 
-    The labels in a file of SPSS or Stata take priority over its codes, and the owner's own words
-    over both.
+    A file of SPSS or Stata has its own labels, which take priority over its codes. `own_words`, the
+    owner's spellings of the job's values, take priority over both.
     """
     texts = cells if cells.labelled is None else cells.labelled
     own = {*map(folded, own_words)}
@@ -31,7 +35,8 @@ def by_labels(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells |
         for text, rows in texts.counts.items()
         if folded(text) in values or not (is_missing(text) or number(text) is not None)
     }
-    known = sum(rows for text, rows in words.items() if folded(text) in values)
-    if not known or (cells.legend and known < MOSTLY * sum(words.values())):
+    labelled_rows = sum(rows for text, rows in words.items() if folded(text) in values)
+    # A file's own labels are used only if nearly all of them are the job's labels.
+    if not labelled_rows or (cells.legend and labelled_rows < MOSTLY * sum(words.values())):
         return None
     return texts.with_texts(lambda text: values.get(folded(text), text))

@@ -1,10 +1,12 @@
-"""The cells of one column.
+"""Defines `Cells`, one column of a table as it was read from a file, and `Contents`, all columns.
 
-A column of numbers is an array. Any other has its different texts once, and for each row the place
-of its text, so that a text is interpreted once, however many rows have it.
+A column of numbers is an array. Any other column is dictionary-encoded: it has each distinct text
+once, and for each row the *place* (index) of its text. So a text is interpreted once, however many
+rows have it.
 
-Whether 000071 is a number or an id, only the column's kind tells. So a column can also give its
-cells as they are `written`. Few columns need that, so their file is read again for it.
+Whether 000071 is a number or an id depends on what the job says about the column. So a column can
+also give its cells exactly as they are `written`. Few columns need that, so their file is read
+again for it.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ Numbers = numpy.ndarray[tuple[int], numpy.dtype[numpy.float64]]
 Places = numpy.ndarray[tuple[int], numpy.dtype[numpy.int64]]
 Mask = numpy.ndarray[tuple[int], numpy.dtype[numpy.bool_]]
 
-EXACT = 2.0**53  # below it, a float64 has every whole number
+EXACT = 2.0**53  # below this, a float64 holds every integer exactly
 
 
 @dataclass(frozen=True)
@@ -33,11 +35,12 @@ class Cells:
     numbers: Numbers | None = None  # NaN where a cell is empty.
     texts: tuple[str, ...] = ()  # The different texts.
     places: Places | None = None  # For each row, the index of its text in `texts`.
-    # The numbers are written with leading zeros, or have more digits than a float.
+    # Whether the numbers look like ids: they have leading zeros, or more digits than a float.
     are_codes: bool = False
     labelled: Cells | None = None  # For numbers with value labels: the same column with the labels.
     coded: Cells | None = None  # For a column of labels: the same column with the numbers.
     legend: str = ""  # The value labels, such as '1 = no, 2 = yes'.
+    # Reads the column's texts from the file again, for `written`.
     read_again: Callable[[], Cells] | None = field(default=None, repr=False, compare=False)
 
     def __len__(self) -> int:
@@ -46,7 +49,8 @@ class Cells:
     @property
     def as_texts(self) -> Cells:
         """The same column with texts instead of numbers: 2.0 is '2'. Long codes keep all digits."""
-        # Not cached: a column that refers to itself stays in memory long after its use.
+        # Only the conversion is cached. Caching `self` would make a reference cycle, which keeps a
+        # large column in memory long after its use.
         return self if self.numbers is None else self._numbers_as_texts
 
     @cached_property
@@ -108,7 +112,7 @@ class Cells:
         )
 
     def with_texts(self, change: Callable[[str], str]) -> Cells:
-        """The same column with other texts."""
+        """Return the column with `change` applied to each distinct text."""
         return of_places(map(change, self.texts), self.places)
 
     def __iter__(self) -> Iterator[str]:
@@ -118,35 +122,35 @@ class Cells:
 
 
 class Typed(str):
-    """The text of a cell whose file says what it is, such as a date. It is not interpreted."""
+    """The text of a cell whose type the file states, such as a date. It is not interpreted
+    again.
+    """
 
     __slots__ = ()
 
 
 @dataclass(slots=True)
 class Contents:
-    """A table as the reader of a file format returns it, before its texts are interpreted.
+    """A table as the reader of a file format returns it, before its texts are interpreted."""
 
-    `columns` has the cells whose texts are still to be interpreted. `typed` has, by the column's
-    index, the cells whose type the file states. A column may have both: then each has '' in the
-    rows of the other.
-
-    If `parts` is set, the rows are only a sample of a long file, and that function reads the whole
-    file in parts.
-    """
-
-    names: list[str]
+    names: list[str]  # the headings
+    # For each column: the cells whose texts must still be interpreted; None if there are none.
     columns: list[Cells | None]
-    notes: list[str]
+    notes: list[str]  # remarks for the owner
+    # By the column's index: the cells whose type the file states. A column may have both kinds of
+    # cells. Then each of the two has '' in the rows of the other.
     typed: dict[int, Cells] = field(default_factory=dict)
     separator: str = ""  # Between cells. It decides the decimal mark if no text shows that.
     mark: str | None = None  # The decimal mark, if it is known.
-    # Gives the lines of the file for sorted row indices, which count from 0.
+    # Maps sorted row indices, which count from 0, to line numbers of the file.
     lines: Callable[[Sequence[int]], list[int]] = lambda rows: [row + 1 for row in rows]
+    # Descriptions and value labels, by heading.
     codebook: dict[str, Entry] = field(default_factory=dict)
+    # If set, the rows are only a sample of a long file, and this function reads all of it in parts.
     parts: Callable[[], Iterator[Contents]] | None = None
     rows_below: int | None = None  # In a part: the number of rows that follow it.
-    durations: set[str] = field(default_factory=set)  # names of columns
+    # The columns that the file stores as durations.
+    durations: set[str] = field(default_factory=set)
 
     def add(self, name: str, cells: Sequence[float | str]) -> None:
         """Append a column of numbers, texts and `Typed` texts; '' is an empty cell."""
@@ -166,8 +170,9 @@ class Contents:
 
 
 def of_numbers(numbers: Numbers, exact: Callable[[], Cells]) -> Cells:
-    """Build a column of typed numbers. `exact` gives their texts, and is kept only if a float
-    cannot hold all digits."""
+    """Build a column of typed numbers. `exact` returns their texts; it is kept only if a float
+    cannot hold all digits.
+    """
     if (abs(numbers) >= EXACT).any():
         return Cells(numbers, are_codes=True, read_again=exact)
     return Cells(numbers)

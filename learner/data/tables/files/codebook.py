@@ -1,4 +1,7 @@
-"""The codebook of a table: descriptions and value labels of its columns, from the owner's files."""
+"""The *codebook* of a table: the description of each column, and the *value labels* that say what
+its codes mean, such as 1 = "female". They come from the owner's files, such as an SPSS file or a
+REDCap dictionary.
+"""
 
 from __future__ import annotations
 
@@ -7,19 +10,18 @@ from dataclasses import dataclass, field
 
 from gossipd.inputs.columns import one_line
 
-MAX_CHARACTERS = 200  # a form may have a page of instructions in a label
+MAX_CHARACTERS = 200  # labels are cut to this length; a form may have a page of instructions in one
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """The description of one column. `labels` maps codes to their meaning. `is_choice`: the cells
-    are codes of choices, not amounts."""
+    """What the codebook says about one column."""
 
     description: str = ""
-    labels: Mapping[str, str] = field(default_factory=dict)
-    is_choice: bool = False
-    unit: str = ""  # if it is not in the description
-    is_identifier: bool = False  # as REDCap's dictionary marks it
+    labels: Mapping[str, str] = field(default_factory=dict)  # the meaning of each code
+    is_choice: bool = False  # true if the cells are codes of choices, and not amounts
+    unit: str = ""  # the unit, if the description does not have it
+    is_identifier: bool = False  # whether REDCap's dictionary marks the column as an identifier
 
     @classmethod
     def of(cls, description: str, labels: Mapping[str, str], *, is_choice: bool = False) -> Entry:

@@ -2,6 +2,9 @@
 
 Keys are the names of columns, and a key that a record lacks is an empty cell. Numbers stay numbers,
 and strings stay texts.
+
+`Packed` is the file, which may be compressed. `Unclear` is the error for a file that cannot be
+read, with a message for its owner.
 """
 
 from __future__ import annotations
@@ -21,11 +24,12 @@ from learner.data.tables.files.cells import Contents, Typed
 from learner.data.tables.files.notation import LossNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
 
+# Matches the beginning of a JSON object, or of a list of objects.
 START = re.compile(r'\s*(\[\s*)?\{\s*(\}|"(?:[^"\\]|\\.)*"\s*:)')
-CELL_BYTES = 32  # each is a Python object at first
-LONGEST_NUMBER = 300  # digits; a float has no more
-CHECKED_EVERY = 1000  # records
-ONE_A_LINE = "write one record in each line (pandas: orient='records', lines=True)"
+CELL_BYTES = 32  # the memory that one cell takes while it is still a Python object
+LONGEST_NUMBER = 300  # integers with more digits stay texts, because they would overflow a float
+CHECKED_EVERY = 1000  # the table's size is checked after every this many records
+ONE_RECORD_PER_LINE_HINT = "write one record in each line (pandas: orient='records', lines=True)"
 
 
 def is_json(start: bytes) -> bool:
@@ -56,6 +60,7 @@ def read(packed: Packed) -> Contents:
     for key in [*columns]:
         cells = columns.pop(key)
         name = tidy(_encodable(key))
+        # A cell holds one value, so a key with nested values cannot be a column.
         if any(isinstance(cell, list | dict) for cell in cells):
             contents.notes.append(
                 LossNote(f"{name:.60}: lists and objects are no single values: left out", name)
@@ -63,12 +68,14 @@ def read(packed: Packed) -> Contents:
             continue
         contents.add(name, [*map(_cell, cells), *[""] * (len(lines) - len(cells))])
     if not contents.names:
-        raise Unclear(Message("has no record with single values", ONE_A_LINE))
+        raise Unclear(Message("has no record with single values", ONE_RECORD_PER_LINE_HINT))
     return contents
 
 
 def _check_size(rows: int, columns: int, size_bytes: int) -> None:
-    """Check the table's size so far: a few bytes can add a column to all rows. Raises Unclear."""
+    """Raise Unclear if the table so far is too large. The file's size is no bound, because a new
+    key of a few bytes adds a cell to every row.
+    """
     sizes.check_columns(columns)
     sizes.check_cells(rows * columns * CELL_BYTES // sizes.CELL_BYTES)
     if rows * columns * CELL_BYTES > (allowed := unpacked_limit(size_bytes)):
@@ -82,36 +89,45 @@ def _check_size(rows: int, columns: int, size_bytes: int) -> None:
 
 
 def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Each record with its line; in a list, with its number. Raises Unclear, OSError."""
+    """Yield (line number, record) for each record. In a JSON list, the number is the record's
+    position, from 1. Raises Unclear, OSError.
+    """
     start = packed.start(1 << 12)
-    most = text_form.MAX_LINE_BYTES
+    max_length = text_form.MAX_LINE_BYTES
     decoder = json.JSONDecoder(object_pairs_hook=_object, parse_int=_whole_number)
     with packed.opened() as file, io.TextIOWrapper(file, _encoding(start)) as text:
         line = 1
         try:
             if start.decode(text.encoding, "replace").lstrip().startswith("["):
-                if len(whole := text.read(most + 1)) > most:
+                if len(list_text := text.read(max_length + 1)) > max_length:
                     raise Unclear(
-                        Message(f"is a list of more than {amount(most)}, the limit", ONE_A_LINE)
+                        Message(
+                            f"is a list of more than {amount(max_length)}, the limit",
+                            ONE_RECORD_PER_LINE_HINT,
+                        )
                     )
-                for number, record in enumerate(decoder.decode(whole), 1):
+                for number, record in enumerate(decoder.decode(list_text), 1):
                     yield number, _checked(record, f"entry {number}")
                 return
-            for line, written in enumerate(iter(lambda: text.readline(most + 1), ""), 1):
-                if len(written) > most:
-                    raise Unclear(f"line {line} has more than {amount(most)}, which is the limit")
+            for line, written in enumerate(iter(lambda: text.readline(max_length + 1), ""), 1):
+                if len(written) > max_length:
+                    raise Unclear(
+                        f"line {line} has more than {amount(max_length)}, which is the limit"
+                    )
                 if written.strip():
                     yield line, _checked(decoder.decode(written.rstrip()), f"line {line}")
         except json.JSONDecodeError as error:
             where = f"line {line + error.lineno - 1}"
-            raise Unclear(Message(f"{where} is no JSON ({error.msg})", ONE_A_LINE)) from None
+            raise Unclear(
+                Message(f"{where} is no JSON ({error.msg})", ONE_RECORD_PER_LINE_HINT)
+            ) from None
         except KeyError as error:
             raise Unclear(
                 Message(f"line {line} has the key {error!s:.60} twice", "rename one")
             ) from None
         except RecursionError:
             raise Unclear(
-                Message(f"line {line} has too many levels of lists", ONE_A_LINE)
+                Message(f"line {line} has too many levels of lists", ONE_RECORD_PER_LINE_HINT)
             ) from None
         except UnicodeError:
             raise Unclear(
@@ -120,6 +136,7 @@ def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Build a JSON object as a dictionary. Raises KeyError if a key occurs twice."""
     if len(record := dict(pairs)) < len(pairs):
         raise KeyError(Counter(key for key, _ in pairs).most_common(1)[0][0])
     return record
@@ -131,11 +148,14 @@ def _whole_number(digits: str) -> int | str:
 
 def _checked(record: Any, place: str) -> dict[str, Any]:
     if not isinstance(record, dict):
-        raise Unclear(Message(f"{place} is no object with the names of columns", ONE_A_LINE))
+        raise Unclear(
+            Message(f"{place} is no object with the names of columns", ONE_RECORD_PER_LINE_HINT)
+        )
     return record
 
 
 def _cell(value: Any) -> float | str:
+    """Convert a JSON value to a cell; null becomes an empty cell."""
     if isinstance(value, bool):
         return Typed(str(value).lower())
     if isinstance(value, str):

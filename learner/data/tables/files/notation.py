@@ -1,7 +1,9 @@
-"""How a table writes its numbers and dates: with a decimal comma, the day first, and so on.
+"""Detects how a table writes its numbers and dates, such as with a decimal comma or with the day
+first, and rewrites them in one standard form.
 
-The texts of a column are rewritten: numbers as 1234.5, dates as 2024-03-21. What can be read in two
-ways is a question to the owner, not a guess.
+Numbers become 1234.5, and dates become 2024-03-21. The *mark* is the decimal point or comma. If a
+text can be read in two ways, this module raises `Unclear` with a question to the owner, and does
+not guess. `Cells` is one column of the table. A message's `page=` wording is for the browser page.
 """
 
 from __future__ import annotations
@@ -20,7 +22,8 @@ from learner.data.tables.files.cells import Cells
 
 DAY_FIRST = "day first"
 MONTH_FIRST = "month first"
-# Date formats. The value is the order that the owner can choose if the file does not show it.
+# Date formats. An ambiguous format maps to the order that the owner can choose if the file does not
+# show it; other formats map to ''.
 DATES = {
     "%Y-%m-%d": "", "%Y/%m/%d": "", "%Y.%m.%d": "", "%d %b %Y": "", "%d-%b-%Y": "",
     "%b %d, %Y": "", "%B %d, %Y": "", "%d %B %Y": "", "%d.%m.%Y": DAY_FIRST, "%d/%m/%Y": DAY_FIRST,
@@ -29,25 +32,27 @@ DATES = {
 TIME = re.compile(r"[ T]\d?\d:\d\d.*")
 # A number with something short beside it: "€ 1.234,50", "<0,1", "12,5 %", "70 kg".
 FORMATTED = re.compile(r"([^\d.,]{0,4})(\d(?:[\d.,’' ]*\d)?)([^\d]{0,10})")
-# The mark before the last digits is a decimal mark for certain: 1.5, 1,234.5, 0.125, 1.2345.
+# Matches digits with a mark before the last digits. That mark is a decimal mark unless THOUSAND
+# matches too: 1.5, 1,234.5, 0.125, 1.2345.
 SURE = re.compile(r"(?:[\d,]*\d(\.)|[\d.]*\d(,))\d+")
 # 1.234 may be a thousand, or a fraction with three digits.
 THOUSAND = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
-# Thousands with a space between them: an ordinary, a figure or a thin one. `tidy` has replaced
-# those that do not break. The mark before the last digits is then a decimal mark for certain.
+# Thousands that are separated by an ordinary, a figure or a thin space. (`tidy` has replaced
+# non-breaking spaces.) A mark before the last digits is then certainly a decimal mark.
 SPACED_NUMBER = re.compile(
     r"([^\d.,]{0,4})([1-9]\d{0,2}(?:[ \u2007\u2009]\d{3})+)([.,]\d+)?([^\d]{0,10})"
 )
 OPEN_END = re.compile(rf"[{LIMITS}]|[+–-]$")  # < 5 000, 100 000 +
+# For each decimal mark: a number whose thousands are separated by the other mark.
 GROUPED = {
     mark: re.compile(rf"[1-9]\d{{0,2}}([{other} ’']\d{{3}})+({re.escape(mark)}\d+)?")
     for mark, other in ((".", ","), (",", "."))
 }
-# Spaces that do not break, and the wide forms of ASCII in East Asian texts.
+# Translates non-breaking spaces, and the full-width forms of ASCII in East Asian texts.
 PLAIN: dict[int, str | int] = {0xA0: " ", 0x202F: " ", **{0xFF01 + n: 0x21 + n for n in range(94)}}
-MOSTLY = 0.9  # of the cells; the others are reported
-FEW = 50
-SHOWN_LINES = 5
+MOSTLY = 0.9  # this fraction of a column's cells must fit a format; the others are reported
+FEW = 50  # the number of texts that are tried before a column counts as having no dates
+SHOWN_LINES = 5  # the most line numbers in a message
 
 
 class Unclear(ValueError):
@@ -55,7 +60,7 @@ class Unclear(ValueError):
 
 
 class LossNote(str):
-    """A note on lines of a file, or on its `column`, that are left out of the table."""
+    """A note that lines of a file, or its `column`, are left out of the table."""
 
     column: str
 
@@ -102,9 +107,9 @@ def as_plain_number(text: str) -> str:
 
 
 def decimal_mark_after_spaces(columns: Iterable[Sequence[str]]) -> str:
-    """Return the decimal mark of numbers such as 1 234,5; '' unless they show just one.
-
-    Only columns of numbers count, so that a remark cannot decide how a file is read."""
+    """Return the decimal mark that numbers such as 1 234,5 have; '' if they have none, or both
+    marks. Only columns of numbers count, so that a remark cannot decide how a file is read.
+    """
     marks = set()
     for texts in columns:
         spaced = [parts for text in texts if (parts := SPACED_NUMBER.fullmatch(text))]
@@ -115,8 +120,10 @@ def decimal_mark_after_spaces(columns: Iterable[Sequence[str]]) -> str:
 
 
 def decimal_mark(texts: Iterable[str], separator: str) -> str:
-    """'.' or ',' as the texts show it, else as it usually goes with the separator of the cells; ''
-    if there is no mark. Raises Unclear."""
+    """Return the decimal mark, '.' or ',', or '' if the texts have none. If the texts do not show
+    which it is, use the mark that usually goes with the `separator` of the cells. Raises Unclear if
+    that does not decide it.
+    """
     marks = Counter[str]()
     doubtful = ""
     for text in texts:
@@ -158,7 +165,7 @@ def has_points_only(texts: Iterable[str]) -> bool:
 
 
 def plain_numbers(cells: Cells, mark: str) -> Cells:
-    """The column with numbers such as 1234.5 whose decimal mark is `mark`."""
+    """Rewrite a column's numbers, whose decimal mark is `mark`, in the form 1234.5."""
 
     def change(text: str) -> str:
         parts = FORMATTED.fullmatch(text)
@@ -179,11 +186,12 @@ def plain_numbers(cells: Cells, mark: str) -> Cells:
 
 
 def plain_dates(cells: Cells, order: str = "") -> Cells:
-    """The column with dates such as 2024-03-21, if it has dates. `order`: DAY_FIRST, MONTH_FIRST,
-    or '' if the cells tell. Raises Unclear."""
+    """If a column has dates, rewrite them in the form 2024-03-21. `order` is DAY_FIRST,
+    MONTH_FIRST, or '' to find it from the cells. Raises Unclear.
+    """
     known = [text for text in cells.texts if not is_missing(text)]
     forms = [form for form, first in DATES.items() if not (order and first) or first == order]
-    # One form after the other: strptime keeps only five compiled forms.
+    # Loop over the formats on the outside, because strptime caches only five compiled formats.
     if not any(_date(text, form) for form in forms for text in known[:FEW]):
         return cells
     read = {form: {text: day for text in known if (day := _date(text, form))} for form in forms}
@@ -210,7 +218,7 @@ def possible_dates(text: str) -> frozenset[str]:
 
 
 def _date(text: str, form: str) -> str:
-    """As 2024-03-21, '' if it does not have this form."""
+    """Parse a date in the given format, and return it as 2024-03-21; '' if it does not fit."""
     try:
         return datetime.datetime.strptime(TIME.sub("", text), form).date().isoformat()
     except ValueError:
@@ -218,7 +226,7 @@ def _date(text: str, form: str) -> str:
 
 
 def in_lines(lines: Sequence[int], count: int) -> str:
-    """'lines 2, 52, …' for the first `lines` of so many."""
+    """Format line numbers, as in 'lines 2, 52, …'. `lines` are the first of `count` lines."""
     listed = ", ".join(map(str, lines))
     if count > len(lines):
         listed += ", …"

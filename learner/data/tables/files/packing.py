@@ -1,9 +1,13 @@
-"""Open the bytes of a table, which may be in a plain file, a compressed file, or a zip archive.
+"""Opens the bytes of a table, which may be in a plain file, a compressed file, or a zip archive.
+
+`located` finds the table and returns a `Packed`, through which all readers of tables open it.
+`Unclear` is the error for a file that cannot be read, with a message for its owner.
 
 Rules kept here:
-- the first bytes of a file tell how it is packed, not its name;
-- nothing is unpacked to the disk: a confined process has no place for it;
-- what is unpacked is counted, because most formats do not say reliably how much it will be.
+- the first bytes of a file tell how it is compressed, not its name;
+- nothing is unpacked to the disk, because a sandboxed process has no place to write;
+- the unpacked bytes are counted against a limit, because most formats do not say reliably how large
+  they will be.
 """
 
 from __future__ import annotations
@@ -34,7 +38,8 @@ from learner.data.tables.files import sizes
 from learner.data.tables.files.notation import Unclear, named
 from learner.job.data_sources import TABLES, file_and_part
 
-# The first bytes, by pyarrow's names. It does not know xz.
+# The first bytes of each compression format, by pyarrow's name for it. pyarrow lacks xz, which
+# Python's lzma reads.
 CODECS = {
     "gzip": rb"\x1f\x8b",
     "bz2": rb"BZh[1-9]1AY&SY",
@@ -45,7 +50,7 @@ CODECS = {
 ZIP = (b"PK\x03\x04", b"PK\x05\x06")
 # Workbooks are zip archives too.
 WORKBOOK_PARTS = {"[content_types].xml", "xl/workbook.xml", "xl/workbook.bin", "content.xml"}
-# What macOS, Excel and publishers put beside the tables of an archive.
+# Files in an archive that are no tables: what macOS and Excel add, and publishers' notes.
 BESIDE = re.compile(r"(^|/)(__MACOSX/|\.[^/.]|~\$)")
 ABOUT = re.compile(r"read_?me|licen[cs]e|sha\d*sums", re.IGNORECASE)
 CHUNK_BYTES = 1 << 20
@@ -54,14 +59,13 @@ UNPACK = "unpack it, and name the table"
 
 @dataclass(frozen=True, slots=True)
 class Packed:
-    """The bytes of a table: `codec` is '' for a plain file, and 'zip' for the `member` of an
-    archive. `size_bytes` is that of the file on disk; `sheet` is the one that the owner named."""
+    """Where the bytes of a table are, and how they are compressed."""
 
     path: Path
-    size_bytes: int
-    codec: str = ""
-    member: str = ""
-    sheet: str = ""
+    size_bytes: int  # the size of the file on disk
+    codec: str = ""  # a key of CODECS, 'zip' for an archive, or '' for a plain file
+    member: str = ""  # the table's file name within the archive
+    sheet: str = ""  # the workbook's sheet, if the owner has named one
 
     @property
     def name(self) -> str:
@@ -102,8 +106,9 @@ class Packed:
             return file.read(count)
 
     def whole(self) -> Path | bytes:
-        """A plain file, or else all bytes, for formats that are not read in their order. Raises
-        Unclear, OSError."""
+        """Return the path of a plain file, or else all unpacked bytes. This is for formats that
+        need random access. Raises Unclear, OSError.
+        """
         if not self.codec:
             return self.path
         self.check_beginning()
@@ -116,8 +121,9 @@ class Packed:
         return content.getvalue()
 
     def check_beginning(self) -> None:
-        """Unpack the beginning without keeping it, so that a small file with too much in it is
-        refused before it takes memory. Raises Unclear, OSError."""
+        """Unpack the file's beginning and discard it. This refuses a small file that expands hugely
+        before it takes any memory. Raises Unclear, OSError.
+        """
         # An archive's directory gives the size, which is checked already.
         if self.codec in ("", "zip"):
             return
@@ -212,7 +218,7 @@ def located(source: str) -> Packed:
     member, sheet = _member(path.name, members, part)
     if member.flag_bits & 1:
         raise Unclear(Message("has a password", UNPACK))
-    # Python unpacks the other methods without a bound.
+    # Python unpacks the other compression methods without a limit on memory.
     if member.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
         raise Unclear(Message("is compressed in an unusual way", UNPACK))
     sizes.check_unpacked(member.file_size, size)
@@ -220,13 +226,15 @@ def located(source: str) -> Packed:
 
 
 def _member(archive: str, members: list[zipfile.ZipInfo], part: str) -> tuple[zipfile.ZipInfo, str]:
-    """The table of an archive, and the rest of `part`. Raises Unclear."""
+    """Find the table among an archive's files. `part` is what the owner wrote after '#'. Returns
+    the file, and the rest of `part`, which may name a sheet. Raises Unclear.
+    """
     files = {
         member.filename: member
         for member in members
         if not member.is_dir() and not BESIDE.search(member.filename)
     }
-    part = part.replace(os.sep, "/")  # it was the end of a path
+    part = part.replace(os.sep, "/")  # it was given as the end of a path, perhaps with backslashes
     for name, entry in files.items():
         if part == name or part.startswith(f"{name}#"):
             return entry, part[len(name) + 1 :]

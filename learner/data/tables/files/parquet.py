@@ -1,7 +1,13 @@
-"""Read Parquet files, whole or in parts as `text_parts` does. Columns of lists and structures are
-left out, and a duration is a number of days, whatever its stored unit.
+"""Reads a table from a Parquet file.
 
-Reading a part loads all distinct texts of its row group, so a column of ids needs more memory."""
+A long file can be read in *parts* of limited length, as `text_parts` does for text files: first an
+evenly spaced sample, and then all parts. Reading a part loads all distinct texts of its row group,
+so a column of ids needs more memory.
+
+Columns of lists and structures are left out. A duration becomes a number of days, whatever its
+stored unit. `Packed` is the file, which may be compressed. `Unclear` is the error for a file that
+cannot be read, with a message for its owner.
+"""
 
 from __future__ import annotations
 
@@ -27,24 +33,30 @@ Fields = list[tuple[str, Any]]  # the name and type of each column
 
 
 def read(packed: Packed, *, in_parts: bool = False) -> Contents:
-    """`in_parts`: of a long file, a sample with `parts`. Raises Unclear, OSError."""
+    """Read the file. If `in_parts` is true and the file is long, return a sample whose `parts`
+    reads all rows. Raises Unclear, OSError.
+    """
     return (in_parts and _sample(packed)) or _contents(*stored_columns(packed))
 
 
 def of_table(table: Any, fields: Fields) -> Contents:
-    """Convert pyarrow's table, which has those of the `fields` that are not nested."""
+    """Convert a pyarrow table. It has a column for each of the `fields` that is not nested."""
     return _contents(fields, _in_order(table, fields))
 
 
 def stored_columns(packed: Packed) -> tuple[Fields, list[Any]]:
-    """The fields, and the cells of those that are not nested, last first. Raises Unclear."""
+    """Return the fields, and the pyarrow columns of those that are not nested, in reverse order.
+    Raises Unclear.
+    """
     with opened(packed, is_whole=True) as (file, fields):
         return fields, _in_order(file.read([*plain_fields(fields)]), fields)
 
 
 @contextmanager
 def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
-    """pyarrow's file, if it is within the limits. Raises Unclear, also while it is read."""
+    """Open the file with pyarrow, after checking the size limits. `is_whole` is true if all rows
+    will be in memory at once. Raises Unclear, also for errors within the block.
+    """
     from pyarrow import ArrowException, parquet, py_buffer
 
     whole = packed.whole()
@@ -69,7 +81,8 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
     except Unclear:
         raise
     except (ArrowException, ValueError, OSError) as error:
-        if getattr(error, "errno", None):  # of the system; pyarrow's own have no number
+        # An error of the system; pyarrow's own errors have no number.
+        if getattr(error, "errno", None):
             raise
         if "DictAccumulator for Delta" in (cause := " ".join(str(error).split())):
             remedy = "write it again with PLAIN or dictionary encoding, or as .csv"
@@ -78,8 +91,10 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
 
 
 def _sample(packed: Packed) -> Contents | None:
-    """None if the file is short, or if a sample cannot tell how to read it. That is so with texts
-    such as 01/02/2024, and with a column of bytes, which is left out unless all are UTF-8."""
+    """Read an evenly spaced sample of a long file. Return None if the file must be read whole: if
+    it is short, or if a sample cannot show how to read it. That is so with texts such as
+    01/02/2024, and with a column of bytes, which is left out unless all its cells are UTF-8.
+    """
     import pyarrow
 
     with opened(packed, is_whole=False) as (file, fields):
@@ -104,6 +119,10 @@ def _sample(packed: Packed) -> Contents | None:
 
 
 def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Iterator[Contents]:
+    """Yield the parts. Each part's columns also list the sample's texts in `shared`, so that all
+    parts are interpreted alike.
+    """
+
     def part(begin: int, table: Any) -> Contents:
         contents = of_table(_compact(table), fields)
         contents.columns = [
@@ -160,8 +179,9 @@ def plain_fields(fields: Fields) -> dict[str, Any]:
 
 
 def _in_order(table: Any, fields: Fields) -> list[Any]:
-    """See `stored_columns`. A name may occur twice, and "a" also selects the parts of a nested
-    column "a"."""
+    """Return the table's columns in the reverse order of `fields`. Matching by name needs care: a
+    name may occur twice, and reading "a" also selects the children of a nested column "a".
+    """
     from pyarrow import types
 
     by_name: dict[str, list[Any]] = {}
@@ -199,7 +219,7 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
 
 
 def _cells(column: Any) -> Cells:
-    """Raises ArrowException if the type has no texts."""
+    """Convert a pyarrow column. Raises ArrowException if its type cannot be cast to text."""
     import pyarrow
     from pyarrow import types
 

@@ -1,4 +1,5 @@
-"""Read a folder of Parquet parts as one table, as Spark and pandas' `partition_cols` write it.
+"""Reads a folder of Parquet files (its *parts*) as one table, as Spark and pandas' `partition_cols`
+write it. `Unclear` is the error for a file that cannot be read, with a message for its owner.
 
 Rules kept here:
 - a subfolder COLUMN=VALUE gives its rows that column (Hive partitioning);
@@ -23,10 +24,10 @@ from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.packing import Packed
 from learner.job.data_sources import parquet_parts
 
-NO_VALUE = "__HIVE_DEFAULT_PARTITION__"
+NO_VALUE = "__HIVE_DEFAULT_PARTITION__"  # the value in a folder's name that means "missing"
 INTEGER = re.compile(r"0|-?[1-9][0-9]{0,17}")
 ONE_FILE = "save the table as one file"
-# By the subfolder that shows it.
+# Kinds of folders that are refused, by the subfolder that reveals them.
 REFUSALS = {
     "_delta_log": Message("is a Delta Lake table, whose files keep deleted rows", ONE_FILE),
     ".hoodie": Message("is a Hudi table, whose files keep deleted rows", ONE_FILE),
@@ -71,7 +72,8 @@ def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
     """Say which files were joined, and warn of a part that is there twice."""
     entries = sorted({path.relative_to(folder).parts[0] for path in paths})
     notes = [f"one table from {counted(len(paths), 'Parquet file')}: {named(entries, 3)}"]
-    # pandas adds its files to those of an earlier call, so each partition gets an equal neighbour.
+    # A second call of pandas' `to_parquet` adds files and keeps the old ones. Each folder then has
+    # two equal files.
     for place in range(1, len(paths)):
         is_beside = paths[place].parent == paths[place - 1].parent
         if is_beside and len(tables[place]) and tables[place].equals(tables[place - 1]):
@@ -84,7 +86,9 @@ def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
 
 
 def _read_parts(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, Any]]:
-    """Return pyarrow's table of each part, and the types of the nested columns that it lacks."""
+    """Return a pyarrow table for each part, and the types of the nested columns, which are not
+    read.
+    """
     tables: list[Any] = []
     nested: dict[str, Any] = {}
     cell_count = 0

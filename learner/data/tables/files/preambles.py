@@ -1,11 +1,14 @@
-"""Find a table between the preamble and the footer that an export has written around it.
+"""Finds a table between the preamble and the footer that an export program has written around it.
+The readers of text files and workbooks both use this module.
 
-A preamble has titles, and lines of names and values, in any number. The header is the line that
-fits the table below it:
-- it has names, which are no numbers and do not occur in their own columns;
+A *preamble* is any number of titles, and of lines with a name and a value. The *header* is the line
+of column names. A `place` is an index into the rows. A line counts as the header of the table below
+it if:
+- its cells are not numbers, and do not occur again in their own columns;
 - the rows below it are as wide as it is, and agree in what their columns hold;
-- the lines above it are no such rows.
-If several lines fit, the largest table counts.
+- the lines above it are not such rows.
+
+If several lines fit, the largest table wins.
 """
 
 from __future__ import annotations
@@ -20,23 +23,23 @@ from gossipd.inputs.missing_words import is_missing_word
 from learner.data.tables.files.notation import MOSTLY, tidy
 from learner.data.tables.files.quotes import Row
 
-JUDGED_ROWS = 20  # below a line; they show what the columns hold
-ROWS_ABOVE = 3  # a record among so many lines above a line shows that it is inside a table
+JUDGED_ROWS = 20  # this many rows below a line show what its columns hold
+ROWS_ABOVE = 3  # a data row among this many lines above a line shows that it is inside a table
 MIN_ROWS = 2
 MAX_FOOTER_LINES = 20
-LARGE_TABLE_ROWS = 1000  # the search ends in a table of this length, because a sheet may be long
-PAIR = 2  # the filled cells of a line with a name and a value
+# The search stops within a table of this length, because a sheet may be long.
+LARGE_TABLE_ROWS = 1000
+PAIR = 2  # the number of filled cells in a line with a name and a value
 AMOUNT = re.compile(r"[<>≤≥=+-]*\d[\d.,]*")
 
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """A line that may be the header of the rows below it. `place` is its index among the rows,
-    `names` the number of its names, and `rows` the length of its table."""
+    """A line that may be the header of the rows below it."""
 
-    place: int
-    names: int
-    rows: int
+    place: int  # its index among the rows
+    names: int  # the number of its filled cells
+    rows: int  # the number of rows in its table
 
     @property
     def rank(self) -> tuple[bool, int]:
@@ -65,9 +68,10 @@ def find_header(rows: Sequence[Row]) -> Header | None:
 
 
 def is_inside_table(rows: Sequence[Row], place: int, *, names_at: int) -> bool:
-    """Whether a line that fits as a header rather belongs to a table with the names in `names_at`.
-
-    It may repeat these names, or be a record without numbers below some that are nearly empty."""
+    """Whether the line at `place`, which fits as a header, really belongs to an earlier table whose
+    header is at `names_at`. Such a line may repeat the names, or be a data row without numbers that
+    follows some nearly empty rows.
+    """
     names = [tidy(cell) for cell in rows[names_at].cells]
     cells = [tidy(cell) for cell in rows[place].cells]
     if len(names) != len(cells):
@@ -123,7 +127,7 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
         if name and (name in cells or is_missing_word(name)):
             return False
     numeric = [index for index, cells in enumerate(columns) if _are_amounts(cells)]
-    if not numeric:  # then only categories tell a table from a text
+    if not numeric:  # without numbers, only repeated values tell a table from plain text
         has_category = any(2 * len(set(cells)) <= len(cells) for cells in columns if any(cells))
         return has_category and is_set_off and _is_widest(rows, place)
     if not has_numbers(body[0].cells):
@@ -140,7 +144,9 @@ def _is_widest(rows: Sequence[Row], place: int) -> bool:
 
 
 def _first_of_names(rows: Sequence[Row], place: int) -> int:
-    """Go up from a header over lines that may be the names too, such as those above units."""
+    """Move up from a header over lines that could be the header too, as when a line of units
+    follows the line of names.
+    """
     header = rows[place]
     while not _follows_gap(rows, place):
         above = rows[place - 1]
@@ -170,7 +176,9 @@ def _is_record(row: Row, width: int, numeric: Sequence[int]) -> bool:
 
 
 def _is_labelled(row: Row) -> bool:
-    """Whether a line is like 'Study:', 'Example'. A header may have colons too, after each name."""
+    """Whether a line has a label and a value, such as 'Study:', 'Example'. A header with a colon
+    after every name does not count.
+    """
     cells = [cell for cell in map(tidy, row.cells) if cell]
     return bool(cells) and cells[0].endswith(":") and not cells[-1].endswith(":")
 

@@ -1,11 +1,16 @@
-"""Split a text file into rows, and detect stray quotation marks.
+"""Splits a text file into rows, and detects stray quotation marks.
 
-To any CSV reader, a cell that begins with a quotation mark goes on until the next one. Exports that
-do not quote their cells have marks that mean no such thing, and the rows up to the next mark would
-vanish in one cell. A mark is taken for plain text if
+For any CSV reader, a cell that begins with a quotation mark goes on until the next mark. But some
+exports do not quote their cells, and a cell may just happen to begin with such a mark. All rows up
+to the next mark would then vanish into one cell. So a mark counts as *stray*, and is read as plain
+text, if:
 - no mark closes it; or
-- the closing mark stands inside a cell, unless only that reading gives a row of the table; or
-- the lines between the marks are rows like the first one: as many cells, numbers in its places.
+- the closing mark is in the middle of a cell, unless only the quoted reading gives a row of the
+  right width; or
+- the lines between the marks look like rows: they have as many cells as the first line, and numbers
+  in the same columns.
+
+`Unclear` is the error for a file that cannot be read, with a message for its owner.
 """
 
 from __future__ import annotations
@@ -21,11 +26,11 @@ from gossipd.inputs.columns import NUMBER
 from gossipd.messages import Message
 from learner.data.tables.files.notation import Unclear
 
-# The lines between two marks count as rows if so many numbers are in the expected columns, or if
-# there are so many lines.
+# The lines between two marks count as rows if SURE_NUMBERS numbers are in the expected columns or,
+# in a table without numbers, if there are SURE_LINES lines.
 SURE_NUMBERS = 3
 SURE_LINES = 5
-ALIKE = 0.8  # of these lines; a title or a footer may be among them
+ALIKE = 0.8  # this fraction of those lines must have the right width; titles may be among them
 # Lines are read again after a stray mark. The limit is MAX_AGAIN lines, plus TIMES_AGAIN times the
 # lines read so far.
 MAX_AGAIN = 100_000
@@ -43,8 +48,10 @@ class Row:
 
 
 class _Lines:
-    """Gives lines to a CSV reader, remembers those of its present row, and takes some back. It ends
-    early in a row of more than `most` characters."""
+    """An iterator of lines for a CSV reader. It remembers the lines of the current row in `taken`,
+    and can take lines back to give them again. It pretends to end if a row exceeds `most`
+    characters.
+    """
 
     def __init__(self, lines: Iterable[str], most: int) -> None:
         self._new = iter(lines)
@@ -85,13 +92,17 @@ def rows_in(
     above: int = 0,
     width: int = 0,
 ) -> Iterator[Row]:
-    """Every line is in exactly one row; an empty line has no cells. `longest`: the characters after
-    which a quotation mark counts as not closed. If the lines are not the whole file, a last cell
-    that may be closed later is left out. `above`: the number of lines before these; `width`: the
-    cells of a row, if that is known. Raises Unclear."""
+    """Yield the rows. Every line is in exactly one row; an empty line has no cells. Raises Unclear.
+
+    - `longest`: after this many characters, a quotation mark counts as not closed.
+    - `is_whole`: false if the lines are only the beginning of the file. A last cell that may be
+      closed later is then left out.
+    - `above`: the number of the file's lines before these lines.
+    - `width`: the number of cells in a row; 0 if unknown.
+    """
     source = _Lines(lines, longest)
     end = above
-    again = 0
+    reread_lines = 0
     is_known = bool(width)
     reader = csv.reader(source, delimiter=separator)
     while True:
@@ -108,8 +119,8 @@ def rows_in(
         if source.has_ended or (len(taken) > 1 and _is_stray(taken, cells, separator, width)):
             cells = _cells(taken[0], separator)
             is_stray = True
-            again += len(taken) - 1
-            if again > MAX_AGAIN + TIMES_AGAIN * end + longest // 8:
+            reread_lines += len(taken) - 1
+            if reread_lines > MAX_AGAIN + TIMES_AGAIN * end + longest // 8:
                 raise Unclear(
                     Message(
                         f"line {end + 1} and many before it have a quotation mark that is not"
@@ -125,8 +136,9 @@ def rows_in(
 
 
 def _is_stray(lines: Sequence[str], cells: Sequence[str], separator: str, width: int) -> bool:
-    """Whether `lines`, which a CSV reader takes for one row with these `cells`, are several. The
-    table, or the row above, has `width` cells."""
+    """Whether `lines`, which a CSV reader takes for one row with these `cells`, are really several
+    rows. `width` is the number of cells in the table, or in the row above.
+    """
     first = _cells(lines[0], separator)
     is_row = len(first) > 1 and len(first) >= min(width, len(cells))
     others = [_cells(line, separator) for line in lines[1:] if line.strip()] if is_row else []
@@ -161,7 +173,9 @@ def _is_number(cell: str) -> bool:
 
 
 def _cells(line: str, separator: str) -> list[str]:
-    """The cells of a line by itself: a quotation mark that it does not close is text."""
+    """Split a single line into cells. A quotation mark that the line does not close is plain
+    text.
+    """
     line = line.rstrip("\r\n")
     if '"' not in line:
         return line.split(separator)

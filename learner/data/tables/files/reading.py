@@ -1,4 +1,9 @@
-"""Read a table from any file: text, workbooks, Parquet, JSON, SPSS, Stata and SAS, also packed.
+"""Reads a data owner's table from any file: text, workbooks, Parquet, JSON, SPSS, Stata and SAS,
+also compressed. It chooses the reader, and turns its raw `Contents` into a `Table`.
+
+`own` has the owner's settings for reading the table. The *preparation* is the version of the
+preprocessing that the job uses. `Unclear` is the error for a file that cannot be read, with a
+message for its owner. A long file can be read in *parts*, to save memory.
 
 Rules kept here:
 - the contents of a file tell what it is, not its name;
@@ -68,7 +73,7 @@ from learner.job.columns import OwnTable
 
 WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 START_BYTES = 1 << 12
-# Files that people take for tables, by their first bytes.
+# Files that users mistake for readable tables, by their first bytes.
 OTHER_FILES = {
     rb"\*\*COMPRESSED\*\*": "was written by SAS's PROC CPORT; export it with the XPORT engine",
     rb"(?s).{257}ustar[\x00 ]": "is a tar archive; unpack it, and name the table",
@@ -80,19 +85,21 @@ NO_NAME = Message("has no name: left out")
 
 @dataclass(slots=True)
 class Table:
-    """`columns` by name. `unclear`: the columns that are not usable yet, with the question to the
-    owner. `rows`: for each row its number in the file, from 0. `parts`: see `read`."""
+    """A table with its numbers and dates in standard form."""
 
-    columns: dict[str, Cells]
-    notes: list[str]
+    columns: dict[str, Cells]  # by heading
+    notes: list[str]  # remarks for the owner
+    # The columns that cannot be used yet, each with a question to the owner.
     unclear: dict[str, Message]
-    rows: Places
+    rows: Places  # for each row, its index among the file's rows, from 0
     _lines: Callable[[Sequence[int]], list[int]] = field(repr=False)
-    folder: Path = Path()  # of the file
+    folder: Path = Path()  # the folder of the file
     codebook: Codebook = field(default_factory=dict)
+    # If this is only a sample of a long file: yields all parts.
     parts: Callable[[], Iterator[Table]] | None = None
-    durations: set[str] = field(default_factory=set)  # the columns that the file stores as such
-    has_spaced_numbers: bool = False  # such as 1 234, which the preparation SPACED has read
+    # The columns that the file stores as durations.
+    durations: set[str] = field(default_factory=set)
+    has_spaced_numbers: bool = False  # whether numbers such as 1 234 were read
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -128,11 +135,13 @@ class Table:
 def read(
     source: str, own: OwnTable | None = None, *, preparation: int = NEWEST, in_parts: bool = False
 ) -> Table:
-    """Read the table in a file, or in a folder of Parquet parts.
+    """Read the table in a file, or in a folder of Parquet files. Raises Unclear, OSError.
 
-    PATH#SHEET is one sheet of a workbook, PATH#FILE one file of a zip archive.
-    `in_parts`: of a long text or Parquet file, the result is an even sample, whose `parts`
-    reads all rows; the sample and a part may have none. Raises Unclear, OSError."""
+    PATH#SHEET is one sheet of a workbook, and PATH#FILE is one file of a zip archive.
+
+    If `in_parts` is true and the file is a long text or Parquet file, the result is an evenly
+    spaced sample, whose `parts` reads all rows. The sample or a part may then have no rows.
+    """
     own = own or OwnTable()
 
     def finished(contents: Contents) -> Table:
@@ -189,7 +198,9 @@ def _workbook(packed: packing.Packed, preparation: int) -> Contents:
 
 
 class _AsTexts(Sequence[str]):
-    """The cells of a sheet's row as texts, made when they are needed: mostly in the first rows."""
+    """The cells of a sheet's row as texts. They are converted on demand, because mostly only the
+    first rows need that.
+    """
 
     def __init__(self, cells: Sequence[Any]) -> None:
         self._cells = cells
@@ -209,7 +220,9 @@ def _sheet_cell(cell: float | str | list[str]) -> float | str:
 
 
 def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
-    """The table without its empty rows and unnamed columns. Raises Unclear."""
+    """Rewrite numbers and dates in standard form, and drop empty rows and empty unnamed columns.
+    Raises Unclear.
+    """
     places, unclear = _named(contents)
     texts = {
         name: column
@@ -222,7 +235,8 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
         for name, column in texts.items()
         if preparation >= SPACED and any(map(has_spaced_number, column.texts))
     ]
-    bands = {name for name in spaced if are_bands(texts[name].texts)}  # these stay as written
+    # Ranges such as "5 000 - 9 999" stay as written.
+    bands = {name for name in spaced if are_bands(texts[name].texts)}
     try:
         mark = (own.decimal or _mark(contents, [*texts.values()])) if texts else ""
     except Unclear:
@@ -266,7 +280,7 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
         has_spaced_numbers=bool(spaced),
     )
     goes_on = bool(contents.rows_below)
-    is_left_out = _superfluous(table, goes_on) if len(table) else numpy.empty(0, numpy.bool_)
+    is_left_out = _superfluous_rows(table, goes_on) if len(table) else numpy.empty(0, numpy.bool_)
     if is_left_out.all() and contents.parts is None and contents.rows_below is None:
         raise Unclear("there is no row below the column names")
     if is_left_out.any():
@@ -276,7 +290,9 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
 
 
 def _named(contents: Contents) -> tuple[dict[str, int], dict[str, Message]]:
-    """The places of the columns by different names, and questions about these. Raises Unclear."""
+    """Give each column a unique name. Return the columns' indices by name, and questions to the
+    owner about duplicate or missing names. Raises Unclear.
+    """
     places: dict[str, int] = {}
     unclear: dict[str, Message] = {}
     total = Counter(contents.names)
@@ -317,9 +333,10 @@ def _mark(contents: Contents, columns: Sequence[Cells]) -> str:
         raise
 
 
-def _superfluous(table: Table, goes_on: bool) -> Mask:
-    """Mask of the rows to leave out: empty rows, repeated column names, and a last row of sums.
-    Adds notes to the table. `goes_on`: another part follows."""
+def _superfluous_rows(table: Table, goes_on: bool) -> Mask:
+    """Return the mask of the rows to leave out: empty rows, repeated column names, and a last row
+    of sums. Adds notes to the table. `goes_on` is true if another part follows.
+    """
     columns = table.columns
     notes = table.notes
     first = next(iter(columns.values()))

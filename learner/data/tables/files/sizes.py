@@ -1,4 +1,9 @@
-"""Size limits for tables. They are checked against a file's metadata, and while it is unpacked."""
+"""Size limits for tables, so that a small or hostile file cannot exhaust the memory.
+
+The readers check them against a file's metadata, and while the file is unpacked. A long table can
+be read in *parts*, whose size is set here too. `Unclear` is the error for a file that cannot be
+read, with a message for its owner.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +16,15 @@ from gossipd.messages import Message
 from learner.data.tables.files.notation import Unclear
 
 MAX_COLUMNS = 1_000_000  # a methylation array has 935,000
-CELL_BYTES = 8  # a number, or the place of a text; training needs more
-# Parquet stores a million equal cells in a few bytes. Any file may have PARQUET_CELLS, as many as a
-# text of UNPACKED_BYTES has. A larger file may have PARQUET_CELLS_PER_BYTE for each byte.
+CELL_BYTES = 8  # for a number, or the index of a text; training needs more
+# Parquet can store a million equal cells in a few bytes, so the number of cells is limited. Any
+# file may have PARQUET_CELLS, about as many as the largest text that may be unpacked from a small
+# file. A larger file may have PARQUET_CELLS_PER_BYTE for each of its bytes.
 PARQUET_CELLS = 100_000_000
 PARQUET_CELLS_PER_BYTE = 50
 MAX_FOOTER_BYTES = 256 << 20  # about 300 bytes for a column, and 100 more in each row group
-# A part of a long table. A wide one has more cells, because each column of a part takes time.
+# The size of one part. A very wide table gets more cells (MIN_PART_ROWS), because each column of a
+# part costs a fixed time.
 PART_CELLS = 2_000_000
 MIN_PART_ROWS = 10_000
 MAX_PART_ROWS = 200_000
@@ -43,8 +50,8 @@ def check_columns(count: int) -> None:
 
 def check_cells(count: int) -> None:
     """Raises Unclear if so many cells do not fit into the memory."""
-    if lack := beyond_memory(count * CELL_BYTES):
-        raise Unclear(Message(f"its cells need {lack}", SMALLER))
+    if shortage := beyond_memory(count * CELL_BYTES):
+        raise Unclear(Message(f"its cells need {shortage}", SMALLER))
 
 
 def check_parquet_footer(file: IO[bytes]) -> None:
@@ -63,11 +70,13 @@ def check_parquet_footer(file: IO[bytes]) -> None:
 
 
 def check_parquet(metadata: Any, kinds: Sequence[Any], size_bytes: int, *, is_whole: bool) -> None:
-    """`metadata`: pyarrow's FileMetaData; `kinds`: the types of the columns that are read;
-    `is_whole`: all rows must fit into the memory, not only a part. Raises Unclear."""
+    """Check a Parquet file's size from its `metadata` (pyarrow's FileMetaData). `kinds` are the
+    types of the columns that are read. `is_whole` is true if all rows must fit into the memory, and
+    not only one part. Raises Unclear.
+    """
     check_columns(len(kinds))
     groups = [metadata.row_group(number) for number in range(metadata.num_row_groups)]
-    # Bytes of a fixed length are repeated in each row, and count as several cells.
+    # A binary value of fixed length is stored for each row, and counts as several cells.
     width = sum(max(1, _fixed_bytes(kind) // CELL_BYTES) for kind in kinds)
     cells = width * max(metadata.num_rows, sum(abs(group.num_rows) for group in groups))
     if cells > (allowed := max(PARQUET_CELLS, PARQUET_CELLS_PER_BYTE * size_bytes)):

@@ -1,11 +1,14 @@
-"""The files of SPSS, Stata and SAS, read by pyreadstat in a process of its own (`limited`).
+"""Reads tables from the files of the statistics programs SPSS, Stata and SAS.
+
+pyreadstat reads the file in a child process with limited memory (`limited`). The child runs this
+module as a script. `Packed` is the file, which may be compressed. `Unclear` is the error for a file
+that cannot be read, with a message for its owner.
 
 Rules kept here:
 - what a file declares as missing (999, .a) is missing;
-- a number with the format of a date is that date, whichever day its program counts from;
-- numbers keep their value labels beside them. SAS has these in another file, which is not read.
-
-That process runs this module as a script.
+- a number with a date format becomes that date, whichever day its program counts from;
+- numbers keep their *value labels*, such as 1 = "female". SAS has these in another file, which is
+  not read.
 """
 
 from __future__ import annotations
@@ -38,7 +41,8 @@ FORMATS = {
 }
 PROGRAMS = {"sav": "SPSS", "dta": "Stata", "sas7bdat": "SAS", "xport": "SAS"}
 CELL_BYTES = 32  # pyreadstat makes a Python object of each
-# Formats of dates: the day that is 0, numpy's unit, and how many of that a number is.
+# Date formats. Each maps to (the date of the number 0, a unit of numpy, how many units the number 1
+# is).
 _SAS = (
     (r"DATETIME|DATEAMPM|MDYAMPM|DT(DATE|MONYY|WKDATX|YEAR|YYQC)|NLDATM[A-Z]*|EURDFDT"
      r"|([BE]|IS)8601(D[NTXZ]|LX)", ("1960-01-01", "D", 1 / 86400)),
@@ -58,7 +62,7 @@ DATES = {
     },
     "SAS": {rf"({names})[\d.]*": counted for names, counted in _SAS},
 }
-# A time of day is its seconds, as in SPSS and SAS.
+# Stata's formats for a time of day. It is converted to seconds, as in SPSS and SAS.
 STATA_TIME = re.compile(r"%-?t[cC]([Hh]H|MM|mm|SS|[aA][mM]|[:._s])+")
 # Formats that write zeros in front of a whole number.
 PADDED = re.compile(r"(?:N|Z|%0)(\d\d?)(?:\.0?[fg]?)?")
@@ -102,7 +106,7 @@ def read(packed: Packed, form: str) -> Contents:
             Message(f"is no readable file of {program} ({reason})", "save it as .csv")
         ) from None
     contents = Contents([], [], notes)
-    partly = []
+    partly_labelled = []
     for name, shown_as, numbers, texts, places, labels, description in columns:
         contents.names.append(tidy(name))
         by_code = {c if isinstance(c, str) else number_text(c): word for c, word in labels}
@@ -117,16 +121,19 @@ def read(packed: Packed, form: str) -> Contents:
         )
         contents.columns.append(None)
         if cells.labelled is not None:
-            partly.append(f"{name} ({cells.legend})")
-    if partly:
+            partly_labelled.append(f"{name} ({cells.legend})")
+    if partly_labelled:
         contents.notes.append(
             "only some values have labels, so these are numbers, also where a label says that"
-            f" one is missing: {named(partly, SHOWN_COLUMNS)}"
+            f" one is missing: {named(partly_labelled, SHOWN_COLUMNS)}"
         )
     return contents
 
 
 def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float, str]) -> Cells:
+    """Build a column from stored numbers. `shown_as` is its display format, which may make it a
+    date, and `labels` are its value labels.
+    """
     numbers = Cells(values)
     if STATA_TIME.fullmatch(shown_as):
         return Cells(values / 1000)
@@ -152,7 +159,8 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
     codes = [*map(number_text, different.tolist())]
     legend = named([f"{code} = {word}" for code, word in zip(codes, words, strict=True) if word])
     texts = of_places((word or code for code, word in zip(codes, words, strict=True)), places)
-    # A scale has labels at its ends, an age one for 999; a category may have a few stray codes.
+    # A column is a category if nearly all its values have labels. A scale has labels only at its
+    # ends, and an age may have one for 999.
     is_category = counts[has_label].sum() >= MOSTLY * counts[is_known].sum() and (
         2 * (is_known & ~has_label).sum() <= has_label.sum()
     )
@@ -174,8 +182,9 @@ def _dates(values: Numbers, origin: str, unit: Any, times: float) -> Cells:
 
 
 def _read(file: IO[bytes], allowed_bytes: int, form: str) -> tuple[list[Any], list[str]]:
-    """The columns as `_packed` makes them, and notes. Raises Refused, MemoryError, and pyreadstat's
-    errors."""
+    """In the child: return the columns as `_packed` makes them, and notes. Raises Refused,
+    MemoryError, and pyreadstat's errors.
+    """
     import pyreadstat
 
     def parsed(**more: Any) -> Any:
@@ -210,7 +219,9 @@ def _read(file: IO[bytes], allowed_bytes: int, form: str) -> tuple[list[Any], li
 
 
 def _check_xport(file: IO[bytes]) -> None:
-    """The format does not count its rows, and pyreadstat reads a second table as more of them."""
+    """Refuse an XPORT file that is cut off or has several tables. The format does not count its
+    rows, so pyreadstat would read a second table as more rows.
+    """
     tables = 0
     while chunk := file.read(XPORT_RECORD << 12):
         tables += len(XPORT_TABLE.findall(chunk))
@@ -221,8 +232,9 @@ def _check_xport(file: IO[bytes]) -> None:
 
 
 def _packed(name: str, cells: Sequence[Any], metadata: Any) -> list[Any]:
-    """The name, the format, either numbers or texts and their places, the value labels, and the
-    column's own label."""
+    """Pack a column for the parent: [name, format, numbers, texts, text indices, value labels,
+    description]. Either the numbers, or the texts and their indices, are None.
+    """
     kind = metadata.readstat_variable_types[name]
     shown_as = metadata.original_variable_types[name] or ""
     labels = metadata.variable_value_labels.get(name, {})
@@ -242,5 +254,5 @@ def _packed(name: str, cells: Sequence[Any], metadata: Any) -> list[Any]:
 
 
 if __name__ == "__main__":
-    importlib.import_module("pyreadstat")  # before the limit
+    importlib.import_module("pyreadstat")  # import it before the memory is limited
     sys.exit(limited.serve(_read))

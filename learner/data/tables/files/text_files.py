@@ -1,11 +1,14 @@
-"""Read text files with tables: .csv, .tsv, .txt, also compressed.
+"""Reads a table from a text file: .csv, .tsv or .txt, also compressed.
 
-Theory of operation. `text_form` finds out how the file is written. pyarrow then reads all rows with
-the types of its beginning. If a later cell does not fit, its column is read again as text, and
-`notation` interprets it. If a cell has several lines, `quotes` looks at the whole file; where it
-finds a stray quotation mark, pyarrow reads the rows again as `quotes` has told them apart.
+Theory of operation. `text_form` finds the file's *form* (encoding, separator, column types) from
+its beginning. pyarrow then reads all rows with these types. If a later cell does not fit, the file
+is read again with that column as text, and `notation` interprets it. If a cell spans several lines,
+`quotes` checks the whole file for stray quotation marks. If it finds any, pyarrow reads the rows
+again as `quotes` has split them.
 
-Every line is a row, is empty, or is named: in a note, or in the error.
+No line is dropped silently: each line is a row, is empty, or is named in a note or in the error.
+`Packed` is the file, which may be compressed. `Unclear` is the error for a file that cannot be
+read, with a message for its owner.
 """
 
 from __future__ import annotations
@@ -32,10 +35,11 @@ from learner.data.tables.files.text_form import WINDOWS, Form, find_form
 from learner.errors import LearnerError
 from learner.job.reasons import UNREADABLE
 
-# Rows that are no rows of the table, such as "Source: …" below it.
+# The most lines that are not rows of the table, such as "Source: …" below it.
 MAX_REMARKS = 20
-MAX_REJECTED = text_lines.MAX_RAGGED  # lines with another number of cells; then the reading ends
-# After so many columns that are no numbers after all, all others are read as text as well.
+# Reading stops after this many lines with a wrong number of cells.
+MAX_REJECTED = text_lines.MAX_RAGGED
+# After this many columns have turned out not to be numbers, all columns are read as text.
 MAX_SURPRISES = 3
 # With one processor, pyarrow also names the row.
 NOT_A_TYPE = re.compile(
@@ -44,12 +48,14 @@ NOT_A_TYPE = re.compile(
 TOO_LONG = "straddl"  # pyarrow's word for a row that is longer than a block
 NO_VALUE = sorted({form for word in {*MISSING, NONE} for form in
                    (word, word.upper(), word.capitalize())} | {"NaN"})  # fmt: skip
-THINNING = 17  # of a sample that gets too long; a prime, because rows may repeat a pattern
+# A sample that gets too long is thinned by this factor. It is a prime, because rows may repeat a
+# pattern.
+THINNING = 17
 ALL = slice(None)
 
 
 class TooManyRows(Exception):
-    """The reading has to begin again, and keep fewer rows."""
+    """The sample has grown too long. Reading must begin again, and keep fewer rows."""
 
 
 @dataclass(slots=True)
@@ -59,24 +65,25 @@ class Met:
     rejected: list[str] = field(default_factory=list)  # The rows that have another number of cells.
     has_long_rows: bool = False  # Whether a row may have several lines.
     rows: int = 0  # The number of rows that were not rejected.
-    step: int = 1  # One of so many rows is kept.
+    step: int = 1  # every `step`-th row is kept
 
 
 @dataclass(frozen=True, slots=True)
 class TextFile:
-    """A file that was read to its end. For `rejected` see `text_lines.of_rows`, and for `rows` and
-    `step` see `Met`."""
+    """A file that was read to its end."""
 
     packed: Packed
     form: Form
     notes: list[str]
+    # The lines with a wrong number of cells; None if rows may span several lines.
     rejected: list[str] | None
-    rows: int
-    step: int
+    rows: int  # the number of valid rows
+    step: int  # every `step`-th row was kept
 
     def contents(self, columns: Sequence[Cells], written: Callable[[int], Cells]) -> Contents:
-        """Build the contents from some or all of the file's rows. `written` gives the texts of the
-        column with an index."""
+        """Build the contents from some or all of the file's rows. `written(index)` returns a
+        column's texts as they are in the file.
+        """
         form = self.form
         contents = Contents([*form.names], [], [*self.notes], separator=form.separator)
         contents.mark = form.decimal if "double" in form.types else None
@@ -108,7 +115,9 @@ class TextFile:
 
 
 def read(packed: Packed, decimal: str, preparation: int) -> Contents:
-    """`decimal`: the decimal mark if the owner has chosen it. Raises Unclear, OSError."""
+    """Read the whole table. `decimal` is the decimal mark if the owner has chosen one, or ''.
+    Raises Unclear, OSError.
+    """
     file, columns = read_through(packed, decimal, preparation)
     return file.contents(columns, file.written)
 
@@ -116,8 +125,10 @@ def read(packed: Packed, decimal: str, preparation: int) -> Contents:
 def read_through(
     packed: Packed, decimal: str, preparation: int, *, may_sample: bool = False
 ) -> tuple[TextFile, list[Cells]]:
-    """The file and its columns. If it `may_sample`, these are no longer than a part. Raises
-    Unclear, OSError."""
+    """Read the file, retrying with another form as needed, and return it with its columns. If
+    `may_sample` is true, a long file gives only an evenly spaced sample of its rows. Raises
+    Unclear, OSError.
+    """
     form = first = find_form(packed, decimal, preparation)
     surprises = 0
     survey = None
@@ -161,8 +172,9 @@ def read_through(
 def _read_rows(
     packed: Packed, form: Form, met: Met, only: int | None = None, most: float = math.inf
 ) -> list[Cells]:
-    """The columns, or `only` one of them with its texts as they are. Raises TooManyRows if it would
-    keep more than `most`; ArrowInvalid, Unclear, OSError."""
+    """Read all columns, or only the column with the index `only` as unchanged texts. Raises
+    TooManyRows if more than `most` rows would be kept, and ArrowInvalid, Unclear, OSError.
+    """
     types = dict(enumerate(form.types)) if only is None else {only: "text"}
     cleaned = tidy if only is None else str.strip
     room = int(min(most, form.expected_rows * 5 // 4 // met.step))
@@ -184,8 +196,9 @@ def _read_rows(
 
 @contextmanager
 def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) -> Iterator[Any]:
-    """pyarrow's record batches with the columns at these places, of these types. Raises
-    ArrowInvalid, Unclear, OSError."""
+    """Open pyarrow's reader of record batches. `kinds` maps the index of each wanted column to its
+    type. Raises ArrowInvalid, Unclear, OSError.
+    """
     import pyarrow
     from pyarrow import csv as arrow
 
@@ -204,7 +217,8 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
     is_utf8 = form.encoding == "utf-8-sig" or (is_mended and form.encoding != WINDOWS)
     with (
         text_lines.mended(packed, form) if is_mended else packed.for_arrow() as file,
-        # In blocks: neither the text of a large file nor a second copy of its numbers is in memory.
+        # Read in blocks, so that neither the text of a large file nor a second copy of its numbers
+        # is in memory.
         arrow.open_csv(
             file,
             arrow.ReadOptions(
@@ -229,8 +243,9 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
 
 
 def numbers_of(block: Any) -> Any:
-    """A pyarrow array as float64, with NaN for what is missing. Its own `to_numpy` and `fill_null`
-    would import pandas, for most of a second. The result may be read-only."""
+    """Convert a pyarrow array to float64, with NaN for missing values. The result may be read-only.
+    pyarrow's own `to_numpy` and `fill_null` would import pandas, which takes most of a second.
+    """
     import pyarrow
 
     if block.type != pyarrow.float64():
@@ -331,8 +346,9 @@ def _other_form(form: Form, error: str) -> Form:
 
 
 def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | None) -> list[str]:
-    """A note on each line beside the table, such as its source. Raises Unclear if rows have too few
-    or too many cells."""
+    """Return a note for each line that is not part of the table, such as a footer. Raises Unclear
+    if real rows have too few or too many cells.
+    """
     rejected = met.rejected
 
     def is_remark(text: str) -> bool:

@@ -1,5 +1,12 @@
-"""Detect how a text file with a table is written, from its beginning: the encoding, the separator
-of the cells, the line of the column names, the decimal mark, and which columns are numbers."""
+"""Detects the *form* of a table in a text file, from the file's beginning (the *sample*): the
+encoding, the separator of the cells, the line of the column names, the decimal mark, and which
+columns are numbers. `text_files` then reads the whole file in that form.
+
+A *preamble* is the lines above the column names (`preambles`). The *preparation* is the version of
+the preprocessing that the job uses. Older versions must keep finding the same column names, because
+stored jobs refer to them. `Packed` is the file, which may be compressed. `Unclear` is the error for
+a file that cannot be read, with a message for its owner.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +50,7 @@ SAMPLE_BYTES = 1 << 18
 SAMPLE_LINES = 20
 MAX_BYTES = 1 << 26
 MAX_LINE_BYTES = 32 << 20  # a million numbers as numpy.savetxt writes them
-# So many cells of the sample tell the columns' types.
+# This many cells of the sample decide the columns' types.
 TELLING_CELLS = 400_000
 LINE_END = re.compile(rb"\r\n|\r|\n")
 csv.field_size_limit(MAX_BYTES)  # with a wrong separator, a long line is one cell
@@ -64,19 +71,19 @@ CONTROL = re.compile(r"[\x00-\x08\x0e-\x1a]")
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """How a file is written. `begin`: the number of lines above the first row of cells."""
+    """How a text file is written."""
 
     encoding: str
     separator: str
-    names: tuple[str, ...]
-    begin: int
-    decimal: str
-    types: tuple[str, ...]  # of the columns: int64, double or text
-    block_bytes: int  # a line must fit into a block
+    names: tuple[str, ...]  # the column names
+    begin: int  # the number of lines above the first data row
+    decimal: str  # the decimal mark; '' if the sample does not show it
+    types: tuple[str, ...]  # for each column: "int64", "double" or "text"
+    block_bytes: int  # the size of pyarrow's blocks; a line must fit into one
     notes: tuple[str, ...] = ()
-    codes: frozenset[int] = frozenset()  # the columns of numbers that have zeros in front
+    codes: frozenset[int] = frozenset()  # the indices of numeric columns with leading zeros
     expected_rows: int = 0  # 0 if the size of the file does not tell
-    has_stray_quotes: bool = False
+    has_stray_quotes: bool = False  # whether some quotation marks must be read as plain text
 
 
 def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
@@ -87,7 +94,8 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     notes = [] if encoding != WINDOWS else [
         f"line {_line_of_other_text(raw)} is not UTF-8: read as Windows text; check its accents"
     ]  # fmt: skip
-    chosen = re.match(r'"?sep=(.)"?\s*\n', text)  # Excel's own line
+    # Excel may write a first line that names the separator.
+    chosen = re.match(r'"?sep=(.)"?\s*\n', text)
     separator = chosen[1] if chosen else _table_separator(text, is_whole)
     rows = _rows(text, separator, is_whole)[1 if chosen else 0 :]
     if not rows:
@@ -107,7 +115,7 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     try:
         mark = decimal or decimal_mark(cells, separator)
         is_sure = bool(decimal) or _is_sure(cells)
-    except Unclear:  # the whole file may tell
+    except Unclear:  # the rest of the file may decide it
         mark = ""
         is_sure = False
     types = tuple(_type([tidy(row[n]) for row in body], mark, is_sure=is_sure)
@@ -123,15 +131,17 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
 
 
 def check_plain_size(packed: Packed) -> None:
-    """The limits of `find_form`, for a table of numbers with commas between them. Raises Unclear,
-    OSError."""
+    """Apply the size limits of `find_form` to a table of numbers with commas between them. Raises
+    Unclear, OSError.
+    """
     raw, _, _ = _sample(packed)
     sizes.check_cells(raw.count(b",") * packed.size_bytes // max(len(raw), 1))
 
 
 def _sample(packed: Packed) -> tuple[bytes, bool, int]:
-    """The beginning of a file, whether that is all of it, and the bytes of its longest line. Raises
-    Unclear, OSError."""
+    """Read the beginning of a file. Return its bytes, whether they are the whole file, and the
+    length of its longest line. Raises Unclear, OSError.
+    """
     with packed.opened() as file:
         pieces: list[bytes] = []
         wanted = 1
@@ -195,8 +205,9 @@ def _line_of_other_text(raw: bytes) -> int:
 
 
 def _table_separator(text: str, is_whole: bool) -> str:
-    """Find the separator of the table. It is that of most lines, unless those are a preamble above
-    a table with another separator."""
+    """Find the table's separator. It is the separator of most lines, unless those lines are a
+    preamble above a table with another separator.
+    """
     usual = _separator(text, is_whole)
     header = find_header(_rows(text, usual, is_whole))
     if header is not None and header.names > PAIR and usual != " ":
@@ -258,15 +269,15 @@ def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
 
 
 def _first_header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
-    """As `_header`, for a table that has only titles and comments above it."""
-    if preparation < WHOLE:  # such a job may have its names from the first line with #
+    """Like `_header`, for a table that has only titles and comments above it."""
+    if preparation < WHOLE:  # an older job may have taken its names from the first line with #
         with contextlib.suppress(Unclear):
             return _header_from(rows, 0)
     return _header_from(rows, _comments(rows))
 
 
 def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]:
-    """As `_header`, without the rows before `first`."""
+    """Like `_header`, but ignore the rows before `first`."""
     width = Counter(len(row.cells) for row in rows[first:]).most_common(1)[0][0]
     for place, row in enumerate(rows[first : first + MAX_TITLES], first):
         names = [tidy(cell) for cell in row.cells]
@@ -342,7 +353,7 @@ class SheetRows:
 
 
 def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> SheetRows:
-    """Where the table is in a sheet, given each row's number and texts. Raises Unclear."""
+    """Find the table in a workbook's sheet, given each row's number and texts. Raises Unclear."""
     rows = [Row(cells, number, number) for number, cells in sheet if any(cells)]
     if len(rows) < 2:
         raise Unclear("there is no row below the column names")
@@ -369,13 +380,15 @@ def _are_row_names(cells: Sequence[str]) -> bool:
 
 
 def _check_names(names: Sequence[str], line: int) -> None:
-    """Numbers are no names, except years, wavelengths and numbered columns. Raises Unclear."""
+    """Raise Unclear if the names look like a row of data. Numbers are allowed as names only if they
+    are a year, or a regular series such as wavelengths.
+    """
     numbers = [name for name in names if NUMBER.fullmatch(name)]
     values = [float(name) for name in numbers]
     steps = {round(b - a, 6) for a, b in itertools.pairwise(values)}
     is_series = len(steps) == 1 and (len(values) > 2 or steps == {1.0})
     is_year = len(values) == 1 and 1900 <= values[0] <= 2100
-    if len(numbers) == len(names):  # as pandas calls columns without names
+    if len(numbers) == len(names):  # pandas numbers unnamed columns from 0
         is_series = is_series and len(values) > 2 and values[0] == 0
         is_year = False
     if numbers and not is_series and not is_year:
@@ -400,7 +413,9 @@ def _is_sure(cells: Sequence[str]) -> bool:
 
 
 def _type(cells: Sequence[str], mark: str, *, is_sure: bool) -> str:
-    """What pyarrow is to read: only plain numbers, and no fractions before their mark is known."""
+    """Choose the type in which pyarrow reads a column. Only plain numbers get a numeric type, and
+    fractions only once the decimal mark is certain.
+    """
     known = [cell for cell in cells if not is_missing(cell) and cell.lower() != NONE]
     if known and all(cell.isdecimal() and (cell == "0" or cell[0] != "0") for cell in known):
         return "double" if is_sure else "int64"

@@ -1,7 +1,10 @@
-"""Go through the lines of a text file with a table: where its rows are, and its stray quotes.
+"""Goes through the lines of a text file with a table, to find in which line each row is, and where
+quotation marks are stray.
 
-pyarrow reads the cells, but does not tell their lines. This is much slower than pyarrow, so it runs
-only if there is something to say.
+pyarrow reads the cells, but does not report line numbers, which messages to the owner need. This
+module is much slower than pyarrow, so it runs only if there is something to report or repair.
+`Form` says how the file is written. `Packed` is the file, which may be compressed. `Unclear` is the
+error for a file that cannot be read, with a message for its owner.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from learner.data.tables.files.packing import CHUNK_BYTES, Chunks, Packed
 from learner.data.tables.files.quotes import Row, rows_in
 from learner.data.tables.files.text_form import MAX_BLOCK_BYTES, WINDOWS, Form
 
-MAX_RAGGED = 1000
+MAX_RAGGED = 1000  # the most rows with a wrong number of cells that are recorded
 ROWS_AT_ONCE = 1000
 
 
@@ -44,7 +47,7 @@ class Survey:
 
     stray: Some = field(default_factory=Some)  # Rows with a stray quotation mark.
     several: Some = field(default_factory=Some)  # Rows of several lines.
-    # The lines of rows with another number of cells.
+    # The line numbers of rows with a wrong number of cells.
     ragged: list[int] = field(default_factory=list)
 
     @property
@@ -77,14 +80,15 @@ def surveyed(packed: Packed, form: Form) -> Survey:
 
 @contextmanager
 def mended(packed: Packed, form: Form) -> Iterator[IO[bytes]]:
-    """The rows below the column names as a file whose quotation marks are right. It is
-    UTF-8, unless it is Windows text."""
+    """Open the rows below the column names as a virtual file in which all quotation marks are
+    correct. Its encoding is UTF-8, unless the original is Windows text.
+    """
 
     def pieces() -> Iterator[bytes]:
         rows = (row.cells for row in _rows(packed, form))
         encoding = WINDOWS if form.encoding == WINDOWS else "utf-8"
-        while some := [*itertools.islice(rows, ROWS_AT_ONCE)]:
-            csv.writer(text := io.StringIO(), delimiter=form.separator).writerows(some)
+        while next_rows := [*itertools.islice(rows, ROWS_AT_ONCE)]:
+            csv.writer(text := io.StringIO(), delimiter=form.separator).writerows(next_rows)
             yield text.getvalue().encode(encoding, "surrogateescape")
 
     with io.BufferedReader(Chunks(pieces())) as file:
@@ -94,9 +98,10 @@ def mended(packed: Packed, form: Form) -> Iterator[IO[bytes]]:
 def of_rows(
     packed: Packed, form: Form, rejected: Sequence[str] | None, rows: Sequence[int]
 ) -> list[int]:
-    """Return the lines in which these `rows` begin. Rows count from 0 and are sorted.
+    """Return the line numbers at which these `rows` begin. Rows count from 0, and must be sorted.
 
-    `rejected` has the lines that are not rows. It is None if rows may have several lines.
+    `rejected` has the texts of the lines that are not rows. Pass None if rows may span several
+    lines.
     """
     first_lines: list[int] = []
     count = 0
@@ -139,7 +144,9 @@ def with_texts(packed: Packed, form: Form, texts: Sequence[str]) -> list[int]:
 
 
 def _chunks(packed: Packed, form: Form) -> Iterator[tuple[int, str]]:
-    """Yield the number of a line, and a chunk of lines from it on, each between two line feeds."""
+    """Yield (number of the first line, chunk of lines). In a chunk, every line has a line feed
+    before and after it, so that whole lines can be searched for.
+    """
     with packed.opened() as file, io.TextIOWrapper(file, form.encoding, "replace") as text:
         for _ in range(form.begin):
             text.readline(MAX_BLOCK_BYTES)
@@ -151,8 +158,9 @@ def _chunks(packed: Packed, form: Form) -> Iterator[tuple[int, str]]:
 
 
 def _rows(packed: Packed, form: Form) -> Iterator[Row]:
-    """The rows below the column names, without empty lines. Bytes that the encoding does not have
-    are kept, for pyarrow to find them."""
+    """Yield the rows below the column names, without empty lines. Bytes that are invalid in the
+    encoding are kept, so that pyarrow still reports them.
+    """
     errors = "replace" if form.encoding.startswith("utf-16") else "surrogateescape"
     with packed.opened() as file, io.TextIOWrapper(file, form.encoding, errors, "") as text:
         lines = iter(lambda: text.readline(MAX_BLOCK_BYTES), "")

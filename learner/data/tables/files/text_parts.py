@@ -1,11 +1,13 @@
-"""Read a long text file in parts, so that its length costs no memory.
+"""Reads a long text file with a table in *parts* of equal length, so that memory does not grow with
+the file.
 
-A first reading finds the types and the file's mistakes, and keeps an even sample of the rows. The
-second makes parts of equal length. Their columns also list texts of the sample, without rows, so
-that all parts have its notation.
+The file is read twice. The first reading finds the columns' types and the file's mistakes, and
+keeps an evenly spaced sample of the rows. The second reading yields the parts. Each part's columns
+also list some texts of the sample, which none of the part's rows need to have. So numbers and dates
+are interpreted alike in all parts (`notation`).
 
-If the sample has texts that can be read in two ways, one cell anywhere may decide about all of
-them. Such a file is read whole.
+If the sample has texts that can be read in two ways, such as 01/02/2024, one cell anywhere in the
+file may decide about all of them. Such a file is read whole.
 """
 
 from __future__ import annotations
@@ -27,12 +29,12 @@ from learner.data.tables.files.text_files import Met, Numbers, TextFile, Texts
 
 DAY_OR_MONTH = re.compile(r"((0?[1-9]|1[0-2])[/-]){2}\d{4}")
 THOUSAND_OR_FRACTION = re.compile(r"\D{0,4}[1-9]\d{0,2}[.,]\d{3}\D{0,10}$")
-SHARED_TEXTS = 1000  # at most so many texts of a sample's column are listed in all parts
-SMALLER_BLOCKS = 8  # the second reading uses blocks that are so many times smaller
+SHARED_TEXTS = 1000  # the most texts of a sample's column that are listed in all parts
+SMALLER_BLOCKS = 8  # the second reading begins with blocks that are this many times smaller
 
 
 def read(packed: Packed, decimal: str, preparation: int) -> Contents:
-    """As `text_files.read`; of a long file, a sample with `parts`."""
+    """Like `text_files.read`, but for a long file, return a sample whose `parts` reads all rows."""
     file, columns = text_files.read_through(packed, decimal, preparation, may_sample=True)
     if file.step > 1 and are_ambiguous((column.texts for column in columns), decimal):
         return text_files.read(packed, decimal, preparation)
@@ -43,7 +45,9 @@ def read(packed: Packed, decimal: str, preparation: int) -> Contents:
 
 
 def are_ambiguous(columns: Iterable[Sequence[str]], decimal: str) -> bool:
-    """Whether a text of these columns can be read in two ways. `decimal`: the mark, if known."""
+    """Whether any text of these columns can be read in two ways. `decimal` is the decimal mark, or
+    '' if it is unknown.
+    """
     doubts = [DAY_OR_MONTH]
     if not decimal:
         doubts.append(THOUSAND_OR_FRACTION)
@@ -51,7 +55,7 @@ def are_ambiguous(columns: Iterable[Sequence[str]], decimal: str) -> bool:
 
 
 def few_of(texts: Sequence[str]) -> Sequence[str]:
-    """The texts of the sample's column that all parts list."""
+    """Choose the texts of a sample's column that all parts will list."""
     return texts[:: len(texts) // SHARED_TEXTS + 1]
 
 
@@ -96,12 +100,14 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
 
 
 def also_listing(cells: Cells, texts: Sequence[str]) -> Cells:
-    """A part's column that also lists these texts."""
+    """Add these texts to a column's list of distinct texts, without changing any row."""
     return of_places([*cells.texts, *texts], cells.places) if texts else cells
 
 
 class _Blocks:
-    """Goes forward through a file, which it opens when rows are first asked for."""
+    """Reads a file's blocks in order, and keeps those that are still needed. The file is opened on
+    first use.
+    """
 
     def __init__(self, file: TextFile, types: Sequence[str]) -> None:
         self._file = file

@@ -1,9 +1,12 @@
-"""Read the rows of a workbook's sheet, in a process of its own (`limited`).
+"""Reads the rows of a sheet in an Excel or OpenDocument workbook, in a child process with limited
+memory (`limited`).
 
-The memory must be limited because the library, calamine, fills the whole rectangle up to a sheet's
-last cell, and copies a shared text for each cell that uses it. This holds in all four formats.
+The limit is needed because the library, calamine, fills the whole rectangle up to a sheet's last
+cell, and copies a shared text for each cell that uses it. That is so in all four formats that it
+reads.
 
-That process runs this module as a script, and needs no numpy.
+The child runs this module as a script, and needs no numpy. `Packed` is the file, which may be
+compressed.
 """
 
 from __future__ import annotations
@@ -21,14 +24,16 @@ from learner.data.disk.zip_files import ZipRefused, open_zip
 if TYPE_CHECKING:
     from learner.data.tables.files.packing import Packed
 
-# A row's number, from 1, and its cells. A list has the text of a date, a time or a truth value.
+# A row's number, from 1, and its cells. A date, a time or a truth value is sent as a list with one
+# text, to tell it from an ordinary text.
 SheetRow = tuple[int, list[float | int | str | list[str]]]
-CELL_BYTES = 32  # in calamine
+CELL_BYTES = 32  # the memory of one cell in calamine
 
 
 def filled_rows(packed: Packed) -> list[SheetRow]:
-    """The rows that are not empty, of the named sheet or of the only one that has rows. Raises
-    Refused, Unclear, OSError."""
+    """Return the rows that are not empty, from the sheet that the owner named, or else from the
+    only sheet that has rows. Raises Refused, Unclear, OSError.
+    """
     try:
         rows = limited.answer_of(
             __name__, packed.whole(), packed.allowed_bytes, packed.name, packed.sheet
@@ -70,7 +75,7 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
             if sheet.end is not None and sheet.end[0] > 0:
                 filled.append(sheet_name)
                 rows = _rows(sheet, allowed_bytes) if len(filled) == 1 else []
-            del sheet  # before the next one takes its memory
+            del sheet  # free it before the next sheet takes memory
     except ZipRefused as error:
         raise Refused(Message(f"{error}", "save it as .csv")) from error
     except CalamineError as error:
@@ -90,7 +95,9 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
 
 
 def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
-    """Each row begins with column A. Raises MemoryError, also where the system has no limit."""
+    """Return the sheet's filled rows, each padded to begin at column A. Raises MemoryError if they
+    are too large, even where the system cannot limit the process.
+    """
     (first, left) = sheet.start
     (last, right) = sheet.end
     if (last + 1) * (right + 1 - left) * CELL_BYTES > allowed_bytes:
@@ -106,6 +113,7 @@ def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
 
 
 def _other(cell: Any) -> str | list[str]:
+    """Convert a cell that is neither a number nor a text (see `SheetRow`)."""
     if isinstance(cell, datetime.datetime):
         return [cell.date().isoformat()]
     return "" if cell is None else [str(cell)]
