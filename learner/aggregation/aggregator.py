@@ -1,6 +1,9 @@
-"""The base class of the robust aggregators and pre-aggregators that follow the library ByzFL.
+"""The base class of the Byzantine-robust aggregators and pre-aggregators that follow the library
+ByzFL.
 
-Their parameter f is the number of input vectors that may be Byzantine.
+An *aggregator* combines n vectors, such as the neighbours' models, into one, even if some of them
+are arbitrary (Byzantine). A *pre-aggregator* transforms the vectors before that. Both are called
+*rules*. Their parameter f is the number of input vectors that may be Byzantine.
 """
 
 from __future__ import annotations
@@ -18,7 +21,8 @@ from learner.job.byzantine.aggregators import (
     check_whole,
 )
 
-MIN_VALUES = {"s": 1}  # a bucket has a vector; all other whole numbers may be 0
+# The minimum of integer parameters; a bucket needs a vector; all others may be 0.
+MIN_VALUES = {"s": 1}
 
 
 class TooFew(LearnerError):
@@ -30,10 +34,11 @@ class TooFew(LearnerError):
 
 @dataclass(frozen=True)
 class Aggregator:
-    """A rule for finite vectors, float32 [n, d]. An aggregator combines them into one vector, [d].
-    A pre-aggregator transforms them, [m, d].
+    """A rule for finite vectors, float32 [n, d]. An aggregator returns [d]; a pre-aggregator
+    returns [m, d].
 
-    The fields of a subclass are ByzFL's parameters. It has no state; its result is a new tensor.
+    The fields of a subclass are ByzFL's parameters. A rule has no state, and its result is a new
+    tensor.
     """
 
     needs_majority: ClassVar[bool] = False
@@ -52,15 +57,17 @@ class Aggregator:
                 check_number(name, parameter, value)
 
     def __call__(self, vectors: Tensor, *, round: int = 0, overwrite: bool = False) -> Tensor:
-        """The result for a job's round. With `overwrite` the input may be changed, which saves
-        memory. Raises LearnerError (job) for a parameter that does not fit the vectors."""
+        """Check the parameters, and apply the rule. `round` seeds rules that are random. If
+        `overwrite` is true, the input may be changed, which saves memory. Raises LearnerError (job)
+        for a parameter that does not fit the vectors.
+        """
         if self.needs_majority:
             check_minority(type(self).__name__, getattr(self, "f", 0), len(vectors))
         copied = self.is_in_place and not overwrite
         return self.of(vectors.clone() if copied else vectors, round)
 
     def of(self, vectors: Tensor, round: int) -> Tensor:
-        """The rule itself."""
+        """Compute the rule's result. Subclasses implement this."""
         raise NotImplementedError
 
 

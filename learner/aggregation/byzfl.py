@@ -1,4 +1,6 @@
-"""Build an aggregator from ByzFL's dictionaries, as ByzFL's RobustAggregator takes them.
+"""Builds a Byzantine-robust aggregator from dictionaries, in the format that the RobustAggregator
+of the library ByzFL takes. An *aggregator* combines vectors into one; *pre-aggregators* transform
+them first. f is the number of vectors that may be Byzantine. For example:
 
     robust_aggregator({"name": "TrMean", "parameters": {"f": 2}}, [{"name": "NNM"}], f=2)
 
@@ -43,7 +45,7 @@ assert {name: set(known) for name, known in (AGGREGATORS | PRE_AGGREGATORS).item
 
 @dataclass(frozen=True)
 class RobustAggregator:
-    """The pre-aggregators one after the other, then the aggregator: float32 [n, d] → [d]."""
+    """Applies the pre-aggregators in order, and then the aggregator: float32 [n, d] → [d]."""
 
     aggregator: Aggregator
     pre_aggregators: tuple[Aggregator, ...] = ()
@@ -52,7 +54,7 @@ class RobustAggregator:
         """See `Aggregator`."""
         for rule in (*self.pre_aggregators, self.aggregator):
             vectors = rule(vectors, round=round, overwrite=overwrite)
-            overwrite = True  # from here on they are a new tensor
+            overwrite = True  # the first rule has made a new tensor, which later rules may change
         return vectors
 
 

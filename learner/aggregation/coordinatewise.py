@@ -1,4 +1,5 @@
-"""Aggregators that treat each coordinate separately.
+"""Byzantine-robust aggregators that treat each coordinate separately. Each combines n vectors, [n,
+d], into one vector, [d]. The parameter f is the number of vectors that may be Byzantine.
 
 A mean is computed as Σ (x/k) and not as (Σ x)/k, so that huge finite values do not overflow.
 """

@@ -1,4 +1,5 @@
-"""Distances between rows, and linear combinations of rows.
+"""Distances between vectors, and linear combinations of vectors, for the Byzantine-robust
+aggregation rules. The vectors are the rows x_i of a matrix [n, d].
 
 Most rules work with combinations of the rows, y = Σ w_i x_i with Σ w_i = 1. All distances to y
 follow from the rows' inner products, [n, n] numbers, which take one pass over the vectors:
@@ -36,23 +37,24 @@ RESOLUTION = 1e6
 
 @dataclass(frozen=True, slots=True)
 class Gram:
-    """Inner products relative to the row `reference` and squared distances: float64 [n, n]."""
+    """The Gram matrix of n rows, and their squared distances."""
 
-    products: Tensor
-    squares: Tensor
-    reference: int
+    products: Tensor  # P, float64 [n, n]
+    squares: Tensor  # ‖x_i − x_j‖², float64 [n, n]
+    reference: int  # the index of the row r, relative to which P is computed
 
 
 def gram(vectors: Tensor, *, point: Tensor | None = None) -> Gram:
     """The Gram matrix of finite rows [n, d]; a `point` [d] is added as the last row."""
     rows = len(vectors)
     reference = 0
+    # Begin with row 0 as the reference. If it is far from the most central row, compute again.
     for _ in range(rows):
         products = _products(vectors, point, reference)
         squares = _squares(products)
-        middle = squares[:rows, :rows].median(1).values
-        centre = int(middle.argmin())
-        if squares[reference, centre] <= RESOLUTION * middle[centre]:
+        median_squares = squares[:rows, :rows].median(1).values
+        centre = int(median_squares.argmin())
+        if squares[reference, centre] <= RESOLUTION * median_squares[centre]:
             break
         reference = centre  # the old reference is an outlier: distances from it are too inexact
     return Gram(products, squares, reference)
@@ -68,8 +70,9 @@ def projections(vectors: Tensor, direction: Tensor, reference: int) -> Tensor:
 
 
 def exact_norm(vector: Tensor, point: Tensor | None = None) -> float:
-    """‖vector − point‖ in float64. In pieces, because PyTorch would convert all values at once,
-    and on the CPU, because some devices have no float64."""
+    """Compute ‖vector − point‖ in float64. This works in pieces, because PyTorch would convert all
+    values at once, and on the CPU, because some devices have no float64.
+    """
     parts = (
         vector[start : start + FLOAT32_COLUMNS].cpu().double()
         - (0 if point is None else point[start : start + FLOAT32_COLUMNS].cpu())

@@ -1,7 +1,7 @@
-"""Remove messages with NaN or infinity before mixing.
+"""Removes the neighbours' messages that contain NaN or infinity, before they are averaged.
 
-Messages of a wrong length or round, and duplicates, are already refused by the daemon
-(`daemon.job.exchange.inbox`).
+A *message* is the vector that a peer sends in a round, usually its model. Messages of a wrong
+length or round, and duplicates, are already refused by the daemon (`daemon.job.exchange.inbox`).
 """
 
 from __future__ import annotations
@@ -18,14 +18,13 @@ from learner.aggregation.mean import finite_rows
 
 @dataclass(frozen=True, slots=True)
 class Guarded:
-    """The finite messages, float32 [k, m], and their weights. `passed` and `rejected` are row
-    indices in the input; `dropped` is the total weight of the rejected rows."""
+    """The result of `guard`."""
 
-    received: Tensor
-    weights: list[float]
-    passed: list[int]
-    rejected: list[int]
-    dropped: float
+    received: Tensor  # the finite messages, float32 [k, m]
+    weights: list[float]  # their weights in the average
+    passed: list[int]  # their row indices in the input
+    rejected: list[int]  # the row indices of the other messages
+    dropped: float  # the total weight of the rejected messages
 
 
 def guard(received: Tensor, weights: Sequence[float]) -> Guarded:

@@ -1,4 +1,5 @@
-"""Iterative aggregators.
+"""Byzantine-robust aggregators that iterate. Each combines n vectors x_i, [n, d], into one vector,
+[d]. The parameter f is the number of vectors that may be Byzantine.
 
 Every iterate is a linear combination of the vectors, so a step only updates its weights [n]. The
 vectors are read once for their inner products and once for the result (CAF: once more per step).
@@ -26,10 +27,10 @@ from learner.errors import LearnerError
 
 # The smallest distance to divide by; it matters only with nu = 0.
 MIN_DISTANCE = 1e-150
-# ByzFL divides by the largest τ of all vectors, also of those whose weight is already 0. One very
-# distant vector then keeps the other weights from falling, and the loop never ends. After this many
-# steps the maximum is taken over vectors with a weight above 0: each step then sets one weight to
-# 0, so CAF ends after at most n more steps.
+# In CAF, ByzFL divides by the largest τ of all vectors, even of vectors whose weight is already 0.
+# One very distant vector then keeps the other weights from falling, and the loop never ends. So
+# after this many steps, the maximum is taken only over vectors with a weight above 0. Each step
+# then sets one weight to 0, so CAF ends after at most n more steps.
 STEPS_OVER_ALL = 64
 
 
@@ -90,7 +91,7 @@ class CenteredClipping(Aggregator):
         for step in range(self.L):
             if step:
                 lengths = squares_from(products, weights)[:-1].sqrt()
-            # 0/0 where x_i = v.
+            # Where x_i = v, the quotient can be 0/0.
             steps = (self.tau / lengths).nan_to_num(nan=1.0).clamp(max=1) / count
             weights *= 1 - steps.sum()
             weights[:-1] += steps
@@ -147,7 +148,9 @@ class CAF(Aggregator):
 
 
 def _less_trust(trust: Tensor, lengths: Tensor, *, over_all: bool) -> Tensor:
-    """c_i (1 − τ_i/max τ); the maximum is `over_all` vectors or over those with c_i > 0."""
+    """Return the new weights c_i (1 − τ_i/max τ). `lengths` has the τ_i. If `over_all` is true, the
+    maximum is over all vectors; otherwise only over vectors with c_i > 0.
+    """
     most = lengths.max() if over_all else lengths[trust > 0].max()
     return trust * (1 - lengths / most).clamp(min=0)
 
@@ -155,9 +158,11 @@ def _less_trust(trust: Tensor, lengths: Tensor, *, over_all: bool) -> Tensor:
 def _power_step(
     rows: Tensor, matrix: Gram, weights: Tensor, direction: Tensor
 ) -> tuple[float, Tensor]:
-    """(the estimated eigenvalue, every row's τ) of the covariance under weights [n] that sum to 1.
+    """Take one step of power iteration on the covariance of the rows, with `weights` [n] that sum
+    to 1.
 
-    With u = Σ w_i (x_i − μ) ⟨x_i − μ, direction⟩: ‖u‖, and ⟨x_i − μ, u/‖u‖⟩².
+    With u = Σ w_i (x_i − μ) ⟨x_i − μ, direction⟩, return the estimated eigenvalue ‖u‖, and each
+    row's τ_i = ⟨x_i − μ, u/‖u‖⟩².
     """
     along = projections(rows, direction, matrix.reference) / exact_norm(direction)
     shares = weights * (along - weights @ along)

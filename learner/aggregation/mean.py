@@ -1,6 +1,9 @@
-"""The weighted mean, the consensus distance, and checks of a round's input, on flat vectors.
+"""Basic operations for averaging the peers' models as flat vectors: the weighted mean, the
+*consensus distance* (how far the models are apart), and checks of a round's input.
 
-Inputs may be read-only views of a network buffer and are never changed.
+W is the mixing matrix, and X has the models as rows. A `Vector` is a tensor, or an object that
+computes any slice on demand. Inputs may be read-only views of a network buffer, and are never
+changed.
 """
 
 from __future__ import annotations
@@ -19,9 +22,11 @@ from learner.errors import LearnerError
 
 SAMPLED_VALUES = 1 << 16
 BLOCK_VALUES = 1 << 10
-# Pieces of float64 in numpy. They need no new pages, and BLAS starts no threads for them.
+# Values are compared in pieces of this size, as float64 in numpy. Such pieces need no new memory
+# pages, and BLAS starts no threads for them.
 COMPARED_VALUES = 1 << 13
-# Up to this size, all of a shortened message is decoded faster than its sampled blocks one by one.
+# Up to this size, decoding a whole compressed message is faster than decoding its sampled blocks
+# one by one.
 DECODED_VALUES = 1 << 19
 
 
@@ -36,23 +41,24 @@ def weighted_mean(
 
 
 def exact_sum(vector: Tensor) -> float:
-    """The sum of [m] in float64. In pieces, because PyTorch would convert all values at once, and
-    on the CPU, because some devices have no float64."""
+    """Sum a vector in float64. This works in pieces, because PyTorch would convert all values at
+    once, and on the CPU, because some devices have no float64.
+    """
     pieces = torch.split(vector, PIECE_VALUES)
     return float(sum(piece.cpu().sum(dtype=torch.float64) for piece in pieces))
 
 
 def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
-    """sqrt(mean ‖x_j − x̄‖²) / ‖x̄‖ of the first `size` values, in float64. Of large models only
-    SAMPLED_VALUES are compared, in blocks at equal distances: all of them would take longer than to
-    mix the models.
+    """Compute sqrt(mean ‖x_j − x̄‖²) / ‖x̄‖ over the first `size` values of the vectors, in
+    float64. Return None for a single vector, or if x̄ is zero.
 
-    None for a single vector, or if x̄ is zero and the ratio is undefined.
+    Of a large model, only SAMPLED_VALUES are compared, in evenly spaced blocks. Comparing all
+    values would take longer than averaging the models.
     """
     if len(vectors) < 2:
         return None
-    # Differences from the first vector are exact, and their mean is not much longer than their
-    # spread: the subtraction below loses few digits, however close the models are.
+    # Work with differences from the first vector. They are exact, and their mean is not much larger
+    # than their spread. So the subtraction below loses few digits, however close the models are.
     count = len(vectors)
     spread = 0.0
     mean_square = 0.0
@@ -106,8 +112,9 @@ def _rough_sum(values: Tensor) -> float:
 
 
 def check_weights(own_weight: float, weights: Sequence[float], *, push: bool = False) -> None:
-    """Raises LearnerError (job) unless the weights are ≥ 0 and sum to 1. With `push` they are
-    push-sum weights: each is in [0, 1], the own one is above 0, and their sum is free."""
+    """Raise LearnerError (job) unless the weights are ≥ 0 and sum to 1. If `push` is true, they are
+    push-sum weights: each is in [0, 1], `own_weight` is above 0, and their sum may be anything.
+    """
     if push:
         if not (0 < own_weight <= 1 and all(0 <= weight <= 1 for weight in weights)):
             raise LearnerError("job", f"shares must be in [0, 1], not {own_weight}, {weights}")

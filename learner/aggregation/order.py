@@ -1,4 +1,5 @@
-"""Sort each column of [n, d], a chunk of columns at a time.
+"""Sorts each column of a matrix [n, d], a chunk of columns at a time. The coordinate-wise
+aggregators, such as the median and the trimmed mean, use this.
 
 A sorting network compares a fixed sequence of row pairs, so each step is one minimum and one
 maximum of whole rows, which the processor computes sixteen values at a time. That is several times
@@ -19,7 +20,8 @@ from learner.aggregation.distances import one_thread
 
 # A row of 2**14 float32 is 64 KiB: 20 rows fit into an L2 cache of 2 MiB.
 CHUNK_COLUMNS = 1 << 14
-# A network of n rows has about n/4 · log₂²n comparisons, a sort n · log₂n of them.
+# With more rows, torch's sort is used: a network of n rows makes about n/4 · log₂²n comparisons,
+# and a sort makes n · log₂n.
 NETWORK_ROWS = 512
 
 Compare = tuple[int, int, bool, bool]
@@ -62,8 +64,9 @@ def ordered(chunk: Tensor, first: int, last: int) -> list[Tensor]:
 
 @cache
 def network(rows: int, first: int, last: int) -> tuple[Compare, ...]:
-    """The comparisons in order: (i, j, whether row i needs the minimum, whether row j needs the
-    maximum)."""
+    """Return the comparisons that sort out the rows first … last − 1, in order. Each is (i, j,
+    whether row i needs the minimum, whether row j needs the maximum).
+    """
     wanted = set(range(first, last))
     kept: list[Compare] = []
     for low, high in reversed(list(_merge_sort(rows))):
@@ -74,7 +77,7 @@ def network(rows: int, first: int, last: int) -> tuple[Compare, ...]:
 
 
 def _merge_sort(rows: int) -> Iterator[tuple[int, int]]:
-    """Batcher's comparisons for any number of rows: run length `run`, distance `apart`."""
+    """Yield the row pairs that Batcher's network compares, for any number of rows."""
     run = 1
     while run < rows:
         apart = run

@@ -1,10 +1,11 @@
-"""Vectors whose values are computed piece by piece, when they are read.
+"""Lazy vectors, whose values are computed in short slices (*pieces*) when they are read.
 
-A round decodes, mixes and applies one piece while it is in the processor's cache. So it needs no
-float32 copy of a message, and reads each value from memory once.
+In a round, the learner decodes the neighbours' messages, averages them, and writes the result into
+the model. With lazy vectors, it does all three steps on one piece while that is in the processor's
+cache. So it needs no float32 copy of a message, and reads each value from memory once.
 
-A piece is [k] for one peer, or [n, k] for the laboratory's stacked peers. It may be a view of a
-model or of a network buffer, so its reader must not change it.
+A piece has the shape [k] for one peer, or [n, k] if n simulated peers are stacked. It may be a view
+of a model or of a network buffer, so its reader must not change it.
 
 Loops over pieces run in `torch.inference_mode`, which makes their many small calls cheaper.
 """
@@ -24,7 +25,9 @@ PIECE_VALUES = 1 << 15
 
 
 class Vector(Protocol):
-    """A tensor, or one of the classes below. Use `read` unless it belongs to one peer."""
+    """A tensor, or one of the lazy classes below. Indexing works only for one peer's vector; `read`
+    also works for stacked peers.
+    """
 
     def __getitem__(self, part: slice) -> Tensor:
         """Return the values from part.start to part.stop."""
@@ -41,7 +44,7 @@ def shifted(part: slice, by: int) -> slice:
 
 
 def read(vector: Vector, part: slice) -> Tensor:
-    """Return some values of each peer."""
+    """Return the values in `part`, for each peer."""
     return vector[..., part] if isinstance(vector, Tensor) else vector[part]
 
 
@@ -57,7 +60,7 @@ class Computed:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """Vectors one after the other, each with its size."""
+    """The concatenation of vectors. `links` has (size, vector) for each."""
 
     links: Sequence[tuple[int, Vector]]
 
@@ -82,7 +85,9 @@ class WeightedSum:
         return self.write(part, None)
 
     def write(self, part: slice, out: Tensor | None) -> Tensor:
-        """Compute a piece into `out`, which none of the vectors reads."""
+        """Compute a piece. If `out` is given, write it there; no vector in the sum may share that
+        memory.
+        """
         (weight, first), *others = self.terms
         if weight == 1 and others:
             weight, second = others.pop(0)
@@ -111,7 +116,7 @@ def write(vector: Vector, out: Tensor) -> Tensor:
 
 
 def dense(vector: Vector, size: int) -> Tensor:
-    """Return all `size` values in a tensor. One that is a tensor already is not copied."""
+    """Return all `size` values as a tensor. A vector that is a tensor already is not copied."""
     if isinstance(vector, Tensor):
         return vector
     first = vector[slice(0, 1)]

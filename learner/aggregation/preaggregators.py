@@ -1,4 +1,6 @@
-"""Pre-aggregators: they transform the vectors before aggregation, float32 [n, d] → [m, d].
+"""Pre-aggregators of the library ByzFL. They transform the neighbours' vectors before a
+Byzantine-robust aggregator combines them: float32 [n, d] → [m, d]. The parameter f is the number of
+vectors that may be Byzantine.
 
 Clipping and ARC scale a few rows in place, which is many times faster than writing a new [n, d];
 the input changes only with `overwrite`.

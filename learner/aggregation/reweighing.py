@@ -1,8 +1,10 @@
-"""Robust mixing rules that only change the neighbours' weights: x_i + Σ_j w'_j (x_j − x_i).
+"""Byzantine-robust rules for averaging a peer's model x_i with its neighbours' models x_j. These
+rules only change the neighbours' weights: the result is x_i + Σ_j w'_j (x_j − x_i).
 
-Each rule takes a Neighbourhood (the distances ‖x_j − x_i‖ and mixing weights w_j) and returns the
-weights w'. The own weight is 1 − Σ w'. `liars` is b, the maximum number of Byzantine neighbours.
-Formulas follow the authors' public code where it exists.
+Each rule takes a `Neighbourhood`, with the distances ‖x_j − x_i‖ and the usual weights w_j from the
+mixing matrix W, and returns the weights w'. The peer's own weight is 1 − Σ w'. b is the maximum
+number of Byzantine neighbours; the settings call it `liars`. Formulas follow the authors' public
+code where it exists.
 """
 
 from __future__ import annotations
@@ -16,13 +18,12 @@ from learner.job.settings import Robust
 
 @dataclass(frozen=True, slots=True)
 class Neighbourhood:
-    """The input of a rule: Euclidean distances from the own model to the neighbours', their mixing
-    weights, the norm of the own model, and the fraction of the job's rounds that are done."""
+    """The input of a rule."""
 
-    distances: Sequence[float]
-    weights: Sequence[float]
-    own_norm: float
-    progress: float
+    distances: Sequence[float]  # Euclidean, from this peer's model to each neighbour's
+    weights: Sequence[float]  # each neighbour's usual weight
+    own_norm: float  # the norm of this peer's model
+    progress: float  # the fraction of the job's rounds that is done
     settings: Robust
 
     @property
@@ -109,6 +110,7 @@ def _radius(neighbours: Neighbourhood) -> float:
 
 
 def _clipped(neighbours: Neighbourhood, radius: float, chosen: Sequence[int]) -> list[float]:
+    """Return weights that clip each `chosen` neighbour's difference to `radius`; others get 0."""
     clipped = [0.0] * len(neighbours.weights)
     for j in chosen:
         if math.isinf(neighbours.distances[j]):

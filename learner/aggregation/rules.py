@@ -1,11 +1,15 @@
-"""The robust mixing rules by name. They replace a row of W @ X if neighbours may be Byzantine.
+"""Builds a job's Byzantine-robust *rule* from its name. A rule replaces the plain weighted average
+of a peer's and its neighbours' messages (a row of W @ X, with the mixing matrix W).
 
-Rules kept here:
-- a rule takes the own message [m], the neighbours' messages [k, m] and their mixing weights, and
-  returns a new message; it does not change its input. Only a class from outside may have state;
-- the own message is trusted and never left out;
+A *message* is the vector that a peer sends in a round, usually its model. b is the maximum number
+of Byzantine neighbours; the settings call it `liars`.
+
+All rules have these properties:
+- a rule takes the peer's own message [m], the neighbours' messages [k, m] and their weights, and
+  returns a new message; it does not change its input. Only a user's own class may have state;
+- the peer's own message is trusted and never left out;
 - messages with NaN or infinity are removed before a rule is called (`guard`), and their weight is
-  added to the own weight.
+  added to the peer's own weight.
 """
 
 from __future__ import annotations
@@ -38,11 +42,10 @@ logger = logging.getLogger("learner")
 
 @dataclass(frozen=True, slots=True)
 class Mixture:
-    """The result of a rule, float32 [m], and each neighbour's weight in it; None for rules that
-    work coordinate by coordinate."""
+    """The result of a rule."""
 
-    vector: Tensor
-    weights: tuple[float, ...] | None
+    vector: Tensor  # float32 [m]
+    weights: tuple[float, ...] | None  # each neighbour's weight; None if the rule has no weights
 
 
 # Called with own [m], received [k, m], k weights whose sum is below 1, and the round.
@@ -82,11 +85,12 @@ def mean(own: Tensor, received: Tensor, weights: Sequence[float], round: int) ->
 def average_of(
     models: Tensor, worths: Sequence[float], settings: Robust, *, caught: int = 0
 ) -> Tensor:
-    """The initial model of a joining peer, float32 [d], from its neighbours' models [n, d].
+    """Compute the initial model of a joining peer, float32 [d], from its neighbours' models [n, d].
 
-    The mean weighted by `worths`. If b neighbours may be Byzantine, their worths cannot be trusted
-    either: then the unweighted trimmed mean. `caught` of the b were already removed. Raises TooFew
-    (job) for 2b models or fewer."""
+    Without a robust rule, this is the mean weighted by `worths`. If b neighbours may be Byzantine,
+    their claimed worths cannot be trusted either, so it is the unweighted trimmed mean. `caught` is
+    the number of bad models that were already removed. Raises TooFew (job) for 2b models or fewer.
+    """
     if settings.active:
         return TrMean(max(0, settings.liars - caught))(models)
     total = math.fsum(worths)
@@ -169,13 +173,13 @@ def _outlier_scissor(settings: Robust) -> Rule:
 
     def rule(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:
         products = gram(torch.cat([own[None], received])).products
-        left = torch.tensor([1 - math.fsum(weights), *weights], dtype=torch.float64)
+        remaining_weights = torch.tensor([1 - math.fsum(weights), *weights], dtype=torch.float64)
         for _ in range(min(settings.liars, len(received))):
-            distances = squares_from(products, _normalised(left))
-            distances[left == 0] = -torch.inf
+            distances = squares_from(products, _normalised(remaining_weights))
+            distances[remaining_weights == 0] = -torch.inf
             distances[0] = -torch.inf
-            left[distances.argmax()] = 0
-        return mean(own, received, _normalised(left)[1:].tolist(), round)
+            remaining_weights[distances.argmax()] = 0
+        return mean(own, received, _normalised(remaining_weights)[1:].tolist(), round)
 
     return rule
 
@@ -213,7 +217,8 @@ def _aggregating(settings: Robust) -> Rule:
         try:
             rows = torch.cat([own[None], received])
             return Mixture(aggregate(rows, round=round, overwrite=True), None)
-        except TooFew as error:  # for an f in the dictionary, or after Bucketing
+        # Can happen with an explicit f, or after Bucketing has reduced the number.
+        except TooFew as error:
             logger.warning("round %d: own model kept: %s", round, error)
             return alone
 

@@ -1,8 +1,10 @@
-"""Aggregators that select some of the vectors by their distances and return the mean of these.
+"""Byzantine-robust aggregators that select some of n vectors by their distances, and return the
+mean of these. The parameter f is the number of vectors that may be Byzantine.
 
-MDA and SMEA search the best subset of n − f vectors. To remove f rows so that no two of the others
-are farther apart than D is to find a vertex cover of the pairs that are. A set of rows is stored as
-the bits of an integer; `far[i]` is the set of rows far from row i.
+MDA and SMEA search the best subset of n − f vectors (rows). Call two rows *far* if their distance
+exceeds some D. Removing f rows so that no two of the others are far is the vertex cover problem on
+the graph of far pairs. A set of rows is stored as the bits of an integer; `far[i]` is the set of
+rows that are far from row i.
 
 Rules kept here:
 - the selection uses [n, n] distances in float64; the vectors are read once for these and once for
@@ -27,9 +29,10 @@ from learner.aggregation.aggregator import Aggregator
 from learner.aggregation.distances import gram, mean_of, norms
 from learner.errors import LearnerError
 
-# The search branches on f − 1 and at most f − 2: about 2,200 sets for f = 16, a few dozen times.
+# The largest f for MDA. Its search branches into f − 1 and at most f − 2. For f = 16, that visits
+# about 2,200 sets, a few dozen times.
 MAX_LEFT_OUT = 16
-MAX_SUBSETS = 200_000  # the eigenvalues of one take 15 µs
+MAX_SUBSETS = 200_000  # for SMEA; the eigenvalues of one subset take 15 µs
 BATCH = 4096
 EQUAL = 1e-12  # eigenvalues with a smaller relative difference count as equal
 
@@ -160,13 +163,14 @@ def least_diameter(squares: Tensor, f: int) -> list[int]:
 
 
 def coverable(far: list[int], alive: int, budget: int) -> bool:
-    """Whether one can remove at most `budget` of the rows `alive` so that no two others are far
-    apart."""
+    """Whether removing at most `budget` rows from the set `alive` can leave no far pair."""
     degrees = [(far[row] & alive).bit_count() for row in _members(alive)]
     most = max(degrees, default=0)
     # Removing a row resolves at most `most` pairs.
     if most <= 1 or sum(degrees) > 2 * budget * most:
         return sum(degrees) <= 2 * budget
+    # Take the row with the most far pairs. Either remove it, or remove all rows that are far from
+    # it.
     row = next(row for row in _members(alive) if (far[row] & alive).bit_count() == most)
     if coverable(far, alive & ~(1 << row), budget - 1):
         return True
@@ -245,6 +249,7 @@ def _apart(far: list[int], rows: int, f: int) -> Iterator[list[int]]:
 
 
 def _members(rows: int) -> Iterator[int]:
+    """Yield the indices of the bits that are set."""
     while rows:
         lowest = rows & -rows
         yield lowest.bit_length() - 1

@@ -1,4 +1,9 @@
-"""The interface of an attack, and what an attacker knows in a round."""
+"""The interface of a simulated Byzantine attack, which tests robust averaging.
+
+An attacker *forges* the messages (usually models) that it sends to its honest neighbours, the
+*victims*. Below, h is the number of honest messages, v the number of victims, and m the length of a
+message.
+"""
 
 from __future__ import annotations
 
@@ -10,28 +15,22 @@ from torch import Tensor
 
 @dataclass(frozen=True, slots=True)
 class Knowledge:
-    """What one attacker knows in one round.
+    """What one attacker knows in one round."""
 
-    `honest`: the honest messages, float32 [h, m]. `victims`: the rows of `honest` that belong to
-    the peers it attacks. `weights`, float32 [v, h]: the weight that each victim gives to each
-    honest message, its own included. `attacker_weight`, float32 [v]: the total weight that each
-    victim gives to its Byzantine neighbours. `round` and `attacker` (its number) seed random
-    attacks.
-    """
-
-    honest: Tensor
-    victims: tuple[int, ...]
+    honest: Tensor  # the honest messages, float32 [h, m]
+    victims: tuple[int, ...]  # the rows of `honest` that belong to the victims
+    # The weight that each victim gives to each honest message, including its own: float32 [v, h].
     weights: Tensor
+    # The total weight that each victim gives to its Byzantine neighbours, float32 [v].
     attacker_weight: Tensor
-    round: int = 0
-    attacker: int = 0
+    round: int = 0  # seeds random attacks
+    attacker: int = 0  # the attacker's number, which also seeds random attacks
 
 
 class Attack(Protocol):
-    """Forges the messages of one attacker in a round. `varies`: whether the result depends on the
-    attacker's number."""
+    """Forges the messages of one attacker in a round."""
 
-    varies: ClassVar[bool]
+    varies: ClassVar[bool]  # whether the result depends on the attacker's number
 
     def forge(self, known: Knowledge) -> Tensor:
         """The message for each victim, float32 [v, m]. Raises LearnerError."""

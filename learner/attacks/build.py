@@ -1,4 +1,6 @@
-"""Build an attack from its name and parameters."""
+"""Builds a simulated Byzantine attack from its name and parameters. Attacks test how well robust
+averaging resists forged models; `learner.job.byzantine.attacks` parses and checks their names.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +32,10 @@ assert CLASSES.keys() == names.ATTACKS.keys()
 
 
 def from_text(text: str, more: Mapping[str, Any] = MappingProxyType({}), *, where: str) -> Attack:
-    """The attack that `text` names (see `names.parse_attack`), with `more` parameters. Raises
-    LearnerError (job); its message begins with `where`, the setting that holds the text."""
+    """Build the attack that `text` names, such as "Gaussian:sigma=2", with the further parameters
+    in `more`. Raises LearnerError (job); its message begins with `where`, the setting that holds
+    the text.
+    """
     try:
         name, parameters = names.parse_attack(text)
     except ValueError as error:

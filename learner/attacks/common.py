@@ -1,4 +1,6 @@
-"""Attacks that send every neighbour the same message: ByzFL's.
+"""Simulated Byzantine attacks that send every neighbour (*victim*) the same forged message. They
+come from the library ByzFL. A *message* is the vector that a peer sends in a round, usually its
+model.
 
 Each takes the honest messages, float32 [h, m], and returns a new float32 [m]. Names, parameters and
 defaults are ByzFL's (Guerraoui, Gupta, Pinot, Rizk & Stephan, "ByzFL", 2025).
@@ -111,7 +113,9 @@ class Inf(Common):
 @dataclass(frozen=True, slots=True)
 class LabelFlipping(Common):
     """Train on flipped labels, y → classes − 1 − y, and send the result unchanged
-    (`live_attacker.training_data`). Called with such messages it returns their mean, as ByzFL."""
+    (`live_attacker.training_data`). If it is called with such messages, it returns their mean, as
+    in ByzFL.
+    """
 
     def __call__(self, honest: Tensor, *, round: int = 0, attacker: int = 0) -> Tensor:
         return honest.mean(0)
@@ -119,17 +123,19 @@ class LabelFlipping(Common):
 
 @dataclass(frozen=True, slots=True)
 class Optimal(Common):
-    """An attack with the τ that moves a given aggregator farthest from the honest mean. The search
-    makes `evals` tries: from `start` it doubles the step while the distance grows, then it shrinks
-    the step by `ratio` (Shejwalkar & Houmansadr, NDSS 2021, section 4, as in ByzFL)."""
+    """An attack with the strength τ that moves a given aggregator farthest from the honest mean
+    (Shejwalkar & Houmansadr, NDSS 2021, section 4, as in ByzFL).
+
+    The search for τ doubles its step while the distance grows, and then shrinks the step.
+    """
 
     aggregator_info: Mapping[str, Any] = field(default_factory=lambda: {"name": "Average"})
     pre_agg_list: Sequence[Mapping[str, Any]] = ({"name": "Clipping"},)
-    f: int = 1
-    evals: int = OPTIMAL_TRIES
-    start: float = 0.0
-    delta: float = 10.0
-    ratio: float = 0.8
+    f: int = 1  # the number of forged messages
+    evals: int = OPTIMAL_TRIES  # how many values of τ are tried
+    start: float = 0.0  # the first τ
+    delta: float = 10.0  # the first step
+    ratio: float = 0.8  # the factor by which the step shrinks
 
     def __post_init__(self) -> None:
         if self.f < 0 or self.evals < 1 or self.delta == 0 or not 0.5 < self.ratio < 1:
@@ -154,13 +160,13 @@ class Optimal(Common):
 
     def _search(self, harm: Callable[[float], float]) -> float:
         best = self.start
-        most = harm(self.start)
+        best_harm = harm(self.start)
         step = self.delta
         growing = True
         for _ in range(self.evals - 1):
-            if (tried := harm(best + step)) > most:
+            if (tried := harm(best + step)) > best_harm:
                 best = best + step
-                most = tried
+                best_harm = tried
                 step *= 2 if growing else self.ratio
             else:
                 growing = False

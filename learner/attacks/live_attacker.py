@@ -1,13 +1,16 @@
-"""An attacker in a real network, for experiments on one machine.
+"""A Byzantine attacker that runs as a real peer, for experiments on one machine.
+
+A *message* is the vector that a peer sends in a round, usually its model. *Accomplices* are the
+other attackers, and *victims* are the honest neighbours.
 
 Rules kept here:
-- it trains and mixes like an honest peer, so that its model stays near theirs; it only sends forged
-  messages;
-- it knows its own message and its neighbours' messages of the previous round: those of the current
-  round arrive after it has to send its own. It assumes a complete graph;
-- accomplices count as attackers, and their messages are not used as honest ones.
+- the attacker trains and averages like an honest peer, so that its model stays near theirs; it only
+  sends forged messages;
+- it knows its own message, and its neighbours' messages of the previous round. Their messages of
+  the current round arrive only after it has sent its own. It assumes a complete graph;
+- the accomplices' messages are not used as honest messages.
 
-The attackers of the laboratory know more (`learner.lab.liars`).
+Attackers in a simulation know more (`learner.lab.liars`).
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from learner.attacks.build import from_text
 from learner.attacks.common import LabelFlipping, flip_labels
 from learner.data.dataset import Dataset
 
-WHERE = "lie.attack"
+WHERE = "lie.attack"  # the setting that names the attack, for error messages
 
 
 class Attacker:
@@ -45,8 +48,10 @@ class Attacker:
         }
 
     def forge(self, message: Tensor, peers: tuple[str, ...], round: int) -> Tensor:
-        """The messages for `peers`, float32 [k, m], in place of the own `message`, float32 [1, m].
-        For a peer whose message is unknown the own one is assumed."""
+        """Return the messages to send to `peers`, float32 [k, m], in place of this peer's true
+        `message`, float32 [1, m]. If a peer's message is not known yet, this peer's own message
+        stands in for it.
+        """
         if isinstance(self._attack, LabelFlipping) or not peers:
             return message.expand(len(peers), -1)
         current = {peer: self._observed.get(peer, message[0]) for peer in peers}

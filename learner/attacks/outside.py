@@ -1,4 +1,6 @@
-"""Wraps a user's own attack, which a job names as `package.module:name`."""
+"""Wraps a user's own Byzantine attack, which a job names as `package.module:name`. An attack forges
+the messages (usually models) that an attacker sends to its honest neighbours, the *victims*.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +23,10 @@ class OutsideAttack:
       victims, as in ByzFL;
     - a function that does the same."""
 
-    varies: ClassVar[bool] = True  # nothing is known about it
+    varies: ClassVar[bool] = True  # the user's attack may depend on the attacker's number
 
     def __init__(self, reference: str, parameters: Mapping[str, Any]) -> None:
-        """Raises LearnerError (job)."""
+        """Load the attack, and give it the `parameters`. Raises LearnerError (job)."""
         self._reference = reference
         code = load(reference, kind="job")
         self._attack = (
@@ -32,7 +34,9 @@ class OutsideAttack:
         )
 
     def forge(self, known: Knowledge) -> Tensor:
-        """See `Attack`. It gets a copy of the honest messages, which it may change."""
+        """Return the message for each victim. The user's code gets a copy of the honest messages,
+        which it may change.
+        """
         honest = known.honest.clone()
         shape = (len(known.victims), honest.shape[1])
         if hasattr(self._attack, "forge"):

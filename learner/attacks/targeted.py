@@ -1,4 +1,10 @@
-"""Attacks that send each neighbour a different message. x are messages (models)."""
+"""Simulated Byzantine attacks that send each honest neighbour (*victim*) a different forged
+message.
+
+In the formulas, x_i is the true message (the model) of victim i, and W is the mixing matrix.
+W_attackers is the total weight that the victim gives to attackers. Each `forge` returns one message
+for each of v victims, float32 [v, m].
+"""
 
 from __future__ import annotations
 
@@ -23,7 +29,9 @@ class Dissensus:
     epsilon: float = 1.5
 
     def forge(self, known: Knowledge) -> Tensor:
-        """float32 [v, m]."""
+        """Forge the message that cancels, or reverses, the pull of each victim's honest
+        neighbours.
+        """
         own = known.honest[list(known.victims)]
         pull = known.weights @ known.honest - known.weights.sum(1, keepdim=True) * own
         return own - self.epsilon * pull / known.attacker_weight[:, None]
@@ -44,7 +52,7 @@ class Spectral:
     scale: float = 1.0
 
     def forge(self, known: Knowledge) -> Tensor:
-        """float32 [v, m]."""
+        """Forge the message that pushes each victim along the slowest mode of disagreement."""
         victims = list(known.victims)
         own = known.honest[victims]
         fiedler = _fiedler(known)
@@ -62,15 +70,17 @@ class Equivocation:
     tau: float = 1.5
 
     def forge(self, known: Knowledge) -> Tensor:
-        """float32 [v, m]."""
+        """Forge the high message for every second victim, and the low message for the others."""
         count = len(known.victims)
         sides = torch.where(torch.arange(count) % 2 == 0, 1.0, -1.0)[:, None]
         return known.honest.mean(0) + self.tau * sides * deviation(known.honest)
 
 
 def _fiedler(known: Knowledge) -> Tensor:
-    """The eigenvector of the second smallest eigenvalue of the honest graph's Laplacian, float32
-    [h]. If only one direction of an exchange is known, it is assumed for both."""
+    """Return the Fiedler vector, float32 [h]: the eigenvector of the second smallest eigenvalue of
+    the honest graph's Laplacian. If the weight of an edge is known in only one direction, it is
+    assumed for both.
+    """
     count = len(known.honest)
     weights = torch.zeros(count, count, dtype=torch.float64)
     weights[list(known.victims)] = known.weights.double()

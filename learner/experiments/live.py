@@ -1,8 +1,11 @@
-"""Draw the loss around the models of a running network, for `gossipctl landscape`.
+"""Draws the loss landscape around the models of a running network, for `gossipctl landscape`.
 
-The question's folder has the models that the daemon gathered. The picture shows the plane of their
-largest differences, evaluated on this peer's held-out data, with this peer's way through the last
-rounds.
+This runs in a child process; `question` has its arguments. The daemon has put the models into a
+folder: `own.*` are this peer's models from recent rounds, `peer.*` are the neighbours' models, and
+`about.json` names the job and the data.
+
+The picture shows the plane in which these models differ most. The loss is evaluated on this peer's
+held-out data.
 """
 
 from __future__ import annotations
@@ -24,13 +27,15 @@ from learner.job.columns import OwnTable
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.questions import DrawLandscape
 
-SIZE = 17
+SIZE = 17  # grid points in each direction
 SAMPLES = 300
 ME = "this peer"
 
 
 def answer(question: DrawLandscape) -> dict[str, Any]:
-    """Draw the picture, and return its cost. Raises LearnerError, SchemaError, OSError."""
+    """Draw the picture, and return the evaluated points and the seconds that it took. Raises
+    LearnerError, SchemaError, OSError.
+    """
     began = time.perf_counter()
     evaluated = picture_of(Path(question.folder), Path(question.picture))
     return {"points": evaluated, "seconds": time.perf_counter() - began}
@@ -46,12 +51,12 @@ def picture_of(folder: Path, picture: Path) -> int:
             "only a training script knows the loss of its model; the laboratory draws a script's"
             " landscapes (gossipd manual laboratory)",
         )
-    words = OwnTable(**about.get("own", {}))
+    own_table = OwnTable(**about.get("own", {}))
     evaluator = Evaluator(
         job,
         about["data_dir"],
         source=about["source"],
-        own=words,
+        own=own_table,
         run=folder,
         bases_dir=about.get("bases", ""),
     )

@@ -1,7 +1,9 @@
-"""The baseline without gossip: `python -m learner.lab.alone --job FILE.json --parts 0,1,2`.
+"""The baseline without any communication: `python -m learner.lab.alone --job FILE.json --parts
+0,1,2`.
 
-Trains a model on each of these parts, without any exchange, with the job's algorithm and number of
-rounds. Prints one JSON object.
+A *part* is one peer's portion of the job's data set. This trains a model on each given part by
+itself, with the job's algorithm and number of rounds. It prints the held-out accuracies as one JSON
+object.
 """
 
 from __future__ import annotations
@@ -56,7 +58,9 @@ def report(job: Job, parts: list[int], data_dir: str) -> dict[str, object]:
 
 
 def alone(job: Job, dataset: Dataset, part: int) -> float:
-    """The held-out accuracy after training on one part without neighbours; NaN for values."""
+    """Train on one part without neighbours, and return the held-out accuracy; NaN if the task has
+    none.
+    """
     algorithm = build(one_peer(job, dataset, part), job)
     for round in range(1, job.training.rounds + 1):
         algorithm.trainer.begin(round, rests=job.rests(round))

@@ -1,14 +1,18 @@
-"""Simulate asynchronous peers, which do not wait for each other, in simulated time.
+"""Simulates asynchronous peers, which do not wait for each other, in simulated time.
+
+This is part of the *laboratory*, which runs all peers of a job in one process. A *message* is the
+vector that a peer offers to its neighbours, usually its model. A *step* here is not an optimizer
+step, but the pending result of one exchange.
 
 Rules kept here, as in an asynchronous job on the network:
 - after its local work, a peer adds the steps that have arrived, and offers the result as its next
-  message. Then it exchanges messages with those neighbours that have added their last step as well;
-- an exchange gives each of the two peers a step w (theirs − mine), so the sum of all models stays
-  the same, or their sum weighted by records. Over a one-way edge only the receiver gets one;
-- values that a round makes anew, such as gradients, are averaged as they were sent.
+  message. Then it exchanges messages with each neighbour that has also added their last step;
+- an exchange gives each of the two peers a step w · (theirs − mine). So the sum of all models, or
+  their sum weighted by records, stays the same. Over a one-way edge, only the receiver gets a step;
+- values that are new in each round, such as gradients, are averaged as they were sent.
 
-Local work takes `work` units of time, an exchange none. Simultaneous peers act in the order of
-their numbers.
+Local work takes `work` units of time, and an exchange takes none. Peers that finish at the same
+time act in the order of their numbers.
 """
 
 from __future__ import annotations
@@ -38,17 +42,16 @@ from learner.training.evaluation import Evaluation
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Step:
-    """An exchange that a peer has not yet added to its model: both messages, float32 [m], their
-    weight, and the round in which the peer `sent` its own."""
+    """An exchange that a peer has not yet added to its model."""
 
-    own_message: Tensor
+    own_message: Tensor  # float32 [m]
     other_message: Tensor
     weight: float
-    sent: int
+    sent: int  # the round in which the peer sent its own message
 
 
 class Asynchronous:
-    """n asynchronous peers; a `step` is one unit of time."""
+    """Simulates n asynchronous peers. The method `step` advances the time by one unit."""
 
     def __init__(
         self,
@@ -74,7 +77,8 @@ class Asynchronous:
         self._not_additive = part.not_additive
         self._wire = WireFormat(job.gossip.wire, part, seed=job.seed)
         self._offered: dict[int, Tensor] = {}  # each peer's newest message, as the others see it
-        self._steps: list[dict[int, Step]] = [{} for _ in parts]  # by neighbour
+        # Each peer's pending steps, by neighbour.
+        self._steps: list[dict[int, Step]] = [{} for _ in parts]
         self.completed = [0] * len(parts)
         self.losses: list[float | None] = [None] * len(parts)
         self.keeps_local = False
@@ -111,7 +115,7 @@ class Asynchronous:
 
     @property
     def vectors_sent(self) -> int:
-        """The length of a message in models."""
+        """The number of model-sized vectors in a message."""
         return len(self.peers[0].exchanged)
 
     def step(self) -> None:
@@ -121,11 +125,13 @@ class Asynchronous:
             time, peer = heapq.heappop(self._queue)
             self._complete_round(peer)
             heapq.heappush(self._queue, (time + self._work[peer], peer))
-        # Each peer exchanges at another time.
+        # There is no common moment before the exchange, so the current models stand in for it.
         self.local = self.x.clone() if self.keeps_local else None
 
     def finish(self) -> bool:
-        """As `Lockstep.finish`; each peer has its own last round."""
+        """Call the algorithm's `finish` hook at each peer, with that peer's own last round. Return
+        whether any hook was called.
+        """
         rounds = zip(self.peers, self.completed, strict=True)
         called = [finish(algorithm, last) for algorithm, last in rounds if last]
         return any(called)
@@ -153,18 +159,22 @@ class Asynchronous:
             self.losses[peer] = float(progress.losses[0])
 
     def _exchange(self, peer: int, number: int) -> None:
-        """Exchange a peer's new message with those neighbours that are free."""
+        """Exchange a peer's new message with each neighbour that has no step pending with this
+        peer.
+        """
         rows = self._weights.at(number).rows
         for other, weight in rows[peer].items():
             if other not in self._offered or other in self._steps[peer]:
                 continue
-            back = rows[other].get(peer)
-            if back is None:
+            reverse_weight = rows[other].get(peer)
+            if reverse_weight is None:
                 self._give_step(peer, other, weight)
             elif peer not in self._steps[other]:
+                # Choose the two weights so that the sum of the models, weighted by records, is
+                # preserved.
                 ratio = self._sites.of(other) / self._sites.of(peer)
-                self._give_step(peer, other, min(weight, back * ratio))
-                self._give_step(other, peer, min(weight / ratio, back))
+                self._give_step(peer, other, min(weight, reverse_weight * ratio))
+                self._give_step(other, peer, min(weight / ratio, reverse_weight))
 
     def _give_step(self, peer: int, other: int, weight: float) -> None:
         self._steps[peer][other] = Step(
@@ -172,7 +182,7 @@ class Asynchronous:
         )
 
     def _mixed(self, peer: int, number: int, own: Tensor) -> Tensor:
-        """A peer's message, float32 [1, m], after the steps that have arrived."""
+        """Return a peer's message, float32 [1, m], with its pending steps added."""
         steps = list(self._steps[peer].values())
         self._steps[peer] = {}
         if not steps:

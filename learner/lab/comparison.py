@@ -1,5 +1,7 @@
-"""Compare four ways to train a script, for `gossipd local --compare`: alone, with federated
-averaging, with gossipd, and on pooled data.
+"""Compares four *ways* to train a user's own script, for `gossipd local --compare`: each data owner
+alone, federated averaging, gossipd, and all data pooled. All owners are simulated on this machine.
+If the request has an uplink speed, gossipd's way gets a *plan*: the compression and overlap that
+real peers would choose for that speed. The module runs as a program:
 
     python -m learner.lab.comparison
 
@@ -36,6 +38,7 @@ from learner.lab.scripts.script import Script
 from learner.protocol.comparison import WAYS, Progress, Request, Result
 from learner.schema import SchemaError
 
+# For each way, the laboratory's kind of run.
 KINDS = {"alone": "local", "fedavg": "federated", "gossipd": "gossip", "pooled": "centralized"}
 NO_METRICS = (
     "there is nothing to compare: the script's `evaluate` has given no finite metric. In a Flower"
@@ -56,7 +59,8 @@ class _Comparison:
         self._script = Script(request.file, request.arguments, request.config)
         self._on_progress = on_progress
         self._first_weights: Tensor | None = None
-        self._planned_job = job  # with the script's length, after the first way
+        # After the first way: with the number of rounds that the script chose.
+        self._planned_job = job
         self._step_s = 0.0
 
     def result_of(self, way: str) -> Result:
@@ -125,8 +129,10 @@ class _Comparison:
         return self._request.uplink_mbit * 1e6 / 8
 
     def _with_plan(self) -> Job:
-        """Return the job with the plan that daemons would make on this line. A few rounds with and
-        without compression show the size of a message, and gossipd's own work."""
+        """Return the job with the plan that real peers would choose for the request's uplink. Two
+        short probe runs, with and without compression, measure the size of a message and gossipd's
+        own work.
+        """
         job = self._job
         owners = job.partition.parts
         if not (job.leaves_plan or job.plan.auto) or not may_have_plan(job) or owners == 1:
@@ -164,7 +170,9 @@ class _Comparison:
         return replace(job, plan=_as_fixed(plan))
 
     def _estimated_s(self, way: str, outcome: ScriptOutcome) -> float | None:
-        """Estimate a run's time if each owner had this machine and the uplink."""
+        """Estimate how long the run would take if each owner had a machine like this, and the
+        request's uplink. Return None without an uplink, or after a failure.
+        """
         if not self._request.uplink_mbit or outcome.error:
             return None
         steps_s = max(outcome.steps) * self._step_s
@@ -216,7 +224,7 @@ def main() -> int:
     except (LearnerError, SchemaError) as error:
         write(error=str(error))
         return 1
-    except (KeyboardInterrupt, BrokenPipeError):  # the command has ended
+    except (KeyboardInterrupt, BrokenPipeError):  # the calling command has ended
         return 1
     finally:
         signals.on_termination(lambda number: None)  # it is ending anyway

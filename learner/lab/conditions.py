@@ -1,4 +1,10 @@
-"""Simulated faults: churn by schedule, and random message loss and late peers from a seed."""
+"""Simulated network faults for the *laboratory*, which runs all peers of a job in one process.
+
+`Conditions` are the settings, and `Faults` applies them in each round. Peers join and leave
+(*churn*), and groups are *cut* off from the others, at scheduled rounds. Lost messages and late
+peers are drawn at random from the seed. A *line* is a peer's connection. A `Round` has the weights
+by which the peers average their models in one round.
+"""
 
 from __future__ import annotations
 
@@ -149,7 +155,7 @@ class Faults:
         return set(torch.nonzero(self._toss(chance, self._count)).flatten().tolist())
 
     def sides(self, round: int) -> list[list[int]]:
-        """The present peers, divided into those that reach each other in a round."""
+        """Divide the present peers into the groups that can reach each other in a round."""
         cuts = [apart for first, last, *apart in self._conditions.cuts if first <= round <= last]
         by_side: dict[tuple[bool, ...], list[int]] = {}
         for peer in self.present:
@@ -165,7 +171,7 @@ class Faults:
         return min((at for at in rounds if at > round), default=None)
 
     def without_failed(self, weights: Round, *, push: bool, round: int = 1) -> Round:
-        """The weights of round `round` without the exchanges that fail."""
+        """Return a round's weights without the exchanges that fail. `push` is true for push-sum."""
         chosen = self._conditions
         missing: set[tuple[int, int]] = set()
         for first, last, *apart in chosen.cuts:
@@ -186,8 +192,10 @@ class Faults:
         return weights.without(missing, push=push)
 
     def _toss(self, chance: float, count: int) -> torch.Tensor:
+        """Draw `count` independent events with this probability, as a mask."""
         return torch.rand(count, generator=self._random) < chance
 
 
 def _pairs(weights: Round) -> Iterator[tuple[int, int]]:
+    """Yield (receiver, sender) for each transfer of a round."""
     return ((receiver, sender) for receiver, row in enumerate(weights.rows) for sender in row)

@@ -1,4 +1,9 @@
-"""`gossipd lab line`: the loss on the straight line between any two stored models."""
+"""Implements `gossipd lab line`: shows the loss along the straight line between two stored models.
+
+The *barrier* is how far the loss rises above the interpolation of its two end values. A high
+barrier means that averaging the two models harms them. The models come from *runs* of the
+laboratory, which simulates all peers on one machine.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +22,7 @@ from learner.experiments.report.curves import DOTS_PER_INCH, figure
 from learner.experiments.report.words import aligned, number
 from learner.experiments.store.results import Results, StoredRun
 
+# A model's name: RUN[:PEER][@ROUND].
 MODEL = re.compile(r"(?P<run>[^:@]+)(:(?P<peer>\d+))?(@(?P<round>\d+))?")
 
 
@@ -50,7 +56,9 @@ def line(arguments: argparse.Namespace) -> int:
 
 
 def _model(results: Results, name: str) -> tuple[StoredRun, Tensor]:
-    """A run, and one of its stored models: float32 [d]."""
+    """Load the model that `name` refers to, float32 [d], and return it with its run. Without a
+    peer, it is the mean of all peers' models; without a round, it is from the last stored round.
+    """
     match = MODEL.fullmatch(name)
     if match is None:
         raise LearnerError("job", f"{name!r} names no model; write {MODEL_HELP}")

@@ -1,4 +1,7 @@
-"""`gossipd lab run`: one experiment file, or a queue of several.
+"""Implements `gossipd lab run`: runs one experiment file, or a queue of several.
+
+An *experiment file* describes a grid of simulated training runs. A `Plan` is such a file as it was
+read, with the list of its runs. The results go into the *store*, a folder with a database.
 
 Rules kept for a queue:
 - all files are checked before the first runs, as far as that needs no data. If one has a mistake,
@@ -56,7 +59,9 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _checked(files: Sequence[Path], data_dir: str) -> tuple[list[Plan], dict[Path, str]]:
-    """The experiments that can be queued, and what is wrong with each other file."""
+    """Read and check all files. Return the valid experiments, and an error text for each other
+    file.
+    """
     plans: dict[str, Plan] = {}
     mistakes = {}
     for file in files:
@@ -88,7 +93,8 @@ def _run_queue(plans: Sequence[Plan], options: Options, *, as_json: bool) -> lis
             print(title if number == 1 else f"\n{title}", flush=True)
         try:
             summary = run_plan(plan, replace(options, plot=f"plot-{number}.png"))
-        except Exception as error:  # also of the user's own code, and a worker that was killed
+        # This includes errors of the user's own code, and a killed worker.
+        except Exception as error:
             reason = str(error)
             if not isinstance(error, LearnerError | SchemaError | OSError | sqlite3.Error):
                 traceback.print_exc()

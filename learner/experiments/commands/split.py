@@ -1,4 +1,6 @@
-"""`gossipd lab split`: how a job's data is split among the peers."""
+"""Implements `gossipd lab split`: shows how a job divides its data set among the simulated
+peers.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""The commands of `gossipd lab` for stored results; each returns the exit status."""
+"""The subcommands of `gossipd lab` that read stored results. Each returns the exit status.
+
+The *laboratory* simulates all peers of a job on one machine. A *run* is one such simulation, and an
+*experiment* is a grid of runs. `Results` is the folder that stores them. *Figures* are metrics.
+*Measures* are further statistics of each peer's model, such as its sharpness. The *constant answer*
+is a baseline that ignores the inputs.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +29,7 @@ from learner.schema import flat
 
 
 def open_results(arguments: argparse.Namespace) -> Results:
+    """Open the results folder that `--out` names. Raises LearnerError if it has no results."""
     folder: Path = arguments.out
     if not (folder / "results.sqlite").exists():
         raise LearnerError("job", f"there are no results in {folder}: gossipd lab run FILE")
@@ -35,7 +42,7 @@ def _named_runs(arguments: argparse.Namespace, results: Results) -> list[StoredR
 
 
 def list_runs(arguments: argparse.Namespace) -> int:
-    """`gossipd lab list`."""
+    """`gossipd lab list`: print a table of all runs."""
     results = open_results(arguments)
     rows = [
         [
@@ -60,7 +67,7 @@ def _moment(unix_s: float) -> str:
 
 
 def show(arguments: argparse.Namespace) -> int:
-    """`gossipd lab show`."""
+    """`gossipd lab show`: print the settings and results of some runs."""
     results = open_results(arguments)
     for run in _named_runs(arguments, results):
         outcome = results.outcome(run.key) if run.key else None
@@ -94,7 +101,7 @@ def _show_metrics(outcome: Outcome) -> None:
     ]
     if rows:
         print(aligned([["figure", "mean of the peers", "constant answer"], *rows]))
-    if not outcome.constant:  # a script's own figures
+    if not outcome.constant:  # a training script's own metrics have no baseline
         for name, value in outcome.metrics.items():
             print(f"mean {name}: {number(value)}")
     if outcome.warning:
@@ -130,7 +137,7 @@ def _flat_settings(spec: Spec) -> dict[str, Any]:
 
 
 def delete(arguments: argparse.Namespace) -> int:
-    """`gossipd lab delete`."""
+    """`gossipd lab delete`: delete runs with their models."""
     results = open_results(arguments)
     runs = _named_runs(arguments, results)
     results.delete(runs)
@@ -139,7 +146,7 @@ def delete(arguments: argparse.Namespace) -> int:
 
 
 def export(arguments: argparse.Namespace) -> int:
-    """`gossipd lab export`."""
+    """`gossipd lab export`: write all tables as CSV or Parquet files."""
     results = open_results(arguments)
     for path in write_csv(results) if arguments.format == "csv" else write_parquet(results):
         print(path)
@@ -147,7 +154,7 @@ def export(arguments: argparse.Namespace) -> int:
 
 
 def landscape(arguments: argparse.Namespace) -> int:
-    """`gossipd lab landscape`."""
+    """`gossipd lab landscape`: draw the loss landscape around a run's models."""
     from learner.experiments.report.contours import draw
 
     results = open_results(arguments)
@@ -169,7 +176,7 @@ def landscape(arguments: argparse.Namespace) -> int:
 
 
 def report(arguments: argparse.Namespace) -> int:
-    """`gossipd lab report`."""
+    """`gossipd lab report`: write an HTML report on experiments."""
     from learner.experiments.report.page import write
 
     results = open_results(arguments)

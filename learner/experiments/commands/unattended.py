@@ -1,4 +1,9 @@
-"""Do all that an experiment file asks for. After an interruption, continue where it stopped.
+"""Does all that an experiment file asks for. After an interruption, it continues where it stopped.
+
+An *experiment* is a grid of *runs*, each a simulation of all peers of a job; a `Spec` describes one
+run. After the runs come the *measures*, which are statistics of each peer's model, and the loss
+*landscapes*. Everything goes into the *store*, a results folder. A run's *key* is a hash of its
+settings and data.
 
 Rules kept here:
 - a run is stored as soon as it has ended, and is not computed again (`store.reuse`);
@@ -36,18 +41,18 @@ LOADED_ROUNDS = 16  # the models of at most so many rounds are in memory at a ti
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """`again`: also repeat stored runs; `has_files`: also write Parquet files and the `plot`."""
+    """The options of `gossipd lab run`."""
 
-    folder: Path
-    again: bool = False
-    workers: int = 0
-    threads: int = 1
+    folder: Path  # the store
+    again: bool = False  # whether to repeat runs that are stored already
+    workers: int = 0  # runs at a time; 0 for one on each core
+    threads: int = 1  # torch's threads in each run
     device: str = "auto"
     engine: Engine = "local"
     data_dir: str = ""
-    is_quiet: bool = False
-    has_files: bool = False
-    plot: str = "plot.png"
+    is_quiet: bool = False  # whether to hide the progress bar
+    has_files: bool = False  # whether to also write Parquet files and the plot
+    plot: str = "plot.png"  # the plot's file name
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +62,7 @@ class Plan:
     file: Path
     text: str
     experiment: Experiment
-    todo: list[Spec]
+    todo: list[Spec]  # all runs of the experiment
 
     @classmethod
     def of(cls, file: Path, data_dir: str) -> Plan:
@@ -74,7 +79,7 @@ class Summary:
     experiment: str
     seeds: list[int]
     lines: list[Line]
-    best_of: tuple[str, ...] = ()
+    best_of: tuple[str, ...] = ()  # the settings for which only the best value is shown
 
     def as_dict(self) -> dict[str, Any]:
         """For JSON; NaN becomes null."""
@@ -127,8 +132,9 @@ def _command(file: Path, options: Options) -> str:
 def _run_all(
     experiment: Experiment, todo: list[Spec], results: Results, options: Options
 ) -> list[tuple[str, Outcome]]:
-    """Compute the runs that are not stored. Returns all keys and outcomes in order,
-    without models."""
+    """Compute the runs that are not stored yet. Return the key and the outcome of every run, in
+    order and without models.
+    """
     keys = Keys(options.threads)
     stored, unusable = find_stored(results, todo, keys)
     for reason, count in unusable.items():
@@ -143,7 +149,9 @@ def _run_all(
         partial(run_spec, todo[place], threads=options.threads, device=options.device)
         for place, _ in missing
     ]
-    rounds = 0  # of a single run, if they are known before it begins
+    # For a single run whose rounds are known in advance, the progress bar counts rounds. Otherwise
+    # this stays 0, and the bar counts runs.
+    rounds = 0
     if len(missing) == 1 and (spec := todo[missing[0][0]]).script is None:
         rounds = spec.job.training.rounds
     with Bar(rounds or len(missing), "round" if rounds else "run", options) as bar:
@@ -156,7 +164,8 @@ def _run_all(
         for task, outcome in ended:
             place, key = missing[task]
             results.add(experiment.name, todo[place], outcome, key)
-            if stored[place] not in (None, key):  # repeated, and an earlier release gave the key
+            # A repeated run that an earlier release stored under another key.
+            if stored[place] not in (None, key):
                 results.delete([run for run in results.runs() if run.key == stored[place]])
             outcome.models = None
             outcome.snapshots = []
@@ -167,7 +176,7 @@ def _run_all(
 
 
 def measure_run(run: StoredRun, shot: Snapshot, threads: int) -> dict[str, list[float]]:
-    """The measures of all clients of a run."""
+    """Compute the measures of all peers of a run, from their models in one round."""
     with torch_threads(threads):
         return measure_clients(Evaluator(run.job, run.spec.data_dir), shot)
 
@@ -175,7 +184,7 @@ def measure_run(run: StoredRun, shot: Snapshot, threads: int) -> dict[str, list[
 def _measure_all(
     experiment: Experiment, runs: Sequence[StoredRun], results: Results, options: Options
 ) -> None:
-    """Measure the clients in each round that is wanted and not yet measured."""
+    """Compute the peers' measures for each wanted round that has none yet."""
     first = -1 if experiment.measured == "last" else 0
     todo = [
         (run, round)
@@ -238,7 +247,7 @@ def _tqdm(total: int, unit: str) -> Any:
         from tqdm import tqdm
     except ImportError:
         return None
-    # On a terminal only.
+    # With `disable=None`, tqdm shows the bar only on a terminal.
     return tqdm(total=total, unit=f" {unit}", disable=None, file=unescaped(sys.stderr))
 
 

@@ -1,4 +1,9 @@
-"""The Hessian of a model's loss, by products with vectors (`curvlinops`)."""
+"""Measures the curvature of a model's loss: the largest eigenvalue and the trace of its Hessian.
+
+The Hessian is too large to build, so both are estimated from Hessian-vector products, with the
+library `curvlinops`. A model is given as a flat `vector` of weights, and the `Evaluator` has the
+network and the loss. `measures` reports both values for each simulated peer.
+"""
 
 from __future__ import annotations
 
@@ -47,8 +52,9 @@ class _MeanLoss(nn.Module):
 
 @contextmanager
 def hessian(evaluator: Evaluator, vector: Tensor, samples: Samples) -> Iterator[Any]:
-    """The linear operator of the Hessian at a model, float32 [d], without buffers. Raises
-    LearnerError without curvlinops."""
+    """Yield the Hessian at the model `vector` as a linear operator. It covers the trained
+    parameters, and not the buffers. Raises LearnerError if curvlinops is not installed.
+    """
     with warnings.catch_warnings():
         # torch 2.13 warns of its own parts when it first computes such products.
         warnings.simplefilter("ignore", DeprecationWarning)

@@ -1,6 +1,13 @@
-"""Compute the loss landscape of a stored run.
+"""Computes the *loss landscape* of a stored simulation run: the loss on a grid in a two-dimensional
+plane of model weights.
 
-Every point is stored, so an interrupted computation continues, and drawing again costs nothing.
+There are three kinds of plane:
+- `random`: two random directions around the average model;
+- `models`: the plane through the average and the two peers' models that are furthest apart;
+- `paths`: the plane that best shows how all models moved during training.
+
+A `Snapshot` has all peers' models in one round. Every evaluated point is stored (as part of a
+*surface*), so an interrupted computation continues, and drawing again costs nothing.
 """
 
 from __future__ import annotations
@@ -26,7 +33,7 @@ from learner.experiments.landscape.surface import Point, Values, explore, filled
 from learner.experiments.store.results import Results, StoredRun
 from learner.lab.run import Snapshot
 
-SIZE = 25  # points in each direction
+SIZE = 25  # grid points in each direction
 AVERAGE = "average"
 
 
@@ -35,11 +42,11 @@ class Landscape:
     """The losses on a grid in a plane of models."""
 
     name: str
-    a: list[float]
-    b: list[float]
+    a: list[float]  # the grid's coordinates along the first axis
+    b: list[float]  # the grid's coordinates along the second axis
     losses: list[list[float]]  # `losses[j][i]` is the loss at the coordinates (a[i], b[j]).
     marks: dict[str, list[tuple[float, float]]]  # The coordinates of named models.
-    # For a plane of paths: the share of the models' variance that lies in it.
+    # For a plane of paths: the fraction of the models' variance that lies in it. Otherwise None.
     variance: float | None
     evaluated: int  # The number of points that were evaluated and not interpolated.
 
@@ -54,8 +61,10 @@ def compute(
     samples: int = SAMPLES,
     on_points: Callable[[int], None] = lambda count: None,
 ) -> Landscape:
-    """The landscape `random`, `models` or `paths` of a run on these samples (`Evaluator.samples`).
-    `on_points(count)` is called after so many more points. Raises LearnerError."""
+    """Compute a run's landscape of this `kind`. `on` names the data (see `Evaluator.samples`), and
+    `samples` is how many samples are used. `on_points(count)` is called after each batch of `count`
+    new points. Raises LearnerError.
+    """
     snapshots = results.snapshots(stored)
     with open_evaluator(stored) as evaluator:
         chosen = evaluator.samples(on, samples)
@@ -96,7 +105,9 @@ def _explore(
     known: Mapping[Point, Values],
     store: Callable[[dict[Point, Values]], None],
 ) -> dict[Point, Values]:
-    """The evaluated points of a plane; `store` gets each batch of new ones."""
+    """Evaluate a plane's grid points, except the `known` points, and return all of them. `store` is
+    called with each batch of new points.
+    """
 
     def evaluate(points: list[Point]) -> Mapping[Point, Values]:
         evaluated: dict[Point, Values] = {}
@@ -118,7 +129,7 @@ def _explore(
 
 
 def read(results: Results, surface: int, name: str, about: dict[str, Any]) -> Landscape:
-    """A stored landscape."""
+    """Load a stored landscape. `about` is its stored description."""
     marks = {mark: [(a, b) for a, b in places] for mark, places in about["marks"].items()}
     low, high = ((a, b) for a, b in (about["low"], about["high"]))
     points = results.points(surface)
@@ -140,6 +151,7 @@ def _landscape(
 
 
 def _at(plane: Plane, axis: int, number: int, size: int) -> float:
+    """Return the coordinate of grid point `number` along an axis."""
     low = plane.low[axis]
     high = plane.high[axis]
     return low + number / (size - 1) * (high - low)

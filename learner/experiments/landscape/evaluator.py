@@ -1,4 +1,9 @@
-"""Evaluate any vectors as models of a job, on the samples of a peer or on held-out ones."""
+"""Evaluates arbitrary weight vectors with a job's network, for loss landscapes and similar
+analyses.
+
+A *vector* is a whole model, flattened; the *layout* says where each tensor is in it. The data are
+the held-out samples, or the training samples of one simulated peer.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +31,9 @@ from learner.training.objective import Objective
 
 HELD_OUT = "held-out"
 SAMPLES = 500
-AT_ONCE = 64  # vectors in memory
+AT_ONCE = 64  # the most vectors that callers evaluate at a time
 
-Samples = tuple[Tensor, Tensor]
+Samples = tuple[Tensor, Tensor]  # (inputs, targets)
 SamplesT = TypeVar("SamplesT")
 
 
@@ -43,7 +48,7 @@ class ModelLosses(Protocol[SamplesT]):
         Raises LearnerError."""
 
     def describe(self, samples: SamplesT) -> str:
-        """Say what the losses are of."""
+        """Describe the samples for the user, as in '500 samples'."""
 
     def evaluate(self, vectors: Tensor, samples: SamplesT) -> list[Evaluation]:
         """Return each vector's accuracy and loss; vectors float32 [k, d]."""
@@ -71,8 +76,10 @@ class Evaluator:
         run: Path | None = None,
         bases_dir: str = "",
     ) -> None:
-        """`source`: of the data, instead of the job's; `own`, `run` and `bases_dir` as in
-        `dataset.load_job`. Raises LearnerError for data or a model that cannot be used."""
+        """Load the job's data and build its network. `source` replaces the job's data source. For
+        `own`, `run` and `bases_dir`, see `dataset.load_job`. Raises LearnerError if the data or the
+        model cannot be used.
+        """
         self.job = job
         self.dataset = data.load_job(job, source, data_dir, own, run, bases_dir=bases_dir)
         if not len(self.dataset.y_test):
@@ -90,8 +97,10 @@ class Evaluator:
         )
 
     def samples(self, on: str = HELD_OUT, limit: int = SAMPLES) -> Samples:
-        """At most `limit` samples, always the same: held-out ones, or of the training samples of a
-        peer (`peer:3`, counted from 0). Raises LearnerError for another word."""
+        """Choose at most `limit` samples, the same in every call. `on` is "held-out", or such as
+        "peer:3" for the training samples of that peer, counted from 0. Raises LearnerError for any
+        other text.
+        """
         dataset = self.dataset
         x = dataset.x_test
         y = dataset.y_test
@@ -108,7 +117,7 @@ class Evaluator:
         return inputs, y[kept]
 
     def describe(self, samples: Samples) -> str:
-        """Say what the losses are of."""
+        """Describe the samples for the user, as in '500 samples'."""
         return f"{len(samples[1])} samples"
 
     def evaluate(self, vectors: Tensor, samples: Samples) -> list[Evaluation]:

@@ -1,4 +1,5 @@
-"""The straight line between two models, and the barrier on it.
+"""Evaluates the loss along the straight line between two models, and finds its *barrier*: how far
+the loss rises between them. A high barrier means that averaging the models harms them.
 
 Sources: Frankle et al., "Linear mode connectivity and the lottery ticket hypothesis", ICML 2020,
 section 2; Adilova et al., "Layer-wise linear mode connectivity", ICLR 2024 (single layers).
@@ -42,7 +43,7 @@ def line(
     samples: SamplesT,
     points: int = POINTS,
 ) -> Line:
-    """The line between two models, float32 [d], with their buffers."""
+    """Evaluate the line between two models, float32 [d]. Their buffers are interpolated too."""
     shares = torch.linspace(0, 1, points)[:, None]
     seen = evaluator.evaluate((1 - shares) * start + shares * end, samples)
     return Line([float("nan") if e.loss is None else e.loss for e in seen])
@@ -55,7 +56,7 @@ def layer_lines(
     samples: SamplesT,
     points: int = POINTS,
 ) -> dict[str, Line]:
-    """For each layer: only its weights go from one model to the other."""
+    """Evaluate one line for each layer. Only that layer's values move from `start` to `end`."""
     by_layer = {}
     for name, chosen in layers(evaluator.layout).items():
         there = torch.where(chosen, end, start)
@@ -64,8 +65,9 @@ def layer_lines(
 
 
 def layers(layout: Layout) -> dict[str, Tensor]:
-    """By a layer's name, which values of the vector are its weights, biases and buffers: bool
-    [d]."""
+    """Return for each layer, by name, the mask of its weights, biases and buffers in the flat
+    vector, bool [d].
+    """
     names = [entry.name.rpartition(".")[0] or entry.name for entry in layout.entries]
     sizes = torch.tensor([entry.values for entry in layout.entries])
     return {

@@ -1,5 +1,10 @@
-"""Measure each client: its data, its update, how flat the loss is around its model, and its
-contribution. docs/laboratory.md explains each measure.
+"""Computes *measures* for each client (peer) of a simulated run: how unusual its data are, how its
+update compares with the others, how flat the loss is around its model, and what it contributes to
+the average. docs/laboratory.md explains each measure.
+
+A `Snapshot` has all clients' models in one round: at its `start`, after the `local` steps, and
+`mixed` after the exchange. The *barrier* between two models is how far the loss rises on the
+straight line between them.
 
 Sources: Zhao et al. 2018, "Federated learning with non-IID data" (label distance); Yin et al.,
 AISTATS 2018 (gradient diversity); Neyshabur et al., NeurIPS 2015 (path norm); Foret et al., ICLR
@@ -19,8 +24,8 @@ from learner.experiments.landscape.curvature import top_eigenvalue, trace
 from learner.experiments.landscape.evaluator import HELD_OUT, Evaluator, Samples
 from learner.lab.run import Snapshot
 
-RADIUS = 0.05  # of sharpness-aware minimization (SAM)
-CURVED_SAMPLES = 100  # of a client, for the Hessian
+RADIUS = 0.05  # the radius of sharpness-aware minimization (SAM)
+CURVED_SAMPLES = 100  # the samples of a client that the Hessian is computed on
 BARRIER_SAMPLES = 200
 NORMALISING = (
     nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.InstanceNorm2d, nn.LayerNorm, nn.GroupNorm,
@@ -63,8 +68,9 @@ def _by_class(evaluator: Evaluator, models: Tensor, samples: Samples) -> dict[st
 
 
 def _barriers(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
-    """Each client's mean barrier to the clients with the next numbers, before and after the
-    exchange; by layer, the mean of all clients."""
+    """Compute each client's mean barrier to its two neighbours in the order of numbers, before and
+    after the exchange. Also compute each layer's barrier, averaged over all clients.
+    """
     count = len(shot.local)
     if count < 2:
         return {}
@@ -100,12 +106,12 @@ def _data_measures(evaluator: Evaluator) -> dict[str, list[float]]:
     if not evaluator.dataset.has_classes:
         return measures
     classes = evaluator.dataset.classes
-    everybody = _shares(labels, classes)
+    overall_shares = _shares(labels, classes)
     own = [_shares(labels[part], classes) for part in evaluator.parts]
     return {
         **measures,
-        "hellinger": [float((p.sqrt() - everybody.sqrt()).norm() / math.sqrt(2)) for p in own],
-        "label_distance": [float((p - everybody).abs().sum()) for p in own],
+        "hellinger": [float((p.sqrt() - overall_shares.sqrt()).norm() / math.sqrt(2)) for p in own],
+        "label_distance": [float((p - overall_shares).abs().sum()) for p in own],
     }
 
 
@@ -144,8 +150,9 @@ def sharpness(evaluator: Evaluator, vector: Tensor, samples: Samples) -> float:
 
 
 def contributions(evaluator: Evaluator, models: Tensor, samples: Samples) -> list[float]:
-    """How far the loss of the average of all models, weighted by training samples, rises without
-    each of them, in nats."""
+    """For each client, compute how much the loss rises, in nats, if its model is left out of the
+    average. The average is weighted by the clients' numbers of training samples.
+    """
     weights = torch.tensor([float(len(part)) for part in evaluator.parts])[: len(models)]
     if len(models) < 2:
         return [0.0] * len(models)

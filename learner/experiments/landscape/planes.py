@@ -1,4 +1,5 @@
-"""Planes in the space of all weights, and where models lie in them.
+"""Chooses two-dimensional planes in the space of a model's weights, on which a loss landscape is
+drawn. A model is a flat vector of d values.
 
 Source: Li et al., "Visualizing the loss landscape of neural nets", NeurIPS 2018, sections 4 (filter
 normalisation) and 7 (principal components of a trajectory).
@@ -20,16 +21,17 @@ MARGIN = 0.25  # around the models that a plane shows, as a part of their extent
 
 @dataclass(frozen=True, slots=True)
 class Plane:
-    """The vectors origin + a·u + b·v, all float32 [d]. `low` and `high` are the corners (a, b) of
-    what is shown, `marks` the coordinates of named models. The last k values of a vector stay
-    within `buffer_range`, float32 [2, k]: beyond the models, a variance could become negative."""
+    """The plane of the vectors origin + a·u + b·v. All three are float32 [d]."""
 
     origin: Tensor
     u: Tensor
     v: Tensor
-    low: tuple[float, float]
-    high: tuple[float, float]
-    marks: dict[str, list[tuple[float, float]]]
+    low: tuple[float, float]  # the corner of the shown area with the lowest (a, b)
+    high: tuple[float, float]  # the opposite corner
+    marks: dict[str, list[tuple[float, float]]]  # the coordinates of named models
+    # The minimum and maximum of the last k values, float32 [2, k], which are buffers such as
+    # BatchNorm statistics. They are clamped to this range, because extrapolation could make a
+    # variance negative.
     buffer_range: Tensor | None = None
 
     def at(self, points: Tensor) -> Tensor:
@@ -83,12 +85,14 @@ def plane_through(models: Tensor, names: list[str]) -> Plane:
 
 
 def principal_plane(paths: dict[str, Tensor]) -> tuple[Plane, float]:
-    """The plane of the two largest principal components of all models, each path float32 [k, d],
-    and which part of their variance it has."""
+    """Find the plane of the two largest principal components of all models. Each path is a sequence
+    of models, float32 [k, d]. Also return the fraction of the variance that lies in the plane.
+    """
     models = torch.cat(list(paths.values())).double()
     origin = models.mean(0)
     centred = models - origin
-    values, vectors = torch.linalg.eigh(centred @ centred.T)  # as many rows as models, not weights
+    # The Gram matrix is small: one row for each model.
+    values, vectors = torch.linalg.eigh(centred @ centred.T)
     total = float(values.clamp_min(0).sum())
     if len(models) < 3 or total <= 0:
         raise LearnerError("job", "a plane of paths needs at least three different models")
@@ -99,7 +103,7 @@ def principal_plane(paths: dict[str, Tensor]) -> tuple[Plane, float]:
 
 
 def _showing(origin: Tensor, u: Tensor, v: Tensor, models: Tensor, names: list[str]) -> Plane:
-    """The part of a plane with orthonormal axes that shows the models' projections."""
+    """Build a plane from orthonormal axes, with an area that shows all models' projections."""
     centred = models.double() - origin
     points = torch.stack([centred @ u, centred @ v], dim=1)
     low = points.min(0).values

@@ -1,4 +1,10 @@
-"""Evaluate any vectors as models of a training script, through its owners' `evaluate`."""
+"""Evaluates arbitrary weight vectors for a job that a user's own training script trains, for loss
+landscapes.
+
+Only the script knows its network and its data. So the script is started once for each simulated
+data *owner*. Each vector is loaded into these processes, and the script's own `evaluate` function
+gives the loss.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +30,9 @@ NO_LOSS = 'a landscape needs a loss: let the script\'s evaluate return {"loss": 
 
 
 class ScriptEvaluator:
-    """Its samples are owners, whose `evaluate` chooses the records."""
+    """A `ModelLosses` for a script. Its "samples" are the indices of owners, because each owner's
+    `evaluate` chooses the records itself.
+    """
 
     def __init__(self, owners: Owners) -> None:
         self.job = owners.job
@@ -39,11 +47,13 @@ class ScriptEvaluator:
         return range(count) if on == HELD_OUT else [peer_in(on, count)]
 
     def describe(self, samples: Sequence[int]) -> str:
-        """Say what the losses are of."""
+        """Describe for the user whose evaluation gives the losses."""
         return f"the evaluate of {len(samples)} of {len(self._owners.trainers)} owners"
 
     def evaluate(self, vectors: Tensor, samples: Sequence[int]) -> list[Evaluation]:
-        """Return each vector's figures, as means over these owners; vectors float32 [k, d]."""
+        """Return the metrics of each vector, float32 [k, d], averaged over the owners in
+        `samples`.
+        """
         if vectors.shape[1] != self.layout.dimension:
             raise LearnerError("layout", "the script has another model now than in the stored run")
         evaluations = []

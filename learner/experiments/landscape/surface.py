@@ -1,7 +1,8 @@
-"""Evaluate a plane on a grid: coarsely at first, and finely where the surface bends.
+"""Evaluates a loss landscape on a square grid: coarsely at first, and finely only where the surface
+bends. Each evaluation is a pass over many samples, so this saves much time.
 
-A cell is divided while the loss in its middle differs from the mean of its corners. The rest is
-interpolated. Points that are known already are not evaluated again.
+A cell of the grid is divided while the loss in its middle differs from the mean of its corners. The
+remaining points are interpolated. Points that are known already are not evaluated again.
 """
 
 from __future__ import annotations
@@ -13,17 +14,20 @@ Point = tuple[int, int]
 Values = tuple[float, float]
 """Loss and accuracy."""
 
-COARSE = 4  # steps between the first points
-# How far the loss in the middle may be from the mean of the corners, as a part of the whole range
-# (both as logarithms: losses differ by orders of magnitude).
+COARSE = 4  # the grid steps between the first points
+# A cell is bent if the loss in its middle differs from the mean of its corners by more than this
+# fraction of the whole range. Both are measured in logarithms, because losses differ by orders of
+# magnitude.
 BENT = 0.02
 
 Evaluate = Callable[[list[Point]], Mapping[Point, Values]]
 
 
 def explore(size: int, evaluate: Evaluate, known: Mapping[Point, Values]) -> dict[Point, Values]:
-    """Evaluate a grid of size × size points; `size` − 1 is a multiple of 4, or every point is
-    evaluated. Returns those that were evaluated, with the `known` ones."""
+    """Evaluate a grid of size × size points, and return the evaluated points together with the
+    `known` points. If the grid is small, or `size` − 1 is not a multiple of COARSE, every point is
+    evaluated.
+    """
     evaluated = dict(known)
 
     def need(points: set[Point]) -> None:
@@ -56,8 +60,9 @@ def explore(size: int, evaluate: Evaluate, known: Mapping[Point, Values]) -> dic
 
 
 def filled(size: int, points: Mapping[Point, Values]) -> list[list[float]]:
-    """The loss at all points of the grid, row by row (j, then i): evaluated, or interpolated
-    linearly between those that were."""
+    """Return the loss at every point of the grid, indexed [j][i]. Points that were not evaluated
+    are interpolated, linearly in the logarithm of the loss.
+    """
     import numpy as np
     from scipy.interpolate import griddata
 

@@ -1,7 +1,9 @@
-"""Test whether one measure of a client predicts another, over the clients of many runs.
+"""Tests whether one statistic of a client (peer) predicts another, over the clients of many
+simulated runs. An example: does a sharper minimum go with a lower accuracy?
 
-Clients of one run are compared with each other only: runs differ in everything else. The interval
-is that of a bootstrap which draws whole runs (Efron and Tibshirani 1993, section 8.3).
+Each such statistic is a *measure*. Clients are compared only within a run, because different runs
+differ in everything else. The confidence interval comes from a bootstrap that draws whole runs
+(Efron and Tibshirani 1993, section 8.3).
 """
 
 from __future__ import annotations
@@ -10,20 +12,20 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-Measures = dict[str, list[float]]
-DRAWS = 2000
+Measures = dict[str, list[float]]  # for one run: each measure's value at each client
+DRAWS = 2000  # bootstrap samples
 
 
 @dataclass(frozen=True, slots=True)
 class Association:
     """The mean rank correlation (Spearman's) within runs, with its 95 % interval."""
 
-    measure: str
-    target: str
+    measure: str  # the name of the predicting measure
+    target: str  # the name of the predicted measure
     correlation: float
     low: float
     high: float
-    runs: int
+    runs: int  # the number of runs that were used
 
     @property
     def verdict(self) -> str:

@@ -1,4 +1,6 @@
-"""A loss landscape as a picture."""
+"""Draws a loss landscape as a contour plot: the loss over a plane of model weights, with the
+positions of the peers' models marked in it.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +13,9 @@ LEVELS = 24
 
 
 def draw(path: Path, title: str, landscape: Landscape) -> None:
-    """Contours of equal loss, and where the models are, into `path` (.png, .pdf or .svg). Raises
-    LearnerError (disk) without matplotlib."""
+    """Draw the picture into `path` (.png, .pdf or .svg). Raises LearnerError (disk) if matplotlib
+    is not installed.
+    """
     import numpy as np
 
     drawn = figure(size=(6, 5))

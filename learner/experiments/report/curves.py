@@ -1,5 +1,9 @@
-"""Figures of an experiment: accuracy and consensus distance over the rounds, one line per
-setting."""
+"""Plots the learning curves of an experiment, a grid of simulated runs: accuracy and consensus
+distance over the rounds, with one line for each setting.
+
+The *consensus distance* says how far the peers' models are apart. A `Spec` describes a run, its
+`Outcome` has the results, and `Figures` are the metrics of one round.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +29,12 @@ BANDS = 6
 
 
 def plot(path: Path, title: str, results: Sequence[tuple[Spec, Outcome]]) -> None:
-    """Draw two panels into `path` (.png, .svg or .pdf): held-out accuracy (the mean over all peers
-    and seeds, with a band from the least to the most accurate peer if there are few lines), and
-    consensus distance. Without accuracies only the latter. Raises LearnerError (disk) without
-    matplotlib."""
+    """Draw two panels into `path` (.png, .svg or .pdf): held-out accuracy, and consensus distance.
+
+    The accuracy is the mean over all peers and seeds. If there are few lines, a band goes from the
+    least to the most accurate peer. If the runs have no accuracy, only the distance is drawn.
+    Raises LearnerError (disk) if matplotlib is not installed.
+    """
     drawn = figure()
     lines = _by_label(results)
     predicts = any(f.accuracy for runs in lines.values() for run in runs for f in run)

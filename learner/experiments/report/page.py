@@ -1,7 +1,9 @@
-"""One page about experiments that needs nothing else: no files, no internet.
+"""Writes a report on simulated experiments as one self-contained HTML page, which needs no other
+files and no internet.
 
-It has the table, the curves, the split of the data, the barriers between models, the landscapes,
-what the measures of the clients say, and the commands that repeat it.
+An *experiment* is a grid of runs. The page has the table of results, the learning curves, the split
+of the data, the loss *barriers* between the peers' models, the loss landscapes, what the *measures*
+(statistics of each client's model) predict, and the commands that repeat the experiment.
 """
 
 from __future__ import annotations
@@ -31,19 +33,21 @@ COLOURS = (
     "#1f77b4", "#ff7f0e", "#2ca02c", "#d62728", "#9467bd", "#8c564b", "#e377c2", "#7f7f7f",
     "#bcbd22", "#17becf",
 )  # fmt: skip
-TARGETS = ("accuracy", "contribution")
-# What may predict them: measures of flatness first.
+TARGETS = ("accuracy", "contribution")  # the measures that the report tries to predict
+# The measures that may predict them, with the measures of flatness first.
 PREDICTORS = (
     "hessian_top", "hessian_trace", "sharpness", "path_norm", "update_norm", "update_cosine",
     "samples", "hellinger", "label_distance",
 )  # fmt: skip
 
+# The measures that are shown for each round.
 CHANGING = ("barrier", "barrier_mixed", "hessian_top", "sharpness", "update_cosine", "diversity")
 
 
 def write(path: Path, results: Results, experiments: Sequence[str], command: str) -> None:
-    """Write the page; `command` is the one that does so. Raises LearnerError without bokeh, or for
-    an unknown experiment."""
+    """Write the page. `command` is the command line that writes it, and is shown at the bottom.
+    Raises LearnerError if bokeh is not installed, or for an unknown experiment.
+    """
     try:
         from bokeh.embed import file_html
         from bokeh.layouts import column

@@ -1,4 +1,4 @@
-"""Numbers and tables as text."""
+"""Formats numbers and tables as text, for the output of `gossipd lab`."""
 
 from __future__ import annotations
 

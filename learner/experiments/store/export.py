@@ -1,4 +1,6 @@
-"""The tables of a store in formats that other programs read."""
+"""Exports the tables of a results *store*, the SQLite database of simulated runs, as CSV or Parquet
+files.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,9 @@ def _cell(value: Any) -> Any:
 
 
 def write_parquet(results: Results) -> list[Path]:
-    """The same as NAME.parquet. Raises LearnerError (disk) without pyarrow."""
+    """Write every table as NAME.parquet beside the database. Raises LearnerError (disk) if pyarrow
+    is not installed.
+    """
     try:
         import pyarrow
         import pyarrow.parquet

@@ -1,8 +1,9 @@
-"""The key of a run: a digest of all its settings, and of its data or its script. Equal keys give
-equal results, so nothing has to be computed twice.
+"""Computes the *key* of a simulated run: a hash of all its settings, and of its data or its
+training script.
 
-The formula must not change, nor the fields of `Written`: `reuse` checks the keys of earlier
-releases with it.
+Runs with equal keys give equal results, so the results store never has to compute a run twice. A
+`Spec` describes a run. The formula must not change, nor the fields of `Written`, because `reuse`
+checks the keys of earlier releases with them.
 """
 
 from __future__ import annotations
@@ -20,35 +21,39 @@ from learner.data import dataset as data
 from learner.data.disk.readers import Inputs
 from learner.lab.experiment import Spec
 
-READ_SAMPLES = 256  # of data on disk, spread over all of them
+READ_SAMPLES = 256  # of data on disk, this many evenly spaced samples are hashed
 
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """The settings of a run as one release writes them. A later release may add keys to their
-    tables."""
+    """The settings of a run, as the release that ran it wrote them. A later release may add keys to
+    these dictionaries.
+    """
 
-    kind: str
+    kind: str  # "gossip", or a baseline such as "local"
     job: dict[str, Any]
-    conditions: dict[str, Any]
-    federation: dict[str, Any]
-    liars: dict[str, Any]
-    snapshots: int
-    threads: int | None
+    conditions: dict[str, Any]  # the simulated faults
+    federation: dict[str, Any]  # the settings of the federated baseline
+    liars: dict[str, Any]  # the simulated attackers
+    snapshots: int  # the number of rounds whose models are stored
+    threads: int | None  # torch's threads; None if they were not recorded
 
 
 class Keys:
     """Computes keys; it reads each data set once."""
 
     def __init__(self, threads: int) -> None:
-        """`threads`: of torch in each run. With another number some processors round
-        differently."""
+        """`threads` is torch's number of threads in each run. It is part of the key, because some
+        processors round differently with another number.
+        """
         self.threads = threads
         self._data: dict[str, str] = {}
 
     def of(self, spec: Spec, written: Written | None = None) -> str:
-        """16 hex digits, from the data of `spec` and its settings as they were `written` (default:
-        by this release). Raises LearnerError for data that cannot be read."""
+        """Return the key, 16 hex digits, from the data of `spec` and the `written` settings. By
+        default, the settings are written as in this release. Raises LearnerError if the data cannot
+        be read.
+        """
         job = json.loads(spec.job.to_json())
         tables = asdict(spec.conditions), asdict(spec.federation), asdict(spec.liars)
         written = written or Written(spec.kind, job, *tables, spec.snapshots, self.threads)
@@ -60,8 +65,7 @@ class Keys:
         return hashlib.blake2b(text, digest_size=8).hexdigest()
 
     def _data_digest(self, spec: Spec, settings: str) -> str:
-        """A digest of the data. It is the same for all seeds, because the key has the seed in the
-        job."""
+        """Hash the data. The hash is the same for all seeds; the key gets the seed from the job."""
         if settings not in self._data:
             loaded = data.load(spec.job.data, "", spec.data_dir, 0)
             digest = hashlib.blake2b(digest_size=16)

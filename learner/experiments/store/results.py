@@ -1,9 +1,19 @@
-"""The store of the laboratory: an SQLite file, and a folder of models beside it.
+"""Stores the results of the *laboratory*, which simulates all peers of a job on one machine: an
+SQLite file, and a folder of models beside it.
+
+Terms:
+- a *run* is one simulation. Its `Spec` has the settings, and its `Outcome` has the metrics
+  (*figures*) of each round. An *experiment* is a grid of runs, and a run's `point` is its place in
+  that grid;
+- a run's *key* is a hash of its settings and data (`identity`);
+- a *snapshot* has all peers' models in one round;
+- *measures* are statistics of each peer's model, such as its sharpness;
+- a *surface* is a loss landscape, stored as losses at the grid points (i, j).
 
 Rules kept here:
-- a run is stored as a whole or not at all, as soon as it has ended;
-- a run is known by its key (`identity`); a file of an earlier version has runs without one;
-- the models of the last stored round are float32, those of earlier rounds bfloat16.
+- a run is stored atomically, as soon as it has ended;
+- a run is identified by its key. Runs in a database of an earlier version have no key;
+- the models of the last stored round are float32; the models of earlier rounds are bfloat16.
 """
 
 from __future__ import annotations
@@ -33,6 +43,9 @@ from learner.lab.run import Figures, Outcome, Snapshot
 from learner.lab.scripts.script import Script
 from learner.schema import SchemaError, parse
 
+# In `runs`, `code` names the versions of gossipd and torch, `ended` is a Unix time, and `liars`
+# describes the simulated attackers. Settings are stored as JSON. In `peers`, `loss` is the training
+# loss. In `surfaces`, `about` is a JSON description of the plane.
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS runs (
     run INTEGER PRIMARY KEY, experiment TEXT, kind TEXT, point TEXT, seed INTEGER, job TEXT,
@@ -55,6 +68,7 @@ CREATE TABLE IF NOT EXISTS points (
     surface INTEGER, i INTEGER, j INTEGER, loss REAL, accuracy REAL, PRIMARY KEY (surface, i, j)
 );
 """
+# Columns that databases of earlier versions lack. They are added when the database is opened.
 LATER_COLUMNS = {
     "runs": {
         "threads": "INTEGER", "key": "TEXT", "code": "TEXT", "snapshots": "INTEGER",
@@ -62,33 +76,39 @@ LATER_COLUMNS = {
     },
     "measures": {"round": "INTEGER"},
 }  # fmt: skip
-ONCE_MEASURED_LAST = (
+# Earlier versions measured only a run's last round, and stored no round number. This fills it in.
+FILL_MISSING_MEASURE_ROUNDS = (
     "UPDATE measures SET round = (SELECT max(round) FROM rounds WHERE rounds.run = measures.run)"
     " WHERE round IS NULL"
 )
-SCORES = ("metrics", "constant", "main", "warning", "bytes_sent")  # of an Outcome
+# The fields of an Outcome that are stored together, as JSON in the column `scores`.
+SCORES = ("metrics", "constant", "main", "warning", "bytes_sent")
+# A snapshot has each peer's model three times: at the start of the round, after the local steps,
+# and after averaging with the neighbours.
 STAGES = ("start", "local", "mixed")
-Point = tuple[int, int]
+Point = tuple[int, int]  # the indices (i, j) in a surface's grid
 
 
 @dataclass(frozen=True, slots=True)
 class StoredRun:
-    """A run without its figures. `run` is its number, `key` '' in a file of an earlier version."""
+    """A stored run, without the metrics of its rounds."""
 
-    run: int
-    key: str
+    run: int  # its number in the database
+    key: str  # '' if an earlier version stored it without a key
     experiment: str
     spec: Spec
-    ended: float
-    seconds: float
-    error: str
-    accuracy: float | None
-    code: str
-    written: Written
+    ended: float  # a Unix time
+    seconds: float  # its duration
+    error: str  # why it ended early; '' if it did not
+    accuracy: float | None  # the peers' mean in the last round; None if there is none
+    code: str  # the versions of gossipd and torch that computed it; '' if unknown
+    written: Written  # its settings exactly as they were stored
 
     @property
     def job(self) -> Job:
-        """The job, so that it builds the model of this run."""
+        """The run's job, adjusted so that it builds the same model as when the run was computed.
+        Release 0.1.0 and earlier versions chose the frozen layers in another way.
+        """
         is_earlier = not self.code or self.code.startswith("gossipd 0.1.0,")
         return self.spec.job.frozen_by(AS_RELEASED) if is_earlier else self.spec.job
 
@@ -103,16 +123,17 @@ class Results:
             database.executescript(SCHEMA)
             for table, later in LATER_COLUMNS.items():
                 columns = [row[1] for row in database.execute(f"PRAGMA table_info({table})")]
-                for name in later.keys() - columns:  # a file of an earlier version
+                for name in later.keys() - columns:  # the database is from an earlier version
                     database.execute(f"ALTER TABLE {table} ADD COLUMN {name} {later[name]}")
             with database:
-                database.execute(ONCE_MEASURED_LAST)
+                database.execute(FILL_MISSING_MEASURE_ROUNDS)
 
     # Runs.
 
     def add(self, experiment: str, spec: Spec, outcome: Outcome, key: str = "") -> int:
-        """Add one run in a transaction, in the place of an earlier one with this key. Returns its
-        number."""
+        """Store a run in one transaction, replacing any earlier run with this key. Returns its
+        number.
+        """
         if outcome.snapshots and key:
             self._save_models(key, outcome.snapshots)
         with closing(self._open()) as database, database:
@@ -192,8 +213,9 @@ class Results:
         return runs
 
     def find(self, name: str) -> list[StoredRun]:
-        """The runs with this number, with a key that begins like this, or of this experiment.
-        Raises LearnerError if there is none."""
+        """Return the run with this number, or else the runs of the experiment with this name, or
+        else the runs whose key begins with `name`. Raises LearnerError if there is none.
+        """
         runs = self.runs()
         matching = [run for run in runs if name == str(run.run)]
         matching = matching or [run for run in runs if run.experiment == name]
@@ -276,10 +298,12 @@ class Results:
             return sorted({int(name.partition(".")[0]) for name in file.keys()})  # noqa: SIM118
 
     def snapshot(self, stored: StoredRun, round: int) -> Snapshot:
-        """The models of one of these rounds, float32 [peers, d]."""
+        """Load all peers' models in a round from `snapshot_rounds`. Each stage is float32 [peers,
+        d].
+        """
         with self._open_models(stored) as file:
             stages = [file.get_tensor(f"{round}.{name}").float() for name in STAGES]
-        if MAPPING_HOLDS_FILE:  # the run may be repeated or deleted
+        if MAPPING_HOLDS_FILE:  # on such a system, a mapped file could not be replaced or deleted
             stages = [models.clone() for models in stages]
         return Snapshot(round, *stages)
 
@@ -314,8 +338,9 @@ class Results:
         return by_round
 
     def surface(self, run: int, name: str, about: dict[str, Any]) -> int:
-        """Return the number of a surface. It is created if it does not exist, and emptied if its
-        description `about` has changed."""
+        """Return the id of the run's surface with this name, and create the surface if needed.
+        `about` describes its plane and grid. If that has changed, the old points are deleted.
+        """
         text = json.dumps(about, sort_keys=True)
         with closing(self._open()) as database, database:
             query = "SELECT surface, about FROM surfaces WHERE run = ? AND name = ?"
@@ -328,7 +353,7 @@ class Results:
             return _insert(database, "surfaces", {"run": run, "name": name, "about": text})
 
     def surfaces(self, run: int) -> dict[str, tuple[int, dict[str, Any]]]:
-        """All surfaces of a run by name: number, and what they are about."""
+        """Return all surfaces of a run by name, each as (id, description)."""
         query = "SELECT surface, name, about FROM surfaces WHERE run = ? ORDER BY surface"
         with closing(self._open()) as database:
             rows = database.execute(query, (run,)).fetchall()
@@ -347,8 +372,11 @@ class Results:
             rows = database.execute(query, (surface,)).fetchall()
         nan = float("nan")
         return {
-            (i, j): (nan if loss is None else loss, nan if right is None else right)
-            for i, j, loss, right in rows
+            (i, j): (
+                nan if loss is None else loss,
+                nan if accuracy_value is None else accuracy_value,
+            )
+            for i, j, loss, accuracy_value in rows
         }
 
     def table(self, name: str) -> tuple[list[str], list[tuple[Any, ...]]]:

@@ -1,11 +1,14 @@
-"""Find the runs of an experiment that are in the store already, also from an earlier release.
+"""Finds which runs of an experiment are in the results store already, so that they need not be
+simulated again. This also works for runs that an earlier release has stored.
+
+A `Spec` describes a run, and a run's *key* is a hash of its settings and its data (`identity`).
 
 Rules kept here:
-- runs are compared by their settings as this release reads them. A setting that came later has its
-  default there, so it does not make a stored run another one;
-- a stored run keeps its key. It has today's data if these and its settings, as they were written
-  then, give this key;
-- a run that is stored, but has to be computed again, is reported with the reason.
+- runs are compared by their settings as this release reads them. A setting that was added later has
+  its default there, so it does not make a stored run look different;
+- a stored run keeps its key. To check that its data are unchanged, the key is computed again from
+  today's data and the settings as they were written then;
+- if a run is stored but has to be computed again, the reason is reported.
 """
 
 from __future__ import annotations
@@ -33,8 +36,10 @@ OTHER_HEAD = "an earlier release divided own models into head and body in anothe
 def find_stored(
     results: Results, todo: Sequence[Spec], keys: Keys
 ) -> tuple[list[str | None], Counter[str]]:
-    """For each run the key under which it is stored, or None; and the number of stored runs that
-    cannot be used, by reason. Raises LearnerError for data that cannot be read."""
+    """Look up each run of `todo`. Return its key if a usable result is stored, or else None. Also
+    count the stored runs that cannot be used, by reason. Raises LearnerError if the data cannot be
+    read.
+    """
     by_settings: dict[str, list[StoredRun]] = {}
     for run in reversed(results.runs()):  # the newest of equal runs counts
         by_settings.setdefault(_settings(run.spec, run.written.threads), []).append(run)
@@ -58,14 +63,17 @@ def find_stored(
 def _settings(spec: Spec, threads: int | None) -> str:
     """All that the results depend on, except the data."""
     training = spec.job.training
-    training = replace(training, evaluate_every=training.evaluate_every or 1)  # equal in the lab
+    # 0 and 1 mean the same in a simulation.
+    training = replace(training, evaluate_every=training.evaluate_every or 1)
     spec = replace(spec, job=replace(spec.job, training=training), point={}, data_dir="")
     table = asdict(spec) | {"job": as_table(spec.job)}
     return json.dumps([table, threads], sort_keys=True)
 
 
 def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
-    """Why a stored run with the settings of `spec` is not its result; '' if it is."""
+    """Return why a stored run with the settings of `spec` cannot serve as its result; '' if it
+    can.
+    """
     if _was_corrected(run):
         return CORRECTED
     if run.job != run.spec.job and is_code_reference(spec.job.model.name):
@@ -81,14 +89,17 @@ def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
 def _possible_key_settings(run: StoredRun) -> Iterator[Written]:
     """Yield each form of the settings from which a run's key may have been computed."""
     yield (written := run.written)
-    if not run.code:  # stored without a key, which release 0396abb added from its own settings
+    # The run was stored without a key. Release 0396abb added one, computed with its own defaults.
+    if not run.code:
         training = {"start": "continue", **written.job["training"]}
         conditions = {"cuts": [], "slow": [], "slow_rounds": 5.0, **written.conditions}
         yield replace(written, job={**written.job, "training": training}, conditions=conditions)
 
 
 def _was_corrected(run: StoredRun) -> bool:
-    """Whether this release computes other results (tests/releases/differences.py)."""
+    """Whether this release would compute other results for the run than the release that stored it
+    (tests/releases/differences.py).
+    """
     job = run.spec.job
     conditions = run.spec.conditions
     if run.spec.kind != "gossip":
