@@ -1,4 +1,12 @@
-"""Experiments: runs of a job for a grid of settings and several seeds, in parallel on all cores.
+"""Reads an experiment file, runs it on all cores, and summarizes the results in a table.
+
+The *laboratory* simulates all peers of a job on one machine. An *experiment* runs a job there many
+times. Its *grid* lists values for some settings, and a *point* of the grid is one combination of
+these values. There is one run for each point, each seed and each *kind*: gossip, or one of the
+baselines (`learner.lab.run`). The commands of `learner.experiments` call this module.
+
+A *script* is a user's own training program. A *base* is a pretrained model on which a job builds.
+To *pin* a base is to write its exact version into the job. *Liars* are simulated Byzantine peers.
 
 An experiment file is TOML:
 
@@ -80,41 +88,43 @@ class Experiment:
     federation: Federation = section(Federation)
     liars: Liars = section(Liars)
     script: ScriptSettings = section(ScriptSettings)
-    directory: str = found(".")  # of its file, where a script runs
+    directory: str = found(".")  # the folder of the experiment file; a script runs in it
 
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """One run of an experiment: at a point of the grid, with a seed."""
+    """All that is needed for one run of an experiment: one point of the grid, kind and seed."""
 
-    point: dict[str, Any]
-    kind: str
-    job: Job
-    conditions: Conditions
-    federation: Federation
-    liars: Liars
-    data_dir: str
-    snapshots: int = 0
-    script: Script | None = None
+    point: dict[str, Any]  # the value of each key of the grid
+    kind: str  # gossip, local, centralized or federated
+    job: Job  # the job, with the point's values and the seed filled in
+    conditions: Conditions  # the simulated network faults
+    federation: Federation  # the server's settings; only the kind federated uses them
+    liars: Liars  # the Byzantine peers
+    data_dir: str  # the folder with data sets; '' for the default one
+    snapshots: int = 0  # the number of rounds in which all models are stored
+    script: Script | None = None  # the user's training script; None for the built-in trainer
 
     @property
     def label(self) -> str:
-        """The point as a label: 'ring, gtadam, 0.01'."""
+        """The point's values and the kind as a short text, such as 'ring, gtadam, 0.01'."""
         words = [str(value) for value in self.point.values()]
         return ", ".join([*words, self.kind] if self.kind != "gossip" or not words else words)
 
 
 def load(path: Path) -> Experiment:
-    """An experiment from its file. Raises SchemaError with every problem, OSError."""
+    """Read an experiment file. Raises SchemaError with every problem, or OSError."""
     table = read_table(path)
     name = table.get("job_file")
     over = table.get("job", {})
     if isinstance(over, dict) and written_base(over):
         table = {**table, "job": (over := located(over, path.parent))}
+    # The experiment names a job file. The keys of its own [job] override those of that file.
     if isinstance(name, str) and name and isinstance(over, dict):
-        under = read_table(path.parent / name)
-        under = _unpinned(under) if written_base(over) else under
-        table = {**table, "job": _merged(under, over)}
+        job_from_file = read_table(path.parent / name)
+        job_from_file = _unpinned(job_from_file) if written_base(over) else job_from_file
+        table = {**table, "job": _merged(job_from_file, over)}
+    # `script = "FILE"` is short for a table with that file.
     if isinstance(table.get("script"), str):
         table = {**table, "script": {"file": table["script"]}}
     experiment = parse(Experiment, table, source=str(path), check=_check)
@@ -122,7 +132,7 @@ def load(path: Path) -> Experiment:
 
 
 def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experiment") -> list[Spec]:
-    """All runs. Raises SchemaError if a point of the grid is not a valid job."""
+    """List all runs of an experiment. Raises SchemaError if a point gives an invalid job."""
     count = math.prod(map(len, experiment.grid.values()))
     if count * max(len(experiment.kinds), 1) * max(len(experiment.seeds), 1) > MAX_RUNS:
         message = f"with seeds and kinds has more than {MAX_RUNS:,} runs, which is the limit"
@@ -132,30 +142,30 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
         for values in itertools.product(*experiment.grid.values())
     ]
     runs = []
-    # Each base is pinned once, so that all its runs use the same version.
+    # Each base is pinned only once, so that all runs with that base use the same version.
     pins: dict[str, dict[str, Any]] = {}
     needs_models = experiment.measures or experiment.landscapes
     snapshots = max(experiment.snapshots, 1 if needs_models else 0)
-    varied = [{"seed": seed} for seed in experiment.seeds] or [{}]
-    for point, kind, seeded in itertools.product(points, experiment.kinds, varied):
+    seed_overrides = [{"seed": seed} for seed in experiment.seeds] or [{}]
+    for point, kind, seed_override in itertools.product(points, experiment.kinds, seed_overrides):
         where = f"{source} at {point}" if point else source
         table = {
             "job": experiment.job,
             "liars": as_table(experiment.liars),
             "script": as_table(experiment.script),
         }
-        for key, value in {**point, **seeded}.items():
-            is_of_job = not key.startswith(("liars.", "script."))
-            table = _put(table, f"job.{key}" if is_of_job else key, value, where)
+        for key, value in {**point, **seed_override}.items():
+            is_job_key = not key.startswith(("liars.", "script."))
+            table = _with_value(table, f"job.{key}" if is_job_key else key, value, where)
         script_settings = parse(ScriptSettings, table["script"], source=where)
         if script_settings.file:
             table["job"] = _merged({"model": {"name": "script"}}, table["job"])
         if "model.base" in point and point["model.base"] != written_base(experiment.job):
             table["job"] = _unpinned(table["job"])
-        if written := written_base(table["job"]):
-            if written not in pins:
-                pins[written] = job_from_table(table["job"], source=where).model.pinned
-            table = _put(table, "job.model.pinned", pins[written], where)
+        if base_name := written_base(table["job"]):
+            if base_name not in pins:
+                pins[base_name] = job_from_table(table["job"], source=where).model.pinned
+            table = _with_value(table, "job.model.pinned", pins[base_name], where)
         job = job_from_table(table["job"], source=where)
         liars = parse(Liars, table["liars"], source=where)
         script = _script_of(script_settings, experiment, job, liars, where)
@@ -167,7 +177,7 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
 def _script_of(
     settings: ScriptSettings, experiment: Experiment, job: Job, liars: Liars, source: str
 ) -> Script | None:
-    """Return the script of a run, if it has one. Raises SchemaError."""
+    """Return the script of a run, or None if it has none. Raises SchemaError."""
     if not settings.file:
         if job.trains_script or settings != ScriptSettings():
             hint = 'write script = "train.py" at the top of the experiment'
@@ -191,7 +201,9 @@ def _script_of(
 
 
 def _unpinned(job: dict[str, Any]) -> dict[str, Any]:
-    """The table of a job whose base the experiment replaces."""
+    """Return a job's table without the pinned version of its base. This is needed if the experiment
+    names another base.
+    """
     if not isinstance(model := job.get("model"), dict):
         return job
     return {**job, "model": {key: value for key, value in model.items() if key != "pinned"}}
@@ -205,17 +217,20 @@ def outcomes(
     device: str = "auto",
     on_round: Callable[[int], None] = lambda round: None,
 ) -> Iterator[tuple[Spec, Outcome]]:
-    """Run all `todo` and yield their outcomes in order: in `workers` processes (default: one per
-    core), or in this process for a single run, which calls `on_round`. Raises LearnerError for a
-    job that cannot run."""
+    """Do all runs in `todo`, and yield their outcomes in the same order.
+
+    The runs use `workers` processes (default: one per core). With one worker or one run they use
+    this process, and only then is `on_round` called after each round. Raises LearnerError for a job
+    that cannot run.
+    """
     ended: dict[int, Outcome] = {}
     runs = [functools.partial(run_spec, spec, threads=threads, device=device) for spec in todo]
-    following = 0
+    next_number = 0
     for number, outcome in completed(runs, workers=workers, on_round=on_round):
         ended[number] = outcome
-        while following in ended:
-            yield todo[following], ended.pop(following)
-            following += 1
+        while next_number in ended:
+            yield todo[next_number], ended.pop(next_number)
+            next_number += 1
 
 
 def run_spec(
@@ -225,7 +240,7 @@ def run_spec(
     device: str = "auto",
     on_round: Callable[[int], None] = lambda round: None,
 ) -> Outcome:
-    """Do one run. Raises LearnerError with the run's label."""
+    """Do one run. Raises LearnerError, whose message begins with the run's label."""
     try:
         if spec.script is not None and device != "auto":
             raise LearnerError("job", "a script chooses its own device; leave --device out")
@@ -259,32 +274,33 @@ def run_spec(
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """A row of the table: a point of the grid. Figures are means over the seeds, accuracies
-    fractions.
+    """A row of the results table: the runs of one point and one kind, summarized over the seeds.
 
-    `spread` is the sample standard deviation of the accuracy over the seeds (None with one),
-    `worst` the least accurate peer of any seed. A run that diverged counts as accuracy 0.
-    `metrics`, `main` and `warning` as in `Outcome`, of the other runs; one warning is enough.
+    Accuracies are fractions from 0 to 1. Unless a comment says otherwise, a field is the mean over
+    the runs that did not diverge.
     """
 
-    point: dict[str, Any]
-    kind: str
-    accuracy: float
-    spread: float | None
-    worst: float
-    test_loss: float
-    distance: float | None
-    models_sent: int
-    seconds: float
-    diverged: int
-    metrics: dict[str, float] = field(default_factory=dict)
-    main: str = ""
-    warning: str = ""
+    point: dict[str, Any]  # the value of each key of the grid
+    kind: str  # gossip, local, centralized or federated
+    accuracy: float  # the mean over all runs; a run that diverged counts as 0
+    spread: float | None  # the sample standard deviation of the accuracy; None with one seed
+    worst: float  # the accuracy of the least accurate peer in any run that did not diverge
+    test_loss: float  # the loss on held-out records; NaN if all runs diverged
+    distance: float | None  # how much the peers' models differ (`Figures`); None if unknown
+    models_sent: int  # the most models that a peer has sent in any run
+    seconds: float  # the mean duration of all runs
+    diverged: int  # the number of runs that diverged
+    metrics: dict[str, float] = field(default_factory=dict)  # the final metrics, by name
+    main: str = ""  # the name of the most important metric; '' if unknown
+    warning: str = ""  # the first warning of a run that did not diverge; '' if there is none
 
 
 def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] = ()) -> list[Line]:
-    """One line per point and kind, in the order of the runs. For the keys in `best_of` only the
-    value with the best accuracy, or without accuracies the lowest test loss."""
+    """Summarize the results in one line for each point and kind, in the order of the runs.
+
+    Of lines that differ only in the keys `best_of`, only the best line is kept. That is the one
+    with the highest accuracy, or with the lowest test loss if there are no accuracies.
+    """
     groups: dict[str, list[tuple[Spec, Outcome]]] = {}
     for spec, outcome in results:
         key = json.dumps([spec.point, spec.kind], sort_keys=True)
@@ -294,7 +310,7 @@ def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] =
         line = _line(group)
         shown = {key: value for key, value in line.point.items() if key not in best_of}
         name = json.dumps([shown, line.kind], sort_keys=True)
-        if name not in best or _merit(line) > _merit(best[name]):
+        if name not in best or _line_score(line) > _line_score(best[name]):
             best[name] = line
         if best_of and line.metrics and not {"accuracy", "loss"} & line.metrics.keys():
             raise LearnerError(
@@ -304,14 +320,17 @@ def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] =
     return list(best.values())
 
 
-def _merit(line: Line) -> float:
-    """The accuracy, or for values, which have none, the negative test loss."""
+def _line_score(line: Line) -> float:
+    """Score a line, so that higher is better. The score is the accuracy, or the negative test loss
+    for a regression, which has no accuracy.
+    """
     if math.isnan(line.test_loss):  # every run diverged, or a script gives no loss
         return line.metrics.get("accuracy", -math.inf)
     return -line.test_loss if math.isnan(line.accuracy) else line.accuracy
 
 
 def _line(group: list[tuple[Spec, Outcome]]) -> Line:
+    """Summarize the runs of one point and one kind, which differ only in their seeds."""
     spec = group[0][0]
     accuracies = [0.0 if o.error else o.accuracy for _, o in group]
     ended = [o for _, o in group if not o.error and o.rounds]
@@ -340,6 +359,7 @@ def _line(group: list[tuple[Spec, Outcome]]) -> Line:
 
 
 def _check(experiment: Experiment, source: str) -> list[Problem]:
+    """List the problems of an experiment's own keys. Its job is checked later, by `specs`."""
     problems = [
         Problem(source, "kinds", f"{kind!r} is not a kind", f"known: {', '.join(KINDS)}")
         for kind in experiment.kinds
@@ -366,6 +386,7 @@ def _check(experiment: Experiment, source: str) -> list[Problem]:
 
 
 def _merged(base: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
+    """Merge two nested tables. Where both have a value, that of `over` is taken."""
     both = {
         key: _merged(base[key], value)
         for key, value in over.items()
@@ -374,7 +395,8 @@ def _merged(base: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
     return {**base, **over, **both}
 
 
-def _put(table: dict[str, Any], key: str, value: Any, source: str) -> dict[str, Any]:
+def _with_value(table: dict[str, Any], key: str, value: Any, source: str) -> dict[str, Any]:
+    """Return a copy of a nested table in which a dotted key, such as 'a.b', has `value`."""
     if key.count(".") >= MAX_LEVELS:
         raise SchemaError([Problem("grid", f"{key:.40}…", TOO_DEEP, "use fewer dots")])
     head, _, rest = key.partition(".")
@@ -383,4 +405,4 @@ def _put(table: dict[str, Any], key: str, value: Any, source: str) -> dict[str, 
         inner = {"name": inner}  # algorithm = "NAME" is short for a table
     if rest and not isinstance(inner, dict):
         raise SchemaError([Problem(source, head, f"is not a table and cannot have {rest!r}")])
-    return {**table, head: _put(inner, rest, value, source) if rest else value}
+    return {**table, head: _with_value(inner, rest, value, source) if rest else value}

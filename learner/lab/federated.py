@@ -1,4 +1,9 @@
-"""Federated averaging with a server, as a baseline with the same trainers.
+"""Simulates federated averaging (FedAvg) with a server, as a baseline for gossip training.
+
+The *laboratory* simulates all peers of a job on one machine. Its `learner.lab.run` uses `Federated`
+for runs of the kind "federated". The clients use the same trainers as the peers of a gossip run. A
+client *answers* in a round if it is selected and does not drop out. There are n clients, and a
+model is a vector of d values.
 
 Rules kept here:
 - in each round a random fraction of the clients trains the server's model; some of them drop out;
@@ -52,7 +57,9 @@ class Federation:
 
 
 class Federated:
-    """A server and n clients."""
+    """A server and its n clients. It implements `learner.lab.run.Peers`, with the server as the
+    only peer.
+    """
 
     def __init__(
         self,
@@ -65,8 +72,11 @@ class Federated:
         device: torch.device = CPU,
         trainers: Sequence[LocalTraining] = (),
     ) -> None:
-        """`parts`: each client's training samples, indices int64. `trainers`: one for each client,
-        in place of those that the job describes. Raises LearnerError."""
+        """Set up the clients. Raises LearnerError.
+
+        `parts` has the indices of each client's training samples, int64. `trainers` has one trainer
+        for each client, if these are to replace the trainers that the job describes.
+        """
         if liars.active:
             raise LearnerError(
                 "job", "federated averaging has no neighbours that lie; leave [liars] out"
@@ -88,14 +98,16 @@ class Federated:
                 "job", "federated averaging sends whole models; leave model.personal out"
             )
         self._trainers = trainers or many_peers(job, dataset, parts, device=device)
-        self.for_each: ForEach = map
+        self.for_each: ForEach = map  # a caller may replace it, to train clients in parallel
         self._samples = torch.tensor([float(len(part)) for part in parts])
         self._sites = Sites(job, parts)
         self._sites.add(range(len(parts)))
         self._random = seeds.generator(job.seed, seeds.SHARED, "federation")
         self.model = self._trainers[0].x[:1].to(CPU, copy=True)
-        self.round = self.void = 0
+        self.round = self.void = 0  # `void` counts the rounds with too few answers
         self.losses: list[float | None] = [None]
+        # If the caller sets `keeps_local`, `local` has all clients' models from before the
+        # averaging.
         self.keeps_local = False
         self.local: Tensor | None = None
 
@@ -106,12 +118,12 @@ class Federated:
 
     @property
     def present(self) -> list[int]:
-        """Only the server counts as a peer."""
+        """The peers that take part: only the server, which has the number 0."""
         return [0]
 
     @property
     def measured(self) -> list[int]:
-        """Only the server's model is measured."""
+        """The peers whose models are measured: only the server."""
         return self.present
 
     @property
@@ -121,12 +133,14 @@ class Federated:
 
     @property
     def shared(self) -> Tensor:
-        """The server's model too: this baseline has no personal layers."""
+        """The server's model, like `x`, because this baseline has no layers that stay with a
+        client.
+        """
         return self.model
 
     @property
     def vectors_sent(self) -> int:
-        """1: a client sends its model."""
+        """The length of a round's message, in models. It is 1, because a client sends its model."""
         return 1
 
     def step(self) -> None:
@@ -140,10 +154,14 @@ class Federated:
         samples = self._samples[answers]
         models = torch.cat([trainer.x.cpu() for trainer in self._trainers])
         self.local = models.clone() if self.keeps_local else None
+        # The average of the answering clients' models, weighted by their numbers of samples.
         self.model = (samples / samples.sum())[None] @ models[answers]
         self._take_losses(answers)
 
     def _train(self, trainer: LocalTraining) -> None:
+        """Let the clients of one trainer do a round's local steps, starting from the server's
+        model.
+        """
         trainer.put(self.model.expand(len(trainer), -1))
         trainer.reset_optimizer()  # clients keep no state between rounds
         self._sites.tell(trainer)
@@ -152,26 +170,33 @@ class Federated:
         trainer.check()
 
     def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
-        """The server's model on the held-out samples."""
+        """Evaluate the server's model on the held-out samples. With `keeps`, keep its
+        predictions.
+        """
         trainer = self._trainers[0]
         assert isinstance(trainer, Trainer)
         data = self.dataset
         return trainer.compute.evaluate(self.model, data.x_test, data.y_test, keeps=keeps)
 
     def _answers(self) -> list[int]:
+        """Draw the numbers of the clients that answer in this round."""
         dropout = self._federation.dropout
         clients = torch.randperm(self.count, generator=self._random)[: self._selected]
         stays = torch.rand(self._selected, generator=self._random) >= dropout
         return sorted(clients[stays].tolist())
 
     def _trainers_of(self, answers: list[int]) -> Sequence[LocalTraining]:
+        """Return the trainers that have to run for the answering clients."""
         if len(self._trainers) == 1:
-            return self._trainers  # it trains all clients; only the answers are used
+            # One trainer computes all clients at once. Only the models of those that answer are
+            # used.
+            return self._trainers
         return [self._trainers[client] for client in answers]
 
     def _take_losses(self, answers: list[int]) -> None:
-        """Store the mean training loss of the answers."""
+        """Store the mean training loss of the clients that have answered."""
         progress = [(trainer, trainer.take_progress().losses) for trainer in self._trainers]
         rows = [torch.zeros(len(t)) if losses is None else losses for t, losses in progress]
-        if any(losses is not None for _, losses in progress):  # a script need not report them
+        # A user's training script need not report losses.
+        if any(losses is not None for _, losses in progress):
             self.losses = [float(torch.cat(rows)[answers].mean())]

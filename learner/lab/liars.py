@@ -1,10 +1,18 @@
-"""Byzantine peers ("liars") in the laboratory: which peers lie, and what honest peers receive.
+"""Simulates Byzantine peers: which peers attack, and what the honest peers receive from them.
+
+The *laboratory* simulates all peers of a job on one machine. Its settings call the attackers
+*liars*. A *message* is the vector of m values that a peer sends to its neighbours in a round,
+usually its model. An attacker sends a *forged* message instead (`learner.attacks`) to its honest
+neighbours, the *victims*. A `Round` has the weights by which the n peers average their messages in
+one round. `learner.lab.rounds` calls this module.
 
 Rules kept here:
 - an attacker knows all honest messages of the round before it sends its own (the worst case);
-- `each` adds this number of attackers as neighbours of every honest peer, in addition to the graph;
-  `peers` are attackers in the graph, which train and mix like the others;
-- an added attacker has the weight of an honest neighbour with the victim's degree.
+- there are two kinds of attackers. `Liars.peers` are peers of the graph, which train and average
+  like the others. `Liars.each` is a number of *added* attackers, which are outside the graph and
+  are neighbours of every honest peer;
+- an added attacker gets the weight of an honest neighbour that has as many neighbours as the
+  victim.
 """
 
 from __future__ import annotations
@@ -26,7 +34,7 @@ from learner.job.byzantine.attacks import LABEL_FLIPPING
 from learner.lab.weights import Round
 from learner.schema import setting
 
-HONEST = "none"
+HONEST = "none"  # the value of `Liars.attack` if no peer attacks
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,15 +56,15 @@ class Liars:
 
     @property
     def flip_labels(self) -> bool:
-        """Whether the attack is in the training data."""
+        """Whether the attackers train on flipped labels, instead of forging their messages."""
         return self.active and self.attack.partition(":")[0].strip() == LABEL_FLIPPING
 
     def build_attack(self) -> Attack:
-        """The attack. Raises LearnerError (job)."""
+        """Build the attack that these settings name. Raises LearnerError (job)."""
         return from_text(self.attack, self.parameters, where="liars.attack")
 
     def check(self, count: int) -> None:
-        """Raises LearnerError (job) if this is impossible with peers 0 … count−1."""
+        """Raise LearnerError (job) if these settings are impossible with the peers 0 … count−1."""
         if wrong := sorted(peer for peer in self.peers if not 0 <= peer < count):
             raise LearnerError(
                 "job", f"liars.peers: {wrong} are not peers; there are 0 … {count - 1}"
@@ -73,7 +81,7 @@ class Liars:
 
 
 class Inboxes:
-    """The messages that each peer receives in a round with attackers."""
+    """Computes each peer's *inbox*: the messages that it receives in a round, forged or honest."""
 
     def __init__(self, liars: Liars, count: int) -> None:
         self._liars = liars
@@ -85,16 +93,20 @@ class Inboxes:
     def of(
         self, messages: Tensor, full: Round, remaining: Round, number: int, present: Sequence[int]
     ) -> dict[int, tuple[Tensor, list[float]]]:
-        """Each present peer's received messages, float32 [k, m], and their weights. `messages` is
-        float32 [n, m]. `full` are the round's weights without faults, `remaining` those after
-        faults."""
+        """Return each present peer's inbox: k messages, float32 [k, m], and their weights.
+
+        `messages` has the true messages of all peers, float32 [n, m]. `full` has the round's
+        weights without network faults, and `remaining` has them without the exchanges that failed.
+        `number` is the round's number.
+        """
         forged = self._forged(messages, full, number, present)
         inboxes = {}
         for peer in present:
             row = remaining.rows[peer]
             inbox = [forged.get((other, peer), messages[other]) for other in row]
             weights = list(row.values())
-            # A peer that misses the exchange gets no forged messages either.
+            # The added attackers send to honest peers only. A peer that has lost all its exchanges
+            # of this round gets no forged messages either.
             if peer not in self._attackers and (row or not full.rows[peer]):
                 inbox += [forged[-1 - extra, peer] for extra in range(self._each)]
                 weights += [self._weight(full, peer)] * self._each
@@ -103,7 +115,7 @@ class Inboxes:
         return inboxes
 
     def _weight(self, full: Round, peer: int) -> float:
-        """The weight of each added attacker: that of a neighbour with the victim's degree."""
+        """Return the weight that the victim `peer` gives to each added attacker."""
         if full.extra:
             return full.extra[peer]
         return 1 / (1 + len(full.rows[peer]) + self._each)
@@ -111,17 +123,18 @@ class Inboxes:
     def _forged(
         self, messages: Tensor, full: Round, number: int, present: Sequence[int]
     ) -> dict[tuple[int, int], Tensor]:
-        """The message of each attacker to each honest neighbour, by (attacker, neighbour). Added
-        attackers have negative numbers."""
+        """Forge each attacker's message to each of its victims. The keys are (attacker, victim),
+        and added attackers have negative numbers.
+        """
         if self._attack is None:
             return {}
         active = set(present)
         honest = [peer for peer in self.honest if peer in active]
         added = list(range(-1, -1 - self._each, -1))
-        everything = self._knowledge(messages[honest], full, honest, number)
+        full_knowledge = self._knowledge(messages[honest], full, honest, number)
         forged: dict[tuple[int, int], Tensor] = {}
         # Attackers with the same victims send the same messages, unless the attack varies.
-        by_victims: dict[tuple[int, ...], list[Tensor]] = {}
+        forged_by_victims: dict[tuple[int, ...], list[Tensor]] = {}
         for attacker in [*added, *sorted(self._attackers & active)]:
             rows = [
                 row
@@ -129,23 +142,23 @@ class Inboxes:
                 if attacker < 0 or attacker in full.rows[peer]
             ]
             victims = tuple(rows)
-            if rows and (self._attack.varies or victims not in by_victims):
+            if rows and (self._attack.varies or victims not in forged_by_victims):
                 known = replace(
-                    everything,
+                    full_knowledge,
                     victims=victims,
-                    weights=everything.weights[rows],
-                    attacker_weight=everything.attacker_weight[rows],
+                    weights=full_knowledge.weights[rows],
+                    attacker_weight=full_knowledge.attacker_weight[rows],
                     attacker=attacker,
                 )
-                by_victims[victims] = list(self._attack.forge(known))
-            for row, message in zip(rows, by_victims.get(victims, ()), strict=True):
+                forged_by_victims[victims] = list(self._attack.forge(known))
+            for row, message in zip(rows, forged_by_victims.get(victims, ()), strict=True):
                 forged[attacker, honest[row]] = message
         return forged
 
     def _knowledge(
         self, messages: Tensor, full: Round, honest: list[int], number: int
     ) -> Knowledge:
-        """An attacker's knowledge in this round, with all honest peers as victims."""
+        """Collect what an attacker knows in this round, as if all honest peers were its victims."""
         rows = {peer: row for row, peer in enumerate(honest)}
         weights = torch.zeros(len(honest), len(honest))
         attacker_weight = torch.zeros(len(honest))
@@ -163,8 +176,11 @@ class Inboxes:
 def with_flipped_labels(
     dataset: Dataset, parts: Sequence[Tensor], attackers: Sequence[int]
 ) -> tuple[Dataset, list[Tensor]]:
-    """The data set with additional copies of the attackers' samples, whose labels are flipped
-    (y → classes − 1 − y), and the peers' parts in it."""
+    """Return a data set in which the attackers have flipped labels, and each peer's indices in it.
+
+    The attackers' samples are appended as copies, with each label y replaced by classes − 1 − y.
+    `parts` has the indices of each peer's samples in the original data set.
+    """
     chosen = [torch.arange(len(dataset.y_train))]
     y = [dataset.y_train]
     new_parts = list(parts)

@@ -1,7 +1,18 @@
-"""Simulate peers that follow a fixed plan: they send compressed changes of their models.
+"""Simulates peers that follow a fixed *plan*, which says how they save bandwidth.
 
-The messages and their mean are those of the network. As there, a peer sends changes only if all its
-receivers have the model to which the changes refer. Otherwise it sends its whole message.
+This is part of the *laboratory*, which runs all peers of a job on one machine. A plan sets three
+things: the *bits* for each weight to which a message is compressed; the *span*, which is the number
+of rounds from one exchange to the next; and the *overlap*, which is the number of steps that a peer
+takes while its messages travel. A *turn* is the training between two exchanges.
+
+A compressed message has only the *changes* from a *base*, which is an earlier model that the
+receivers also hold. There are two cases:
+- all peers exchange with each other. Then the base is their last mean, the *joint model*;
+- peers exchange only with their neighbours. Then the base is a copy of the sender's model, which
+  the sender and its neighbours keep.
+
+The messages and their mean are computed by the same code as on a real network. As there, a peer
+sends changes only if all its receivers have the base. Otherwise it sends its whole message.
 """
 
 from __future__ import annotations
@@ -31,7 +42,7 @@ from learner.training.local_training import LocalTraining
 
 
 class PlannedPeers(Lockstep):
-    """n peers. Only the last round of a plan's span has steps, those of the whole span."""
+    """Synchronous peers that follow a plan. All steps of a span are taken in its last round."""
 
     def __init__(
         self,
@@ -44,7 +55,7 @@ class PlannedPeers(Lockstep):
         device: torch.device = CPU,
         trainers: Sequence[LocalTraining] = (),
     ) -> None:
-        """The arguments are as in `Lockstep`."""
+        """Set up the peers. The arguments are those of `learner.lab.rounds.Lockstep`."""
         self._is_joint = has_joint_model(job, len(parts))
         if self._is_joint:
             complete = replace(job, gossip=replace(job.gossip, topology="complete"))
@@ -65,10 +76,11 @@ class PlannedPeers(Lockstep):
         self._wire = WireFormat("fp32", self.groups[0].part(1), seed=job.seed)
         for model in self._models:
             model.keep_start()
-        self._turn = Turn()  # as on a network, the first turn does not follow the plan
-        self._turn_end = 1
+        self._turn = Turn()  # as on a real network, the first turn does not follow the plan
+        self._turn_end = 1  # the round in which the next exchange takes place
 
     def step(self) -> None:
+        """Do one round. The peers train and exchange only if it is the last round of a span."""
         self.round += 1
         self._apply_churn()
         if self.round < self._turn_end:
@@ -76,7 +88,7 @@ class PlannedPeers(Lockstep):
             return
         self.paces.before(self.round, self._sites)
         messages = dict(
-            zip(self.present, self.for_each(self._message_of, self.present), strict=True)
+            zip(self.present, self.for_each(self._train_turn, self.present), strict=True)
         )
         self.paces.after(self.round, self.present)
         self.local = self.x.clone() if self.keeps_local else None
@@ -94,6 +106,7 @@ class PlannedPeers(Lockstep):
         self._plan_next_turn()
 
     def _plan_next_turn(self) -> None:
+        """Choose the span and the overlap of the next turn."""
         job = self._job
         plan = Plan(rounds=job.plan.rounds, overlap=job.plan.overlap)
         if not self._is_joint:
@@ -105,18 +118,23 @@ class PlannedPeers(Lockstep):
         self._turn_end = self.round + self._turn.span
 
     def _follows_plans(self, peer: int) -> bool:
+        """Whether this peer trains with a user's script that supports spans and overlaps."""
         trainer = self.groups[peer].trainer
         return isinstance(trainer, ScriptTrainer) and trainer.follows_plans
 
     def _exchange_with_all(self, messages: Mapping[int, Vector], matrix: Round) -> None:
+        """Let all peers exchange with each other, and replace each one's model by the mean.
+
+        `matrix` says which exchanges of this round succeed.
+        """
         rows = matrix.rows
         is_last = self.round == self._job.training.rounds
         digests = {peer: self._models[peer].digest for peer in messages}
-        bases = {}  # '' for a whole message
+        bases = {}  # the digest of the base of each peer's changes; '' if it sends a whole message
         payloads = {}
         for peer, message in messages.items():
-            is_shared = all(digests[other] == digests[peer] for other in rows[peer])
-            bases[peer] = digests[peer] if is_shared and self._bits else ""
+            receivers_have_base = all(digests[other] == digests[peer] for other in rows[peer])
+            bases[peer] = digests[peer] if receivers_have_base and self._bits else ""
             changes = None
             if bases[peer]:
                 bits = last_bits(self._bits) if is_last else self._bits
@@ -124,6 +142,7 @@ class PlannedPeers(Lockstep):
             payloads[peer] = self._send(peer, changes, message, receivers=len(rows[peer]))
 
         for peer in messages:
+            # A peer averages only the messages that have the same base as its own.
             group = sorted([peer, *(other for other in rows[peer] if bases[other] == bases[peer])])
             self._run_ahead(peer)
             self._models[peer].apply(
@@ -135,18 +154,28 @@ class PlannedPeers(Lockstep):
             )
 
     def _exchange_with_neighbours(self, messages: Mapping[int, Vector], matrix: Round) -> None:
+        """Let each peer exchange with its neighbours, and average by the weights in `matrix`."""
         rows = matrix.rows
         is_last = self.round == self._job.training.rounds
-        first = {peer: self._models[peer].digest if self.round == 1 else "" for peer in messages}
-        names = {peer: self._neighbours[peer].names for peer in messages}
+        # In round 1 no copies exist yet, so the base is the initial model.
+        initial_bases = {
+            peer: self._models[peer].digest if self.round == 1 else "" for peer in messages
+        }
+        # For each peer, the names of the copies that it holds, by sender.
+        copy_names = {peer: self._neighbours[peer].names for peer in messages}
         sent = {}
         for peer, message in messages.items():
-            base = names[peer].get(OWN_COPY, first[peer])
-            is_held = all(names[other].get(str(peer), first[other]) == base for other in rows[peer])
+            base = copy_names[peer].get(OWN_COPY, initial_bases[peer])
+            receivers_hold_base = all(
+                copy_names[other].get(str(peer), initial_bases[other]) == base
+                for other in rows[peer]
+            )
             changes = None
-            if is_held and self._bits and not is_last:
+            if receivers_hold_base and self._bits and not is_last:
                 copies = self._neighbours[peer]
-                changes = copies.encode(message, self._bits, base=base, joint_base=first[peer])
+                changes = copies.encode(
+                    message, self._bits, base=base, joint_base=initial_bases[peer]
+                )
             payload = self._send(peer, changes, message, receivers=len(rows[peer]))
             sent[peer] = Sent(str(peer), payload, "" if changes is None else base, 0.0)
 
@@ -154,9 +183,12 @@ class PlannedPeers(Lockstep):
             own = replace(sent[peer], sender=OWN_COPY, weight=matrix.own[peer])
             others = [replace(sent[other], weight=weight) for other, weight in rows[peer].items()]
             self._run_ahead(peer)
-            self._neighbours[peer].apply([own, *others], round=self.round, joint_base=first[peer])
+            self._neighbours[peer].apply(
+                [own, *others], round=self.round, joint_base=initial_bases[peer]
+            )
 
-    def _message_of(self, peer: int) -> Vector:
+    def _train_turn(self, peer: int) -> Vector:
+        """Let a peer train its turn, and return its uncompressed message."""
         trainer = self.groups[peer].trainer
         self._sites.tell(trainer)
         turn = self._turn
@@ -171,7 +203,9 @@ class PlannedPeers(Lockstep):
     def _send(
         self, peer: int, changes: bytes | None, message: Vector, *, receivers: int
     ) -> memoryview:
-        """Return the payload, which is the whole message if there are no changes, and count it."""
+        """Return the bytes that a peer sends, and add their size to `bytes_sent`. They are the
+        `changes`, or the whole `message` if `changes` is None.
+        """
         if changes is None:
             payload = self._wire.encode([message], part=peer, round=self.round)
         else:
@@ -180,5 +214,6 @@ class PlannedPeers(Lockstep):
         return payload
 
     def _run_ahead(self, peer: int) -> None:
+        """If the job overlaps training with the exchange, let the peer take those steps now."""
         if self._job.runs_ahead(self.round):
             self._models[peer].round.overlap()

@@ -1,9 +1,12 @@
-"""Run many computations at the same time, on this machine or on a Ray cluster.
+"""Runs many tasks in parallel, in processes on this machine or on a Ray cluster.
+
+A *task* is a function with its arguments, usually one simulated training run of an experiment
+(`learner.lab.experiment`).
 
 Rules kept here:
-- a result is given out as soon as it is there, so that it can be stored;
-- the processes end with this one, also if it is killed;
-- what a computation returns does not depend on where it runs.
+- each result is yielded as soon as its task ends, so that the caller can store it;
+- the worker processes end with this process, also if it is killed;
+- the result of a task does not depend on where the task runs.
 """
 
 from __future__ import annotations
@@ -33,23 +36,23 @@ def completed(
     engine: Engine = "local",
     on_round: Callable[[int], None] | None = None,
 ) -> Iterator[tuple[int, T]]:
-    """Yield (number, result) of each task as it ends.
+    """Yield (index in `tasks`, result) for each task as it ends.
 
-    The tasks run in `workers` processes (default: one per core). A single task runs in this
-    process, and gets `on_round`. A task that fails does not stop the others: the first error is
-    raised at the end.
+    The tasks run in `workers` processes (default: one per core). With one worker or one task they
+    run in this process, and only then do they get `on_round` as an argument. A task that raises
+    LearnerError does not stop the others. The error of the first such task is raised at the end.
     """
     count = workers or usable_cores()
     if engine == "ray" and tasks:
         ended = _on_ray(tasks)
     elif count == 1 or len(tasks) <= 1:
-        ended = _here(tasks, on_round)
+        ended = _in_this_process(tasks, on_round)
     else:
         ended = _in_processes(tasks, min(count, len(tasks)))
     errors = {}
-    for number, take in ended:
+    for number, get_result in ended:
         try:
-            result = take()
+            result = get_result()
         except LearnerError as error:
             errors[number] = error
         else:
@@ -59,10 +62,12 @@ def completed(
 
 
 Ended = Iterator[tuple[int, Callable[[], T]]]
-"""The numbers of ended tasks, each with a function that returns its result or raises its error."""
+"""The indices of ended tasks, each with a function that returns its result or raises its error."""
 
 
-def _here(tasks: Sequence[partial[T]], on_round: Callable[[int], None] | None) -> Ended[T]:
+def _in_this_process(
+    tasks: Sequence[partial[T]], on_round: Callable[[int], None] | None
+) -> Ended[T]:
     extra = {} if on_round is None else {"on_round": on_round}
     for number, task in enumerate(tasks):
         yield number, partial(task, **extra)
@@ -75,14 +80,16 @@ def _in_processes(tasks: Sequence[partial[T]], workers: int) -> Ended[T]:
         numbers = {pool.submit(task): number for number, task in enumerate(tasks)}
         try:
             for future in as_completed(list(numbers)):
-                yield numbers.pop(future), future.result  # its models are not kept here
+                # `pop` drops the future, so that its result, which has large models, can be freed.
+                yield numbers.pop(future), future.result
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
 
 
 def _begin_worker() -> None:
-    """Escape what the worker prints, and end it with its parent: while it waits for its next task,
-    it would not notice that the parent was killed."""
+    """Set up a worker process: escape what it prints, and make it end with its parent. A worker
+    that waits for its next task would not notice by itself that the parent was killed.
+    """
     escape_output()
     parent = multiprocessing.parent_process()
     assert parent is not None
@@ -95,7 +102,7 @@ def _begin_worker() -> None:
 
 
 def _on_ray(tasks: Sequence[partial[T]]) -> Ended[T]:
-    """Run the tasks on the cluster that RAY_ADDRESS names, or on a local one."""
+    """Run the tasks on the Ray cluster that RAY_ADDRESS names, or on a local one."""
     try:
         import ray
     except ImportError:
@@ -106,22 +113,24 @@ def _on_ray(tasks: Sequence[partial[T]]) -> Ended[T]:
         include_dashboard=False,
         runtime_env={"worker_process_setup_hook": "gossipd.launch.prefer_own_packages"},
     )
-    compute: Any = ray.remote(_outcome)
+    compute: Any = ray.remote(_result_or_error)
     numbers = {compute.remote(task): number for number, task in enumerate(tasks)}
     while numbers:
         (reference, *_), _ = ray.wait(list(numbers))
-        yield numbers.pop(reference), partial(_unpacked, ray.get(reference))
+        yield numbers.pop(reference), partial(_return_or_raise, ray.get(reference))
 
 
-def _outcome(task: partial[T]) -> T | LearnerError:
-    """Return a LearnerError instead of raising it, because Ray would wrap it in another error."""
+def _result_or_error(task: partial[T]) -> T | LearnerError:
+    """Run a task. Return a LearnerError instead of raising it, because Ray would wrap it in another
+    error.
+    """
     try:
         return task()
     except LearnerError as error:
         return error
 
 
-def _unpacked(outcome: T | LearnerError) -> T:
+def _return_or_raise(outcome: T | LearnerError) -> T:
     if isinstance(outcome, LearnerError):
         raise outcome
     return outcome

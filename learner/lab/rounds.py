@@ -1,14 +1,26 @@
-"""Simulate synchronous peers: all do their local work, then mix by `W @ messages`.
+"""Simulates synchronous peers: in each round all train, and then all average at once.
 
-A *group* is one algorithm object with its trainer. It computes either all peers at once, or a
-single peer if the peers must be treated separately, as with churn.
+This is the core of the *laboratory*, which runs all n peers of a job in one process
+(`learner.lab.run`). A model is a vector of d values. A *message* is the vector of m values that a
+peer sends to its neighbours, usually its model. To *mix* is to replace each message by a weighted
+average: `W @ messages`, where a `Round` has the mixing matrix W. The *merge* is the averaging after
+the last round, which makes all models equal.
+
+Other terms:
+- a *group* is one algorithm object with its trainer. Either one group computes all peers at once,
+  or each peer has its own group. The latter is needed if peers join and leave (*churn*);
+- a *liar* is a Byzantine peer, and a *record* is one training sample;
+- a *slow line* is a connection on which one transfer takes longer than a round;
+- some compressions send only changes. The receivers add them to their *public copy* of the sender's
+  message, and mix these copies.
 
 Rules kept here:
-- the algorithm objects are those of the learner process; only the exchange differs, with all
-  messages in one matrix;
-- a joining peer starts from the average of its neighbours' models, weighted as on the network
-  (samples × (1 + rounds)); the state of an absent peer does not change;
-- a peer's records count from its first round on (`learner.lab.sites`).
+- the algorithm objects are the same as on a real network. Only the exchange differs, because all
+  messages are in one matrix;
+- a joining peer starts from the average of its neighbours' models. As on a real network, each
+  neighbour has the weight samples × (1 + rounds done);
+- the state of an absent peer does not change;
+- a peer's records count in the total of all peers from its first round on (`learner.lab.sites`).
 """
 
 from __future__ import annotations
@@ -46,11 +58,14 @@ from learner.training.evaluation import Evaluation
 from learner.training.local_training import LocalTraining
 
 ForEach = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
-"""`map`, or that of an executor for trainers that compute in other processes."""
+"""The built-in `map`, or an executor's `map` if the trainers compute in other processes."""
 
 
 class Lockstep:
-    """n synchronous peers. `bytes_sent` has the total that each peer has sent to all receivers."""
+    """All n peers of a synchronous run. It implements `learner.lab.run.Peers`.
+
+    `bytes_sent` has, for each peer, the total that it has sent to all its receivers.
+    """
 
     def __init__(
         self,
@@ -66,9 +81,13 @@ class Lockstep:
         device: torch.device = CPU,
         trainers: Sequence[LocalTraining] = (),
     ) -> None:
-        """`parts`: each peer's training samples, indices int64. `alone`: the peers do not know of
-        each other's records. `singly`: each peer has its own trainer, whatever the conditions.
-        `trainers`: one for each peer, in place of those that the job describes."""
+        """Set up the peers before the first round.
+
+        - `parts`: the indices of each peer's training samples, int64;
+        - `alone`: the peers do not learn each other's numbers of records, as in a baseline;
+        - `singly`: each peer gets its own group, even if the conditions do not require that;
+        - `trainers`: one for each peer, to replace the trainers that the job describes.
+        """
         if liars.flip_labels:
             dataset, parts = with_flipped_labels(dataset, parts, liars.peers)
         self._job = job
@@ -78,10 +97,12 @@ class Lockstep:
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
         self.groups = [algorithms.build(trainer, job) for trainer in trainers]
         self.paces = Paces(job, self.groups, conditions.work, alone=alone)
-        # One for each peer, because a user's own rule may have state.
+        # Each peer has its own mixing rule, because a rule that a user has written may keep state.
         self._rules = [rule_of(job) for _ in parts]
         self._inboxes = Inboxes(liars, len(parts))
-        self._by_rows = job.robust.active or liars.active
+        # A matrix product cannot express robust rules or forged messages. Then each peer mixes
+        # alone.
+        self._mixes_per_peer = job.robust.active or liars.active
         self._weights = weights
         self._faults = Faults(conditions, len(parts), job.seed)
         self._weights.set_present(self._faults.present)
@@ -96,14 +117,17 @@ class Lockstep:
         if not alone:
             self._sites.add(self.present, weights)
         self._alone = alone
-        self._masses: list[float] = []  # in the merge, if records are weighted
+        # Each peer's weight in the merge, at first its number of records. Empty if all count the
+        # same.
+        self._masses: list[float] = []
         self._rounds_done = [0] * len(parts)
         self.for_each: ForEach = map
         self.bytes_sent = [0] * len(parts)
-        self.message_bytes = 0  # of the last exchange
+        self.message_bytes = 0  # the size of one message in the last exchange
         self.round = 0
-        self._number = 0  # of the mixing graph
+        self._number = 0  # the step of the mixing graph: the round, or the step of the merge
         self.losses: list[float | None] = [None] * len(parts)
+        # If the caller sets `keeps_local`, `local` has the models from before the last exchange.
         self.keeps_local = False
         self.local: Tensor | None = None
 
@@ -114,12 +138,12 @@ class Lockstep:
 
     @property
     def present(self) -> list[int]:
-        """The present peers."""
+        """The numbers of the peers that take part now."""
         return self._faults.present
 
     @property
     def measured(self) -> list[int]:
-        """The present honest peers."""
+        """The numbers of the peers whose models are measured: those that are present and honest."""
         honest = set(self._inboxes.honest)
         return [peer for peer in self.present if peer in honest]
 
@@ -132,12 +156,12 @@ class Lockstep:
 
     @property
     def shared(self) -> Tensor:
-        """All models without their personal layers, which are not exchanged."""
+        """All models without their personal layers, which are the layers that are not exchanged."""
         return take(self.x, self.groups[0].shared_ranges) if self._job.model.personal else self.x
 
     @property
     def vectors_sent(self) -> int:
-        """The length of a message in models."""
+        """The length of a message, in models."""
         return len(self.groups[0].exchanged)
 
     def step(self) -> None:
@@ -153,6 +177,7 @@ class Lockstep:
         self.local = self.x.clone() if self.keeps_local else None
         sent = self._as_sent(message)
         mixed = self._mixed(sent)
+        # Each peer adds back what the compression has removed from its own message.
         if sent is not message:
             mixed += message - sent
         message = sent
@@ -169,16 +194,19 @@ class Lockstep:
             self._rounds_done[peer] += 1
 
     def finish(self) -> bool:
-        """Give the present peers' algorithm its call after the last round, if it wants one. Returns
-        whether it did."""
+        """Call the `finish` hook of the present peers' algorithm, after the last round. Returns
+        whether the algorithm has such a hook.
+        """
         there = self._groups_and_presence(self.present)
         called = [finish(group, self.round) for group, is_there in there if is_there]
         return any(called)
 
     def merge(self) -> int:
-        """After the last round, average the models until they are equal, as peers on the network
-        do. Returns how many models a peer has sent for it, on average."""
-        if weighs_records(self._job) and not self._by_rows:
+        """Average the models after the last round until they are equal, as on a real network.
+
+        Returns the mean number of models that a peer has sent for this.
+        """
+        if weighs_records(self._job) and not self._mixes_per_peer:
             self._masses = [float(self._sites.of(peer)) for peer in range(self.count)]
         job = self._job = merging_job(self._job)
         self.groups = [Consensus(group.trainer, job) for group in self.groups]
@@ -186,7 +214,7 @@ class Lockstep:
         self._slow_lines = SlowLines((), 1)  # in the merge, peers wait for slow lines
         steps = robust_exchanges(len(self.present))
         sent_models = 0
-        if not self._by_rows:
+        if not self._mixes_per_peer:
             self._weights.average_exactly()
             steps = MAX_PASSES * self._weights.period
         for number in range(1, steps + 1):
@@ -202,14 +230,18 @@ class Lockstep:
         return math.ceil(sent_models / len(self.present))
 
     def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
-        """Each peer's accuracy and loss on the held-out samples; empty without any."""
+        """Evaluate each peer's model on the held-out samples. The list is empty if there are no
+        such samples. With `keeps`, the evaluations keep their predictions.
+        """
         by_group = self.for_each(
             lambda group: group.evaluate(self.dataset, keeps=keeps), self.groups
         )
         return [evaluation for evaluations in by_group for evaluation in evaluations]
 
     def _train(self, there: list[tuple[Algorithm, bool]]) -> Tensor:
-        """The round's local work. Returns all messages, float32 [n, m]; zeros for absent peers."""
+        """Do the round's local training. Returns all messages, float32 [n, m], with zeros for
+        absent peers. `there` has each group, and whether it is present.
+        """
         for group, is_there in there:
             if is_there:
                 self._sites.tell(group.trainer)
@@ -217,18 +249,20 @@ class Lockstep:
         return self._stacked(list(self.for_each(self._messages_of, there)))
 
     def _messages_of(self, group_and_presence: tuple[Algorithm, bool]) -> Tensor:
+        """Let one group train, and return its peers' messages."""
         group, is_there = group_and_presence
         if not is_there:
             return self._blank(group)
         return dense(round_of(group).snapshot(self.round), group.message_values)
 
     def _complete_exchanges(self) -> None:
-        """Apply the exchanges over slow lines that are complete."""
+        """Apply the exchanges over slow lines whose transfers have ended."""
         done = self._slow_lines.completed(self.round, self.present)
         if not done:
             return
         own_messages = torch.zeros(self.count, self.groups[0].message_values)
         partner_messages = own_messages.clone()
+        # The weight that each peer gives to its partner's message. It stays 0 without an exchange.
         shares = torch.zeros(self.count, 1)
         for exchange in done:
             own_messages[list(exchange.pair)] = exchange.messages
@@ -244,9 +278,11 @@ class Lockstep:
             round_of(group).apply_late(share, own, other)
 
     def _apply_churn(self) -> None:
+        """Let the peers join and leave that the conditions schedule for this round."""
         self._join_and_leave(*self._faults.churn(self.round))
 
     def _join_and_leave(self, joined: list[int], left: list[int]) -> None:
+        """Update the graph and the algorithms after these peers have joined and left."""
         if not joined and not left:
             return
         self._weights.set_present(self.present)
@@ -260,18 +296,23 @@ class Lockstep:
             self._bootstrap(peer, set(joined))
 
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
-        """Start from the average of the neighbours that are ahead. A peer that only missed one
-        round keeps its model."""
+        """Give a joining peer the average model of those neighbours that have done more rounds.
+
+        A peer that has missed only one round keeps its model. `newcomers` are all peers that join
+        now.
+        """
         done = self._rounds_done[peer]
-        ahead = done + 2 if done else 1
+        min_rounds = done + 2 if done else 1
         donors = [
             other
             for other in self._weights.links(peer)
-            if other not in newcomers and self._rounds_done[other] >= ahead
+            if other not in newcomers and self._rounds_done[other] >= min_rounds
         ]
         robust = self._job.robust
+        # A robust average needs more than twice as many models as there may be liars.
         if len(donors) <= (2 * robust.liars if robust.active else 0):
             return
+        # With differential privacy, peers do not reveal their numbers of samples.
         samples = [0] * self.count if self._job.privacy.active else self._samples
         weights = [max(1, samples[o]) * (1.0 + self._rounds_done[o]) for o in donors]
         group = self.groups[peer]
@@ -281,13 +322,14 @@ class Lockstep:
         self._rounds_done[peer] = max(self._rounds_done[other] for other in donors)
 
     def _groups_and_presence(self, peers: Collection[int]) -> list[tuple[Algorithm, bool]]:
+        """Pair each group with whether its peer is among `peers`."""
         if len(self.groups) < self.count:  # all peers are in one group, and there is no churn
             return [(group, True) for group in self.groups]
         present = set(peers)
         return [(group, peer in present) for peer, group in enumerate(self.groups)]
 
     def _as_sent(self, messages: Tensor) -> Tensor:
-        """The messages as they arrive (see `wire_format`)."""
+        """Return the messages as they arrive, after the compression of `gossip.wire`."""
         part = self.groups[0].part(1)
         gossip = self._job.gossip
         if gossip.sends_changes:
@@ -303,7 +345,11 @@ class Lockstep:
         return torch.cat(rows)
 
     def _as_copied(self, messages: Tensor, buffers: int) -> Tensor:
-        """The public copies of all peers after this round's changes. Absent peers have none."""
+        """Let each present peer send its changes, and return the updated public copies.
+
+        The row of an absent peer is its unchanged message. The last `buffers` values of a message
+        are sent uncompressed.
+        """
         gossip = self._job.gossip
         values = messages.shape[1]
         top_k = TopK(values, exact=buffers, fraction=gossip.sent_fraction, wire=gossip.wire)
@@ -316,10 +362,13 @@ class Lockstep:
         return sent
 
     def _blank(self, group: Algorithm) -> Tensor:
+        """Return the messages of an absent group, which are zeros."""
         return torch.zeros(len(group.trainer), group.message_values)
 
     def _mixed(self, message: Tensor) -> Tensor:
+        """Mix all messages, float32 [n, m], over the exchanges that succeed. Counts the bytes."""
         algorithm = self.groups[0]
+        # `full` has the weights of all planned exchanges, and `remaining` of those that take place.
         full = self._weights.at(self._number)
         for peer, row in enumerate(full.rows):
             self.bytes_sent[peer] += len(row) * self.message_bytes
@@ -328,7 +377,7 @@ class Lockstep:
         remaining = self._slow_lines.left_out(remaining, push=pushes)
         if self._masses:
             remaining, self._masses = remaining.by_masses(self._masses)
-        if self._by_rows:
+        if self._mixes_per_peer:
             return self._mixed_by_rows(message, full, remaining)
         matrix = remaining.matrix
         if algorithm.reweighs:
@@ -338,7 +387,7 @@ class Lockstep:
         return matrix @ message
 
     def _mixed_copies(self, top_k: TopK, means: Tensor, weights: Round) -> Tensor:
-        """All peers' mixed copies, float32 [n, m], from the weighted means."""
+        """Mix the public copies for each peer, given their weighted `means`, float32 [n, m]."""
         for peer in self.present:
             row = weights.rows[peer]
             neighbours = [(weight, self._copies[other]) for other, weight in row.items()]
@@ -346,32 +395,36 @@ class Lockstep:
         return means
 
     def _mixed_by_rows(self, message: Tensor, full: Round, remaining: Round) -> Tensor:
-        """Apply the job's mixing rule to each peer separately, as on the network."""
+        """Apply the job's mixing rule to each peer separately, as on a real network."""
         inboxes = self._inboxes.of(message, full, remaining, self.round, self.present)
         mixed = message.clone()
         for peer, (received, weights) in inboxes.items():
-            good = guard(received, weights)
-            mixture = self._rules[peer](message[peer], good.received, good.weights, self.round)
+            accepted = guard(received, weights)
+            mixture = self._rules[peer](
+                message[peer], accepted.received, accepted.weights, self.round
+            )
             mixed[peer] = mixture.vector
             if self._top_k is None:
                 continue
             assert mixture.weights is not None  # see job.combinations
+            # Liars outside the graph come last in an inbox. Here they all get the number -1.
             senders = [*remaining.rows[peer], *[-1] * len(weights)]
-            copies = [self._copy_of(senders[row], received[row]) for row in good.passed]
+            copies = [self._copy_of(senders[row], received[row]) for row in accepted.passed]
             pairs = zip(mixture.weights, copies, strict=True)
             mixed[peer] = self._top_k.mix(mixture.vector, self._copies[peer], pairs)
         return mixed
 
     def _copy_of(self, sender: int, message: Tensor) -> Copy:
-        """A neighbour's public copy. A Byzantine peer claims to have sent all
-        values in this round."""
+        """Return a sender's public copy. A Byzantine sender claims that it has sent all values of
+        its `message` in this round.
+        """
         if sender in self._inboxes.honest:
             return self._copies[sender]
         assert self._top_k is not None
         return Copy(message, torch.arange(self._top_k.compared))
 
     def _weighed(self, matrix: Tensor, message: Tensor) -> Tensor:
-        """The mixing weights that the algorithm computes, group by group."""
+        """Let the algorithm change the mixing matrix, by the scalars at the end of each message."""
         scalars = message[:, -len(self.groups[0].scalars) :]
         dense = (matrix.to_dense() if matrix.layout != torch.strided else matrix).double()
         there = zip(self._groups_and_presence(self.present), self._by_group(dense), strict=True)
@@ -379,6 +432,7 @@ class Lockstep:
         return torch.cat(rows).to(message.dtype)
 
     def _take_losses(self) -> None:
+        """Store each peer's training loss of this round in `losses`."""
         start = 0
         for group in self.groups:
             progress = group.take_progress()
@@ -387,15 +441,18 @@ class Lockstep:
             start += len(group.trainer)
 
     def _stacked(self, rows: list[Tensor]) -> Tensor:
+        """Join the groups' rows into one matrix with a row for each peer."""
         return rows[0] if len(rows) == 1 else torch.cat(rows)
 
     def _by_group(self, rows: Tensor) -> tuple[Tensor, ...]:
-        """The inverse of `_stacked`: views of each group's rows."""
+        """Split a matrix into views of each group's rows. This is the inverse of `_stacked`."""
         return torch.split(rows, [len(group.trainer) for group in self.groups])
 
 
 def distance(x: Tensor) -> float | None:
-    """sqrt(mean ‖x_i − x̄‖²) / ‖x̄‖ of models [n, d], None if x̄ is zero."""
+    """Measure how much the models x, [n, d], differ: sqrt(mean ‖x_i − x̄‖²) / ‖x̄‖, where x̄ is
+    their mean. Returns None if x̄ is zero.
+    """
     mean = x.double().mean(0)
     norm = float(mean.norm())
     spread = float((x.double() - mean).square().sum(1).mean().sqrt())

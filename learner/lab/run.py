@@ -1,4 +1,15 @@
-"""Run a job in the laboratory and measure it."""
+"""Runs one job in the laboratory, and measures the peers' models.
+
+The *laboratory* simulates all n peers of a job in one process. `run` is its entry point, for
+experiments and for users' own programs. `build` chooses the class that simulates the peers, and
+`complete` does their rounds. A model is a vector of d values.
+
+The *kind* of a run is "gossip" or one of three baselines (see `run`). To *mix* is to average a
+model with those of the neighbours. The *merge* is the averaging after the last round, which makes
+all models equal. *Liars* are Byzantine peers, and *conditions* are simulated network faults.
+*Personal* layers stay with their peer, and are not exchanged. A *plan* sets the compression and
+timing of exchanges. A *script* is a user's own training program (`learner.lab.script_run`).
+"""
 
 from __future__ import annotations
 
@@ -40,84 +51,85 @@ LESS_MEMORY = "lower --workers, partition.parts or training.batch_size, or use -
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """The measurements after a round; lists have one entry for each of `peers`.
+    """The measurements after one round. Each list has one entry for each of `peers`."""
 
-    Accuracies are fractions (an empty list for values). `loss` is the last training loss (None: not
-    trained). `distance` is sqrt(mean ‖x_i − x̄‖²) / ‖x̄‖ over these peers, None if x̄ is zero; layers
-    that are personal do not count. `metrics` has the mean of each figure, also of those that a
-    script's `evaluate` names itself; a store does not keep it.
-    """
-
-    round: int
-    peers: list[int]
-    accuracy: list[float]
-    test_loss: list[float]
-    loss: list[float | None]
+    round: int  # the number of the round, from 1
+    peers: list[int]  # the numbers of the measured peers: those that are present and honest
+    accuracy: list[float]  # on held-out samples, from 0 to 1; empty for a regression
+    test_loss: list[float]  # the loss on held-out samples
+    loss: list[float | None]  # the last training loss; None if the peer has not trained
+    # How much the models differ: sqrt(mean ‖x_i − x̄‖²) / ‖x̄‖, where x̄ is their mean. Personal
+    # layers do not count. None if x̄ is zero.
     distance: float | None
+    # The mean of each metric over the peers, also of those that a script's `evaluate` returns. This
+    # field is not stored with an experiment's results.
     metrics: dict[str, float] = field(default_factory=dict, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """All models around the exchange of a round, float32 [n, d]: before the peers' local work
-    (`start`), after it (`local`), and after the exchange (`mixed`). With a server, `start` and
-    `mixed` are its model, [1, d]."""
+    """All peers' models at three moments of one round, each float32 [n, d].
+
+    In a run with a server, `start` and `mixed` are the server's model, [1, d].
+    """
 
     round: int
-    start: Tensor
-    local: Tensor
-    mixed: Tensor
+    start: Tensor  # before the peers' local training
+    local: Tensor  # after the local training
+    mixed: Tensor  # after the exchange
 
 
 @dataclass(slots=True)
 class Outcome:
-    """The result of a run. `models_sent`: the length of all messages of one peer, in models;
-    `error`: why it ended early, or ''; `threads`: torch's. `bytes_sent`, only with secure
-    aggregation, a plan or a script: the most that a peer has sent to all others together.
+    """The result of a run.
 
-    After the last round, `metrics` has the mean of each figure over the peers, and `constant` the
-    figures of the constant answer; `main` names the one that matters most. `warning` says why the
-    median peer's model is no better than that, or is ''. Runs of earlier releases lack these."""
+    `metrics`, `constant`, `main` and `warning` describe the models after the last round. They are
+    empty in runs that earlier releases have stored. The *constant answer* is a baseline that
+    predicts the class frequencies, or the mean, for every sample.
+    """
 
     job: Job
-    kind: str
-    rounds: list[Figures] = field(default_factory=list)
-    models: Tensor | None = None  # float32 [n, d], after the last round
-    seconds: float = 0.0
-    models_sent: int = 0
-    error: str = ""
-    threads: int = 1
+    kind: str  # one of KINDS
+    rounds: list[Figures] = field(default_factory=list)  # the measured rounds, in order
+    models: Tensor | None = None  # all models after the last round, float32 [n, d]
+    seconds: float = 0.0  # the real duration of the run
+    models_sent: int = 0  # the total length of one peer's messages, in models
+    error: str = ""  # why the run has ended early; '' if it has not
+    threads: int = 1  # the number of torch's threads
     snapshots: list[Snapshot] = field(default_factory=list)
+    # The mean of each metric over the peers.
     metrics: dict[str, float] = field(default_factory=dict)
-    constant: dict[str, float] = field(default_factory=dict)
-    main: str = ""
+    constant: dict[str, float] = field(default_factory=dict)  # the metrics of the constant answer
+    main: str = ""  # the name of the most important metric
+    # Why the median peer's model is no better than the constant answer; '' if it is better.
     warning: str = ""
+    # The most bytes that one peer has sent to all others together. It is counted only with secure
+    # aggregation, a plan or a script, and is 0 otherwise.
     bytes_sent: int = 0
 
     @property
     def accuracy(self) -> float:
-        """The mean over the peers after the last round; NaN without one."""
+        """The peers' mean accuracy after the last round; NaN if unknown or after an error."""
         return _mean(self.rounds[-1].accuracy) if self.rounds and not self.error else math.nan
 
     @property
     def test_loss(self) -> float:
-        """The mean held-out loss after the last round; NaN without one."""
+        """The peers' mean held-out loss after the last round; NaN if unknown or after an error."""
         return _mean(self.rounds[-1].test_loss) if self.rounds and not self.error else math.nan
 
 
 class Peers(Protocol):
-    """The simulated peers of a run. While `keeps_local`, `local` are the models of the last round
-    before the exchange, float32 [n, d]."""
+    """What this module needs from a class that simulates the peers of a run."""
 
-    round: int
+    round: int  # the number of rounds that are done
     dataset: Dataset
-    losses: list[float | None]
-    keeps_local: bool
-    local: Tensor | None
+    losses: list[float | None]  # the last training loss of each peer; None if it has not trained
+    keeps_local: bool  # the caller sets this to have `local` filled in
+    local: Tensor | None  # the models before the last exchange, float32 [n, d]
 
     @property
     def present(self) -> list[int]:
-        """The peers that take part now."""
+        """The numbers of the peers that take part now."""
 
     @property
     def measured(self) -> list[int]:
@@ -139,7 +151,7 @@ class Peers(Protocol):
         """Do one round."""
 
     def evaluate(self, *, keeps: bool = False) -> list[Evaluation]:
-        """Evaluate each model on the held-out samples. `keeps`: with its predictions."""
+        """Evaluate each model on the held-out samples. With `keeps`, keep the predictions too."""
 
 
 def run(
@@ -157,13 +169,17 @@ def run(
 ) -> Outcome:
     """Run a job with `job.partition.parts` peers in this process.
 
-    `kind`: gossip; local (no mixing); centralized (one peer with all data and batches n times as
-    large); federated (with a server). `threads`: torch's during the run; with another number some
-    processors round differently. `snapshots`: in how many rounds to keep all models; they are
-    spread evenly, and the last round is among them. `on_round(round)` is called after each round.
-    `device` trains, as with `learner.device`; the outcome's models are on the CPU.
-    If training diverges, the run ends and `error` has the reason. Raises LearnerError for a job
-    that cannot run.
+    - `kind`: "gossip"; "local", in which no peer mixes; "centralized", in which one peer has all
+      data and batches n times as large; or "federated", which has a server;
+    - `device`: where to train, as in the setting `learner.device`. The outcome's models are always
+      on the CPU;
+    - `threads`: the number of torch's threads. On some processors it changes the rounding;
+    - `snapshots`: in how many rounds to keep all models. These rounds are spread evenly, and the
+      last round is among them;
+    - `on_round`: is called with the round's number after each round.
+
+    If training diverges, the run ends, and the outcome's `error` has the reason. Raises
+    LearnerError for a job that cannot run.
     """
     job = with_wire(job, chosen(job).wire)
     began = time.perf_counter()
@@ -189,7 +205,7 @@ def run(
 
 @contextmanager
 def torch_threads(count: int) -> Iterator[None]:
-    """Compute with so many threads of torch."""
+    """Let torch use `count` threads inside the block."""
     before = torch.get_num_threads()
     torch.set_num_threads(count)
     try:
@@ -206,12 +222,15 @@ def complete(
     *,
     is_over: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Do the rounds of the outcome's job and its merge, and note their figures there. The round
-    after which the run `is_over` is the last."""
+    """Do all rounds of `outcome.job` and its merge, and write the measurements into `outcome`.
+
+    The run ends early if `is_over()` is true after a round.
+    """
     job = outcome.job
     is_gossip = outcome.kind == "gossip"
     _train(peers, outcome, snapshots, on_round, is_over)
     sent = peers.round * peers.vectors_sent
+    # With `gossip.fragments`, a gossip message has only one fragment of the model.
     outcome.models_sent = math.ceil(sent / job.gossip.fragments) if is_gossip else sent
     if isinstance(peers, MaskedSums | PlannedPeers):
         outcome.bytes_sent = max(peers.bytes_sent)
@@ -228,11 +247,12 @@ def _train(
     on_round: Callable[[int], None],
     is_over: Callable[[], bool],
 ) -> None:
-    every = outcome.job.training.evaluate_every or 1
+    """Do the rounds, and add their measurements and snapshots to `outcome`."""
+    evaluate_every = outcome.job.training.evaluate_every or 1
     rounds = outcome.job.training.rounds
-    kept = {math.ceil(rounds * part / snapshots) for part in range(1, snapshots + 1)}
+    snapshot_rounds = {math.ceil(rounds * part / snapshots) for part in range(1, snapshots + 1)}
     for number in range(1, rounds + 1):
-        start = peers.x.clone() if number in kept else None
+        start = peers.x.clone() if number in snapshot_rounds else None
         peers.keeps_local = start is not None
         try:
             peers.step()
@@ -244,9 +264,11 @@ def _train(
         if start is not None and peers.local is not None:
             outcome.snapshots.append(Snapshot(number, start, peers.local, peers.x.clone()))
         is_last = number == rounds or is_over()
-        if is_last and snapshots and number not in kept:
+        # The run ends early, in a round without a snapshot. Use the final models for all three
+        # moments.
+        if is_last and snapshots and number not in snapshot_rounds:
             outcome.snapshots.append(Snapshot(number, *(peers.x.clone() for _ in range(3))))
-        if number % every == 0 or is_last:
+        if number % evaluate_every == 0 or is_last:
             outcome.rounds.append(measure(peers))
         on_round(number)
         if is_last:
@@ -254,7 +276,7 @@ def _train(
 
 
 def _finish(peers: Peers, outcome: Outcome) -> None:
-    """Call the algorithm's hook after the last round, and measure that round again if it ran."""
+    """Call the algorithm's `finish` hook. If it has one, measure the last round again."""
     try:
         if isinstance(peers, Lockstep | Asynchronous) and peers.finish():
             outcome.rounds[-1] = measure(peers)
@@ -274,8 +296,10 @@ def _merge(peers: Peers, outcome: Outcome) -> None:
 
 
 def _score(peers: Peers, outcome: Outcome, scoring: Scoring) -> None:
-    """Compute the metrics. This is done only at the end, because it costs more than a round of a
-    small model."""
+    """Compute all metrics of the final models, and compare them with the constant answer.
+
+    This is done only at the end, because it costs more than a round of a small model.
+    """
     seen = peers.evaluate(keeps=True)
     if not seen or not (measured := sorted(peers.measured, key=lambda i: seen[i].loss or 0.0)):
         return
@@ -308,7 +332,9 @@ def build(
     data_dir: str = "",
     device: str = "auto",
 ) -> Peers:
-    """The peers of a run, before the first round. Raises LearnerError."""
+    """Build the simulated peers of a run, before its first round. The arguments are those of `run`.
+    Raises LearnerError.
+    """
     check_kind(kind)
     conditions.check(job.partition.parts)
     liars.check(job.partition.parts)
@@ -327,7 +353,7 @@ def build(
 
 
 def check_kind(kind: str) -> None:
-    """Raise LearnerError (job) unless it is one of KINDS."""
+    """Raise LearnerError (job) unless `kind` is one of KINDS."""
     if kind not in KINDS:
         raise LearnerError("job", f"{kind!r} is not a kind of run; known: {', '.join(KINDS)}")
 
@@ -343,8 +369,11 @@ def mixing_peers(
     device: torch.device = CPU,
     trainers: Sequence[LocalTraining] = (),
 ) -> Peers:
-    """Build the peers of a run without a server. `trainers` replace the built-in ones, in a sync
-    job without secure aggregation. Raises LearnerError."""
+    """Build the peers of a run without a server, with the class that fits the job.
+
+    `parts` has the indices of each peer's training samples. `trainers` replace the built-in ones,
+    but only in a synchronous job without secure aggregation. Raises LearnerError.
+    """
     if job.training.round_s and kind == "gossip" and not conditions.work:
         raise LearnerError(
             "job",
@@ -402,11 +431,14 @@ def mixing_peers(
 
 
 def _mixes_whole_messages(traits: Traits) -> bool:
-    """Algorithms that can be run with liars: robust ones, and gradient tracking for comparison."""
+    """Whether an algorithm with these traits can be run with liars. The robust algorithms can, and
+    so can gradient tracking, for comparison.
+    """
     return traits.robust or (traits.keeps_sum and not traits.pushes)
 
 
 def _check_liars(job: Job, liars: Liars) -> None:
+    """Raise LearnerError (job) if there are liars, and the job cannot be simulated with them."""
     fits = job.training.mode == "sync" and job.algorithm.weighting != "quality"
     if liars.active and not (fits and _mixes_whole_messages(job.traits)):
         raise LearnerError(
@@ -416,7 +448,9 @@ def _check_liars(job: Job, liars: Liars) -> None:
 
 
 def peer_samples(job: Job, dataset: Dataset) -> list[Tensor]:
-    """Each peer's training samples, indices int64; all samples for partition kind none."""
+    """Return the indices of each peer's training samples, int64. If the partition's kind is "none",
+    each peer has all samples.
+    """
     if not len(dataset.y_train) or job.partition.kind == "none":
         return [torch.arange(len(dataset.y_train))] * job.partition.parts
     return [part.long() for part in partition.parts_of(dataset, job.partition, job.seed)]
@@ -426,30 +460,34 @@ shares = peer_samples  # the former name, for programs that import it
 
 
 def measure(peers: Peers) -> Figures:
-    """Measure the current models."""
+    """Evaluate the current models of the present, honest peers."""
     seen = peers.evaluate()
     measured = peers.measured
     chosen = [seen[peer] for peer in measured] if seen else []
     return Figures(
         peers.round,
         measured,
-        _of_each([evaluation.accuracy for evaluation in chosen]),
-        _of_each([evaluation.loss for evaluation in chosen]),
+        _values_or_empty([evaluation.accuracy for evaluation in chosen]),
+        _values_or_empty([evaluation.loss for evaluation in chosen]),
         [peers.losses[peer] for peer in measured],
         distance(peers.shared[measured]),
         mean_of(chosen).metrics,
     )
 
 
-def _of_each(values: list[float | None]) -> list[float]:
-    """Return a figure of all peers, or of none. Scripts may give it at some owners only."""
+def _values_or_empty(values: list[float | None]) -> list[float]:
+    """Return one metric's value for each peer, or an empty list if no peer has a value. A missing
+    value becomes NaN: a script may report a metric only at some peers.
+    """
     if all(value is None for value in values):
         return []
     return [math.nan if value is None else value for value in values]
 
 
 def _centralized(job: Job, count: int) -> Job:
-    """The job for one peer that stands for `count`: with all their batches, and their rate."""
+    """Return the job for one peer that replaces `count` peers. Its batches are `count` times as
+    large, and its learning rate is scaled as for `count` peers.
+    """
     training = replace(job.training, batch_size=job.training.batch_size * count, mode="sync")
     lr = job.optimizer.lr * job.optimizer.factor(count)
     return replace(job, training=training, optimizer=replace(job.optimizer, lr=lr))

@@ -1,4 +1,12 @@
-"""Run a job whose owners train with a script, or one of its baselines.
+"""Runs a job in the laboratory with a user's own training program, the *script*.
+
+The *laboratory* simulates all peers of a job on one machine. An *owner* is one simulated peer, with
+its own process of the script (`learner.lab.scripts`). Before the run, the first owner's script
+reports its length and its abilities in a *proposal*, from which the job is completed. The *guard*
+rolls back an update that wrecks a model. The *merge* is the averaging after the last round. To
+*pool* is to average all owners' gradients in every step.
+
+The *kind* of a run is gossip, or one of three baselines:
 
 | kind | what the owners do |
 |---|---|
@@ -42,7 +50,7 @@ NO_GRADIENTS = "the script takes its steps without a backward pass or an optimiz
 
 
 class CannotPool(LearnerError):
-    """A script has no pooled baseline."""
+    """The kind "centralized" is impossible with this script, because it cannot pool gradients."""
 
     def __init__(self, reason: str) -> None:
         super().__init__("job", reason)
@@ -50,16 +58,20 @@ class CannotPool(LearnerError):
 
 @dataclass(slots=True)
 class ScriptOutcome(Outcome):
-    """The result of a script's run. Its `job` has the script's length and the algorithm that
-    gossipd has chosen. Its `metrics` are means over the owners, and `warning` joins all `notes`."""
+    """The result of a script's run.
+
+    Its `job` has the script's number of rounds and steps, and the algorithm that gossipd has
+    chosen. Its `metrics` are means over the owners, and its `warning` is all `notes` in one text.
+    """
 
     steps: list[int] = field(default_factory=list)  # The number of steps of each owner.
     step_s: float = 0.0  # The median time of a step at the slowest owner.
     work_s: float = 0.0  # The CPU time that gossipd needs for one owner's round.
     message_bytes: int = 0  # The size of the last whole message.
+    # Whether all scripts support a plan, which adapts the exchanges to slow connections.
     follows_plans: bool = False
-    first_weights: Tensor | None = None  # float32 [1, d]
-    notes: list[str] = field(default_factory=list)
+    first_weights: Tensor | None = None  # The initial model, float32 [1, d].
+    notes: list[str] = field(default_factory=list)  # Remarks about the run, for the user.
 
 
 def run_script(
@@ -78,16 +90,21 @@ def run_script(
     on_begin: Callable[[Job], None] = lambda job: None,
     on_round: Callable[[int], None] = lambda round: None,
 ) -> ScriptOutcome:
-    """Do `learner.lab.run` with `job.partition.parts` processes of a script.
+    """Run a job like `learner.lab.run`, but with `job.partition.parts` processes of a script.
 
-    `at_once` owners compute at the same time, which changes no result. With `evaluations`, they
-    evaluate only about so many times. `first_weights` replace those of the first owner. `on_begin`
-    gets the job with its length. Raises LearnerError for a job or a script that cannot run."""
+    - `at_once`: how many owners compute at the same time. It changes no result;
+    - `evaluations`: about how often the owners evaluate in the run; 0 leaves that to the job;
+    - `first_weights`: the initial model; None for that of the first owner's script;
+    - `on_begin`: is called with the completed job, before the first round.
+
+    Raises LearnerError for a job or a script that cannot run.
+    """
     _check_run(script, job, kind, conditions, liars)
     began = time.perf_counter()
     notes: list[str] = []
 
     def decide(proposal: Proposal) -> Job:
+        """Complete the job from the first owner's proposal."""
         decided = _job_for(kind, job, script, proposal, notes)
         if evaluations:
             every = math.ceil(decided.training.rounds / evaluations)
@@ -115,7 +132,7 @@ def run_script(
 
 
 def _check_run(script: Script, job: Job, kind: str, conditions: Conditions, liars: Liars) -> None:
-    """Refuse what can be refused before any script starts."""
+    """Raise LearnerError for the problems that are known before any script starts."""
     check_kind(kind)
     conditions.check(job.partition.parts)
     liars.check(job.partition.parts)
@@ -126,7 +143,9 @@ def _check_run(script: Script, job: Job, kind: str, conditions: Conditions, liar
 
 
 def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes: list[str]) -> Job:
-    """Return the job that the owners run, and add to `notes` how it differs from the usual one."""
+    """Return the job that the owners run: the job as the user has `written` it, adapted to the
+    `kind` and to the script. Adds to `notes` where gossipd departs from its usual choice.
+    """
     length = proposal.job["training"]
     training = replace(written.training, rounds=length["rounds"], local_steps=length["local_steps"])
     job = replace(written, training=training)
@@ -155,7 +174,8 @@ def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes:
 
 
 def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[str]) -> Job:
-    """Give a job the defaults that daemons give it."""
+    """Fill in the defaults that daemons would choose for this job, such as its algorithm."""
+    # The keys of [algorithm] that the user has left for gossipd to choose.
     keys = script.open_keys or open_keys(job)
     weighting = proposal.job["algorithm"].get("weighting", "equal")  # a Flower client sets it
     if weighting != job.algorithm.weighting:
@@ -173,7 +193,8 @@ def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[s
 def _peers(
     owners: Owners, kind: str, conditions: Conditions, federation: Federation, liars: Liars
 ) -> Lockstep | Federated:
-    # The scripts hold the samples, so these parts only have the right lengths.
+    """Build the simulated peers for this kind of run, with the owners' scripts as trainers."""
+    # The scripts hold the real samples. These placeholders only have the right lengths.
     parts = [torch.zeros(1).expand(trainer.samples[0]) for trainer in owners.trainers]
     peers: Peers
     if kind == "federated":
@@ -217,8 +238,9 @@ class _FederatedScripts(Federated):
 
 
 class _PooledScripts(Lockstep):
-    """Scripts that average their gradients, and so keep equal weights. The rounds only average
-    BatchNorm's statistics."""
+    """Owners whose scripts average their gradients in every step, and so keep equal weights. The
+    exchange at the end of a round only averages BatchNorm's statistics.
+    """
 
     def __init__(self, owners: Owners, parts: Sequence[Tensor]) -> None:
         super().__init__(
@@ -233,11 +255,16 @@ class _PooledScripts(Lockstep):
         self._trainers = owners.trainers
 
     def _mixed(self, message: Tensor) -> Tensor:
-        """An owner whose script has ended lacks the later steps, and takes the others' model."""
+        """Give all owners the mean model of those that have taken the most steps. An owner whose
+        script has ended lacks the later steps, so its model is left out.
+        """
         steps = torch.tensor([trainer.steps + trainer.steps_done for trainer in self._trainers])
         return message[steps == steps.max()].mean(0).expand_as(message).clone()
 
     def step(self) -> None:
+        """Do one round. Raises CannotPool if it had several steps, and no gradients were
+        averaged.
+        """
         self._pool.begin_round(self.present)
         super().step()
         if not self._pool.means and self._job.training.local_steps > 1:
@@ -245,11 +272,13 @@ class _PooledScripts(Lockstep):
 
 
 def _have_ended(owners: Owners, peers: Lockstep | Federated) -> bool:
+    """Whether the scripts of all present owners have stopped training."""
     numbers = peers.present if isinstance(peers, Lockstep) else range(peers.count)
     return all(owners.trainers[number].has_ended for number in numbers)
 
 
 def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federated) -> None:
+    """Fill in the outcome's steps, sizes, metrics and notes after the run."""
     trainers = owners.trainers
     outcome.steps = [trainer.steps for trainer in trainers]
     step_times_s = [trainer.step_times_s or [0.0] for trainer in trainers]
@@ -261,7 +290,7 @@ def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federat
     if isinstance(peers, Lockstep) and outcome.kind != "centralized":
         outcome.bytes_sent = max(peers.bytes_sent)
         outcome.message_bytes = peers.message_bytes
-    else:  # as a server's client
+    else:  # count the bytes that a client would send to a server
         outcome.bytes_sent = outcome.models_sent * model_bytes
     if not outcome.error:
         outcome.metrics = outcome.rounds[-1].metrics
@@ -273,6 +302,8 @@ def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federat
 
 
 def _main_metric(metrics: dict[str, float], job: Job) -> str:
-    """Name the metric that the job chooses models by, the accuracy, or the script's own first."""
+    """Name the most important metric. That is `training.best_by` if the script reports it, and
+    otherwise the first of `metrics`. The loss is taken only if there is no other metric.
+    """
     candidates = (job.training.best_by.removeprefix("-"), *metrics)
     return next((name for name in candidates if name in metrics and name != "loss"), "loss")

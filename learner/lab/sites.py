@@ -1,13 +1,18 @@
-"""Simulate what peers announce to each other on the network: their numbers of records
-(`learner.job.sizes`), and their paces, in simulated time (`learner.job.pace`).
+"""Simulates what peers announce to each other: their numbers of records, and their paces.
+
+This is part of the *laboratory*, which runs all peers of a job in one process. A *site* is a peer,
+and its *size* is its number of training records (`learner.job.sizes`). Its *pace* is the number of
+steps that it takes in a round of fixed duration. From all paces follow the *effective steps*, to
+which every peer scales its update (`learner.job.pace`). *Liars* are Byzantine peers, and a *robust
+rule* is a way to average that limits their influence.
 
 Rules kept here:
-- a peer's records count from its first round to the end, also after it has left;
-- against a robust rule, Byzantine peers claim as many records as a peer can. Without such a rule
-  they announce the true number, because otherwise they could take all the weight;
-- a step of a peer takes its `conditions.work`, an exchange takes no time, and a round lasts as long
-  as the steps of its slowest peer;
-- all peers learn a pace at once. Byzantine peers announce their true pace.
+- a peer's records count from its first round to the end of the run, also after it has left;
+- if the job has a robust rule, liars claim the largest possible number of records. Without such a
+  rule they announce the true number, because otherwise they could take all the weight;
+- time is simulated. One step of a peer takes the seconds that `conditions.work` gives for it. An
+  exchange takes no time, and a round lasts as long as the steps of its slowest peer;
+- all peers learn a new pace at the same moment. Liars announce their true pace.
 """
 
 from __future__ import annotations
@@ -28,7 +33,7 @@ from learner.training.local_training import FollowsSites, LocalTraining
 
 
 class Sites:
-    """The sizes of the peers that have taken part so far."""
+    """The numbers of records of all peers that have taken part so far."""
 
     def __init__(
         self,
@@ -37,19 +42,23 @@ class Sites:
         *,
         liars: Liars = Liars(),  # noqa: B008 (frozen)
     ) -> None:
-        """`parts`: each peer's training samples."""
+        """`parts` has the indices of each peer's training samples."""
         self._job = job
+        # The size that each peer announces when it joins.
         self._claims = [sizes.told(job, len(part)) for part in parts]
-        self._announced: dict[int, int] = {}
-        self._outside: dict[int, int] = {}  # the claims of liars outside the graph
-        self._counted: dict[int, int] = {}
+        self._announced: dict[int, int] = {}  # the claims of the peers that have joined
+        # The claims of liars outside the graph, with negative keys.
+        self._outside: dict[int, int] = {}
+        self._counted: dict[int, int] = {}  # the sizes as they count, after any limit on claims
         if liars.active and job.robust.active:
             self._outside = dict.fromkeys(range(-liars.each, 0), sizes.MAX_RECORDS)
             for peer in liars.peers:
                 self._claims[peer] = sizes.MAX_RECORDS
 
     def add(self, peers: Iterable[int], weights: Mixing | None = None) -> None:
-        """These peers take part from now on. The `weights` follow, if the job weighs records."""
+        """Announce the sizes of these peers, which take part from now on. If the job weighs peers
+        by their records, also update the mixing `weights`.
+        """
         if not sizes.are_told(self._job):
             return
         self._announced |= {peer: self._claims[peer] for peer in peers}
@@ -58,23 +67,34 @@ class Sites:
             weights.set_sizes(self._counted)
 
     def of(self, peer: int) -> int:
-        """How much a peer counts in the mixing: its records, or 1 if all count the same."""
+        """Return a peer's weight in an average: its number of records, or 1 if all count the
+        same.
+        """
         return self._counted.get(peer, 1) if sizes.weighs_records(self._job) else 1
 
     def tell(self, trainer: LocalTraining) -> None:
-        """Before a round: give a trainer the records and the number of all sites."""
+        """Tell a trainer the total number of records and the number of sites. Call this before a
+        round.
+        """
         if self._counted and isinstance(trainer, FollowsSites):
             trainer.use_sites(sum(self._counted.values()), len(self._counted))
 
 
 class Paces:
-    """The clocks of the peers. `seconds` have passed since the first round began."""
+    """The simulated time and the peers' paces. `seconds` is the time since the first round
+    began.
+    """
 
     def __init__(
         self, job: Job, groups: Sequence[Algorithm], work: Sequence[float], *, alone: bool
     ) -> None:
-        """`groups`: with `work` and `training.round_s`, one for each peer. Without `work`, no time
-        passes, and all peers take `training.local_steps`. `alone`: they tell each other nothing."""
+        """Give each peer a simulated clock, if the rounds have a fixed duration.
+
+        `work` has the seconds of one step for each peer. If it is empty, no time passes, and all
+        peers take `training.local_steps` steps. `groups` are the algorithm objects; with `work` and
+        `training.round_s` there is one for each peer. With `alone`, each peer knows only its own
+        pace.
+        """
         self._job = job
         self._groups = groups
         self._work = work
@@ -87,7 +107,7 @@ class Paces:
             self._own[peer] = OwnPace(job.training.round_s)
 
     def before(self, round: int, sites: Sites) -> None:
-        """Give the clocks the round's effective steps."""
+        """Before a round: compute its effective steps, and give them to each peer's clock."""
         job = self._job
         paces = {
             peer: (pace.at(round, job.training.round_s), sites.of(peer))
@@ -96,15 +116,20 @@ class Paces:
         effective = partial(
             effective_steps, momentum=job.restarted_momentum, is_robust=job.robust.active
         )
-        of_all = effective(list(paces.values()))
+        common_effective_steps = effective(list(paces.values()))
         for peer, group in enumerate(self._groups):
             if group.clock is not None:
                 is_alone = self._alone and peer in paces
-                group.clock.effective = effective([paces[peer]]) if is_alone else of_all
+                group.clock.effective = (
+                    effective([paces[peer]]) if is_alone else common_effective_steps
+                )
 
     def after(self, round: int, present: Sequence[int], *, transfer: float = 0.0) -> None:
-        """The `present` peers have taken the round's steps, and waited `transfer` times as long for
-        a slow line."""
+        """After a round's steps: advance the time, and let the `present` peers announce new paces.
+
+        `transfer` is the time that they have waited for a slow connection, as a multiple of the
+        time of their steps.
+        """
         if self._work:
             self.seconds += (1 + transfer) * max(map(self._worked_s, present))
         for peer in present if self._own else ():
@@ -112,5 +137,6 @@ class Paces:
                 self._announced[peer] = pace
 
     def _worked_s(self, peer: int) -> float:
+        """Return the simulated seconds that a peer's steps in this round have taken so far."""
         group = self._groups[peer if len(self._groups) > 1 else 0]
         return group.trainer.steps_done * self._work[peer]

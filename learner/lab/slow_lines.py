@@ -1,11 +1,16 @@
-"""Simulate exchanges over lines so slow that a transfer takes longer than a round.
+"""Simulates exchanges over connections so slow that one transfer takes longer than a round.
 
-Rules kept here, as on the network:
-- a pair is slow if one of its peers is slow; it never mixes within a round;
+This is part of the *laboratory*, which runs all n peers of a job in one process
+(`learner.lab.rounds`). A *line* is a peer's connection. A *message* is the vector of m values that
+a peer sends, usually its model. A `Round` has the weights by which the peers average their messages
+in one round.
+
+Rules kept here, as on a real network:
+- a pair of peers is slow if one of them has a slow line. It is left out of each round's averaging;
 - a peer has at most one exchange with a slow partner at a time, so that the transfer has the full
   bandwidth. Among several partners, the one whose last exchange is oldest is next;
-- a completed exchange changes both models by half of the difference between them as they were sent
-  (`Algorithm.meet`), before the next local work;
+- a completed exchange moves both models by half of the difference between the messages that were
+  sent (`Algorithm.meet`). This happens before the next local training;
 - if one of the two peers leaves, the exchange has no effect.
 """
 
@@ -23,35 +28,41 @@ Pair = tuple[int, int]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Exchange:
-    """An exchange of two peers: the round in which it started, and their messages, float32 [2,
-    m]."""
+    """An exchange between two peers that is under way."""
 
-    pair: Pair
-    opened: int
-    messages: Tensor
+    pair: Pair  # the numbers of the two peers, the lower one first
+    opened: int  # the round in which the exchange started
+    messages: Tensor  # the two peers' messages of that round, float32 [2, m]
 
 
 class SlowLines:
-    """All exchanges over slow lines."""
+    """Keeps the exchanges over slow lines. `open` has those that are under way."""
 
     def __init__(self, slow: Collection[int], rounds: float) -> None:
-        """`slow`: the peers on slow lines; `rounds`: the duration of a transfer."""
+        """`slow` has the peers on slow lines. `rounds` is the duration of one transfer, in
+        rounds.
+        """
         self._slow = frozenset(slow)
         self._rounds = rounds
         self._last_opened: dict[Pair, int] = {}  # the round in which a pair's last exchange started
         self.open: list[Exchange] = []
 
     def left_out(self, weights: Round, *, push: bool) -> Round:
-        """A round's weights without the slow pairs."""
-        pairs = self._pairs(weights)
+        """Return a round's weights without the exchanges of slow pairs. For `push`, see
+        `Round.without`.
+        """
+        pairs = self._slow_pairs(weights)
         return weights.without(pairs | {(higher, lower) for lower, higher in pairs}, push=push)
 
     def begin(self, round: int, weights: Round, messages: Tensor) -> None:
-        """After a round's local work: start an exchange for each slow pair of which both peers are
-        free. `messages`: all peers' messages in this round, float32 [n, m]."""
+        """Start an exchange for each slow pair in which neither peer has an exchange under way.
+
+        Call this after a round's local training. `messages` has all peers' messages of this round,
+        float32 [n, m].
+        """
         busy = {peer for exchange in self.open for peer in exchange.pair}
         for pair in sorted(
-            self._pairs(weights), key=lambda pair: (self._last_opened.get(pair, 0), pair)
+            self._slow_pairs(weights), key=lambda pair: (self._last_opened.get(pair, 0), pair)
         ):
             if busy.isdisjoint(pair):
                 busy.update(pair)
@@ -59,15 +70,22 @@ class SlowLines:
                 self.open.append(Exchange(pair, round, messages[list(pair)]))
 
     def completed(self, round: int, present: Collection[int]) -> list[Exchange]:
-        """Before a round's local work: remove and return the completed exchanges. Exchanges of
-        absent peers are dropped."""
-        still = [exchange for exchange in self.open if set(exchange.pair) <= set(present)]
-        done = [exchange for exchange in still if round - exchange.opened >= self._rounds]
-        self.open = [exchange for exchange in still if exchange not in done]
+        """Remove and return the exchanges whose transfers have ended, and drop those of absent
+        peers. Call this before a round's local training.
+        """
+        of_present_peers = [
+            exchange for exchange in self.open if set(exchange.pair) <= set(present)
+        ]
+        done = [
+            exchange for exchange in of_present_peers if round - exchange.opened >= self._rounds
+        ]
+        self.open = [exchange for exchange in of_present_peers if exchange not in done]
         return done
 
-    def _pairs(self, weights: Round) -> set[Pair]:
-        """The slow pairs with a weight, the lower number first."""
+    def _slow_pairs(self, weights: Round) -> set[Pair]:
+        """Return the slow pairs that are partners in this round, each with the lower number
+        first.
+        """
         if not self._slow:
             return set()
         return {

@@ -1,13 +1,22 @@
-"""Simulate peers with secure aggregation: each round is a real masked sum (`learner.sums`).
+"""Simulates peers that train with secure aggregation, in which no peer sees another's update.
 
-Rules kept here, as on the network:
-- a sum needs `training.min_peers` members. A peer whose update would repeat takes part only in a
-  sum of all members that it has seen; its owner approves each new one at once;
-- a late peer is left out, unless there is no sum without it. Of a cut network, the side with the
-  largest group trains. Who was left out takes the joint model as soon as it can;
-- without a group no round passes. The peers wait until the conditions change, so the next join or
-  the end of a cut comes before its round;
-- slow lines are waited for: they cost time, and change no model.
+This is part of the *laboratory*, which runs all n peers of a job in one process. Each round
+computes a real *masked sum* (`learner.sums`): every member hides its update with random masks that
+cancel in the sum. It sends one *share* of that to each member, which adds the shares up to one
+*slice* of the sum, and sends the slice back. The *group* are the members of one sum, and the *joint
+model* is the result that they all have. The *conditions* are the simulated faults; a *cut* divides
+the network into *sides*.
+
+Rules kept here, as on a real network:
+- a sum needs `training.min_peers` members;
+- a peer's update *repeats* if training the round again would give about the same update. Two sums
+  with different members could then reveal an update. So such a peer takes part only in a sum of all
+  members that it has seen. Its owner is assumed to approve each new member at once;
+- a late peer is left out, unless there is no sum without it. In a cut network, the largest side
+  trains. A peer that was left out takes the joint model as soon as it can;
+- a round ends only if there is a group. Otherwise the peers wait until the conditions change. So
+  the next join, or the end of a cut, then comes earlier than its scheduled round;
+- the peers wait for slow connections, which cost time but change no model.
 """
 
 from __future__ import annotations
@@ -35,8 +44,12 @@ from learner.training.device import CPU
 
 
 class MaskedSums(Lockstep):
-    """n peers with one joint model. `group` are the members of the last sum, and `bytes_sent` the
-    shares and slices that each peer has sent so far, to all others."""
+    """All n peers of a run with secure aggregation.
+
+    `group` has the members of the last sum. It is unrelated to `groups`, which are the algorithm
+    objects of `Lockstep`. `bytes_sent` has the size of all shares and slices that each peer has
+    sent.
+    """
 
     def __init__(
         self,
@@ -47,10 +60,13 @@ class MaskedSums(Lockstep):
         conditions: Conditions = Conditions(),  # noqa: B008 (frozen)
         device: torch.device = CPU,
     ) -> None:
-        """The job is submitted to the peers that are present at the start. Raises LearnerError."""
+        """Set up the peers, as if the job were submitted to those that are present at the start.
+        Raises LearnerError.
+        """
         job = _submitted(job, len(parts), len(parts) - len(set(conditions.absent)))
-        # Then the peers take part in different rounds.
-        differ = bool(conditions.miss or conditions.cuts)
+        # With late peers or cuts, the peers take part in different rounds. Then each needs its own
+        # trainer.
+        needs_own_trainers = bool(conditions.miss or conditions.cuts)
         weights = Weights(job, len(parts))
         super().__init__(
             job,
@@ -58,27 +74,30 @@ class MaskedSums(Lockstep):
             parts,
             weights=weights,
             conditions=conditions,
-            singly=differ,
+            singly=needs_own_trainers,
             device=device,
         )
         self._conditions = conditions
         self._values = JointValues(self.groups[0])
         self._joint = self._values.take(self.x)[0].clone()
         self._known_members = set(self.present)
-        self._time = 0  # the round of the conditions; ahead of `round` after the peers have waited
+        # The round that the schedule of the conditions has reached. It is ahead of `round` after
+        # the peers have waited.
+        self._time = 0
         self.group: list[int] = []
         self.bytes_sent = [0] * self.count
 
     def step(self) -> None:
-        """Do one round. Raises LearnerError: model if training diverges, job if the peers would
-        wait for ever."""
+        """Do one round. Raises LearnerError: of the kind "model" if training diverges, and of the
+        kind "job" if the peers would wait for ever.
+        """
         self.round += 1
         if self._time < self.round:
-            self._go_to(self.round)
+            self._advance_conditions(self.round)
         while (side := self._try_round()) is None:
             if (later := self._faults.next_change(self._time)) is None:
                 raise LearnerError("job", self._why_stuck())
-            self._go_to(later)
+            self._advance_conditions(later)
         is_slow = not set(self._conditions.slow).isdisjoint(self.group)
         self.paces.after(
             self.round, self.group, transfer=self._conditions.slow_rounds if is_slow else 0.0
@@ -86,28 +105,39 @@ class MaskedSums(Lockstep):
         self._take_losses()
         for peer in self.group:
             self._rounds_done[peer] = self.round
-        self._follow(side, self.round)
+        self._give_joint_model(side, self.round)
 
     def merge(self) -> int:
-        """No-op: the members have one model after every round. Returns 0 models sent."""
+        """Do nothing, because all members have the same model after every round. Returns 0, the
+        number of models sent.
+        """
         return 0
 
-    def _go_to(self, time: int) -> None:
+    def _advance_conditions(self, time: int) -> None:
+        """Advance the conditions to their round `time`, and let the scheduled peers join and
+        leave.
+        """
         self._time = time
         self._join_and_leave(*self._faults.churn(time))
         self._known_members.update(self.present)
 
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
-        """No-op: a peer takes the joint model when it reaches the members (`_follow`)."""
+        """Do nothing. A joining peer takes the joint model when it reaches the members
+        (`_give_joint_model`).
+        """
 
     def _try_round(self) -> list[int] | None:
-        """Train and sum on the largest side of the network. Returns its peers, or None if it has no
-        group. Sets `group`."""
+        """Train on the largest side of the network, and sum the updates. Sets `group`.
+
+        Returns the peers of that side, or None if they cannot form a group.
+        """
         side = max(self._faults.sides(self._time), key=len)
         if len(side) < self._job.peers_needed:
             return None
-        self._follow(side, self.round - 1)
+        self._give_joint_model(side, self.round - 1)
         self.paces.before(self.round, self._sites)
+        # Keep the state from before the training, to restore the peers that are left out of the
+        # sum.
         starts = [(group.x.to(CPU, copy=True), dict(group.memory)) for group in self.groups]
         message = self._train(self._groups_and_presence(side))
         self.local = self.x.clone() if self.keeps_local else None
@@ -128,19 +158,26 @@ class MaskedSums(Lockstep):
         return side if self.group else None
 
     def _group_of(self, ready: Collection[int]) -> list[int]:
-        """The largest group that all its members accept; empty if there is none."""
+        """Return the largest group of `ready` peers that all its members accept. It is empty if
+        there are too few.
+        """
         group = sorted(ready)
         if set(group) != self._known_members:
-            group = [peer for peer in group if not self._repeats(peer)]
+            group = [peer for peer in group if not self._why_update_repeats(peer)]
         return group if len(group) >= self._job.peers_needed else []
 
-    def _repeats(self, peer: int) -> str:
+    def _why_update_repeats(self, peer: int) -> str:
+        """Say why this peer's update would repeat, or return '' if it would not."""
         trainer = self.groups[peer].trainer
         return why_repeated(self._job, records=trainer.samples[0], drawn=trainer.drawn)
 
     def _add_mean(self, messages: Tensor) -> Tensor:
-        """Make the next joint model from the group's rows of `messages`, float32 [n, m]. Returns
-        what each member gets in place of its message."""
+        """Compute the next joint model by a masked sum of the group's rows of `messages`.
+
+        `messages` is float32 [n, m]. Returns the averaged message for each peer, in the same shape.
+        """
+        # `mean` starts as the old joint model. `joint` shares its memory, and `add_mean` updates
+        # it.
         mean = self._values.as_message(self._joint[None])[0]
         joint = mean.numpy()
         words = self._values.words
@@ -166,8 +203,10 @@ class MaskedSums(Lockstep):
             updates[peer].keep_gradients(terms, mixed[peer].numpy())
         return mixed
 
-    def _follow(self, peers: Collection[int], round: int) -> None:
-        """Give the joint model, which is that of `round`, to those of `peers` that lack it."""
+    def _give_joint_model(self, peers: Collection[int], round: int) -> None:
+        """Give the joint model, which is the result of `round`, to those of `peers` that lack
+        it.
+        """
         for peer in peers:
             if self._rounds_done[peer] != round:
                 algorithm = self.groups[peer]
@@ -176,6 +215,7 @@ class MaskedSums(Lockstep):
                 self._rounds_done[peer] = round
 
     def _why_stuck(self) -> str:
+        """Explain to the user why no group can ever form."""
         needed = self._job.peers_needed
         present = self.present
         stuck = f"the peers would wait for ever in round {self.round}"
@@ -184,15 +224,17 @@ class MaskedSums(Lockstep):
             if needed > secure_sums.MIN_MEMBERS:
                 hint += ", or lower training.min_peers"
             return f"{stuck}: {len(present)} are present, and a sum needs {needed}; {hint}"
-        peer = next(filter(self._repeats, present))
+        peer = next(filter(self._why_update_repeats, present))
         return (
             f"{stuck}: peer {peer} needs all {len(self._known_members)} members in a sum, because"
-            f" {self._repeats(peer)}; let all return, or take fewer records in a round"
+            f" {self._why_update_repeats(peer)}; let all return, or take fewer records in a round"
         )
 
 
 def check_simulated(conditions: Conditions, liars: Liars) -> None:
-    """Raises LearnerError (job) for what cannot be simulated with secure aggregation."""
+    """Raise LearnerError (job) for conditions or Byzantine peers (`liars`) that cannot be simulated
+    with secure aggregation.
+    """
     if conditions.loss or conditions.one_way_loss:
         key = "loss" if conditions.loss else "one_way_loss"
         reason = "masks cancel only if no transfer is lost, so the members wait for each"
@@ -204,7 +246,9 @@ def check_simulated(conditions: Conditions, liars: Liars) -> None:
 
 
 def _submitted(job: Job, count: int, present: int) -> Job:
-    """The job as `present` of `count` members get it. Raises LearnerError (job)."""
+    """Return the job as it is submitted when `present` of the `count` peers are members. Raises
+    LearnerError (job) if their number does not suit secure aggregation.
+    """
     job = secure_sums.for_members(job, present)
     members = count if count > secure_sums.MAX_MEMBERS else present
     if problems := secure_sums.check_members(job, members, "job"):

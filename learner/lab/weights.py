@@ -1,10 +1,16 @@
-"""The laboratory's mixing matrices, with the same graphs and weights as on the network.
+"""Builds the laboratory's mixing matrices, from the same graphs and weights as on a real network.
 
-This is the only module of `learner` that imports `overlay`: only its pure graph functions, without
-links or members (docs/architecture.md).
+The *laboratory* simulates all n peers of a job in one process. In each round every peer *mixes*: it
+takes a weighted average of its own and its neighbours' messages, usually their models. W[i, j] of
+the *mixing matrix* W is the weight that peer i gives to the message of peer j. A peer's *size* is
+its number of training records. *Neighbours outside the graph* are simulated attackers that are
+added to each peer (`learner.lab.liars`).
 
-A `complete` graph has n² weights. With thousands of peers it is slow to set up, and `miss` or
-`loss` repeat that work in every round.
+This is the only module of `learner` that imports `overlay`. It uses only the pure graph functions,
+which need no links or members (docs/architecture.md).
+
+A `complete` graph has n² weights. With thousands of peers it is slow to set up, and the simulated
+faults `miss` and `loss` repeat that work in every round.
 """
 
 from __future__ import annotations
@@ -27,27 +33,34 @@ from overlay.topology.mixing_graph import Choice, NamedEdge, Topology, exact, ma
 from overlay.topology.mixing_matrix import metropolis_row, push_row, uniform_row
 from overlay.topology.rings import Rings
 
-# Larger matrices are stored sparse if few entries are not zero.
+# A matrix is stored sparse if it has more than DENSE_PEERS rows, and less than the fraction
+# SPARSE_SHARE of its entries is not zero.
 DENSE_PEERS = 256
 SPARSE_SHARE = 0.1
-EDGE_BYTES = 150  # at least: its entry in a row, and in the list from which the matrix is made
+# The least memory that one edge needs: an entry in a `Row`, and one in the list from which the
+# matrix is made.
+EDGE_BYTES = 150
 
-Row = dict[int, float]
+Row = dict[int, float]  # the weights that one peer gives to its neighbours, by their numbers
 
 
 @dataclass(eq=False)
 class Round:
-    """W of one round: `rows[i]` has the weights that peer i gives to others' messages, `own[i]` the
-    weight of its own. Rows sum to 1; for push-sum columns sum to 1. If records are weighted,
-    `extra[i]` is the weight of each neighbour outside the graph."""
+    """The mixing matrix W of one round. Its rows sum to 1; for push-sum its columns do."""
 
-    rows: list[Row]
-    own: list[float]
+    rows: list[Row]  # `rows[i]` has the weights that peer i gives to the messages of others
+    own: list[float]  # `own[i]` is the weight that peer i gives to its own message
+    # `extra[i]` is the weight that peer i gives to each neighbour outside the graph. It is empty
+    # unless there are such neighbours, and peers are weighted by their records.
     extra: list[float] = field(default_factory=list)
 
     def without(self, missing: set[tuple[int, int]], *, push: bool = False) -> Round:
-        """W without the exchanges (receiver, sender) in `missing`. Their weight is added to the
-        receiver's own weight; with `push` to the sender's."""
+        """Return W without the exchanges (receiver, sender) in `missing`.
+
+        The weight of a missing exchange is added to the receiver's own weight, so that rows keep
+        their sum. With `push` (push-sum) it is added to the sender's, so that columns keep their
+        sum.
+        """
         if not missing:
             return self
         rows = [dict(row) for row in self.rows]
@@ -57,7 +70,10 @@ class Round:
         return Round(rows, own, self.extra)
 
     def by_masses(self, masses: Sequence[float]) -> tuple[Round, list[float]]:
-        """W of a step of the merge for models with these masses, and the masses afterwards."""
+        """Return W for one step of the final averaging, and the peers' masses after that step.
+
+        A *mass* is the weight of a peer's model in the average. It starts as the peer's size.
+        """
         mass_of = dict(enumerate(masses))
         steps = [
             weights_by_masses(mass_of[peer], mass_of, row) for peer, row in enumerate(self.rows)
@@ -67,7 +83,7 @@ class Round:
 
     @functools.cached_property
     def matrix(self) -> Tensor:
-        """W as float32 [n, n], sparse if that is faster."""
+        """The matrix W as float32 [n, n]. It is sparse if that is faster."""
         count = len(self.rows)
         entries = [
             (receiver, sender, weight)
@@ -86,6 +102,7 @@ class Round:
 
 
 def _sparse(starts: Tensor, columns: Tensor, weights: Tensor, count: int) -> Tensor:
+    """Build a CSR matrix [count, count]. `starts` has the index of each row's first entry."""
     with warnings.catch_warnings():
         # torch warns that sparse matrices are in beta.
         warnings.simplefilter("ignore")
@@ -96,28 +113,29 @@ class Mixing(Protocol):
     """The mixing matrices of all rounds."""
 
     def set_present(self, present: Sequence[int]) -> None:
-        """Only these peers mix from now on."""
+        """Let only these peers mix from now on."""
 
     def set_sizes(self, sizes: Mapping[int, int]) -> None:
         """From now on, weigh the peers by these numbers of records, so that each record counts the
-        same. Neighbours outside the graph count as the largest peer."""
+        same. A neighbour outside the graph counts as much as the largest peer.
+        """
 
     @property
     def period(self) -> int:
         """The number of rounds after which the matrices repeat."""
 
     def average_exactly(self) -> None:
-        """From now on, each period gives all peers their exact average."""
+        """Switch to matrices that give all peers their exact average after one period."""
 
     def at(self, round: int) -> Round:
-        """The matrix of round `round` (from 1)."""
+        """Return the matrix of a round. Rounds count from 1."""
 
     def links(self, peer: int) -> list[int]:
-        """The neighbours of a peer in any round."""
+        """Return all peers that are this peer's neighbours in some round."""
 
 
 class NoMixing:
-    """W = I: no peer mixes with another."""
+    """The `Mixing` in which no peer mixes with another, so that W is the identity matrix."""
 
     def __init__(self, count: int) -> None:
         self._round = Round([{} for _ in range(count)], [1.0] * count)
@@ -141,7 +159,7 @@ class NoMixing:
 
 
 class Weights:
-    """The mixing matrices of a job's graph on peers 0 … n−1."""
+    """The `Mixing` of a job's graph on the peers 0 … n−1. See `Mixing` for the methods."""
 
     def __init__(
         self,
@@ -153,19 +171,26 @@ class Weights:
         extra_neighbours: int = 0,
         beside: int = 0,  # the former name of `extra_neighbours`, for programs that use it
     ) -> None:
-        """`names` are the peers' ids (default: their numbers, or the names in the job's edges) and
-        `seed` is the network's id; they determine the peers' positions on the rings. Every peer has
-        `extra_neighbours` neighbours outside the graph, whose weight is included in the own weight
-        here. Raises ValueError for an unknown topology, LearnerError (job) if the edges have
-        another number of peers."""
+        """Build the job's graph on `count` peers.
+
+        - `names`: the peers' ids. The default is the names in the job's edges, or the peers'
+          numbers;
+        - `seed`: stands for the network's id. Graphs are built from *rings*, which are
+          pseudo-random orders of the peers, and `names` and `seed` determine these orders;
+        - `extra_neighbours`: the number of neighbours outside the graph that every peer has. Their
+          weight is included in `Round.own`.
+
+        Raises ValueError for an unknown topology, and LearnerError (job) if the job's edges name
+        another number of peers.
+        """
         self._extra_neighbours = extra_neighbours or beside
         listed_edges = job.gossip.edges
-        usual = (
+        default_names = (
             peer_names(listed_edges, count)
             if listed_edges
             else [str(number) for number in range(count)]
         )
-        self._names = list(names or usual)
+        self._names = list(names or default_names)
         if len(self._names) != count:
             raise LearnerError(
                 "job", f"gossip.edges name {len(self._names)} peers ({', '.join(self._names)}), but"
@@ -174,8 +199,11 @@ class Weights:
         self._numbers = {name: number for number, name in enumerate(self._names)}
         self._present = set(self._names)
         gossip = job.gossip
-        share = {"complete": 1.0, "erdos-renyi": gossip.probability}.get(gossip.topology, 0.0)
-        if lack := beyond_memory(int(share * count**2) * EDGE_BYTES):
+        # The fraction of all n² pairs that have an edge. The other topologies have few edges.
+        edge_density = {"complete": 1.0, "erdos-renyi": gossip.probability}.get(
+            gossip.topology, 0.0
+        )
+        if lack := beyond_memory(int(edge_density * count**2) * EDGE_BYTES):
             raise LearnerError(
                 "job",
                 f"the edges of {gossip.topology} with {count:,} peers need {lack}; lower"
@@ -195,21 +223,23 @@ class Weights:
         )
         self._rule = "push" if job.traits.pushes else gossip.mixing
         self._sizes: Mapping[int, int] = {}
-        self._made: dict[int, Round] = {}
+        self._cached_rounds: dict[
+            int, Round
+        ] = {}  # the matrices built so far, by their step in the period
 
     def set_sizes(self, sizes: Mapping[int, int]) -> None:
         self._sizes = sizes
-        self._made.clear()
+        self._cached_rounds.clear()
 
     def _is_present(self, name: str) -> bool:
         return name in self._present
 
     def average_exactly(self) -> None:
-        """From now on, each period gives all peers their exact average."""
+        """Switch to matrices that give all peers their exact average after one period."""
         self._topology = exact(self._choice, self._topology, self._rings, self._is_present)
         self._rule = "metropolis"
         self._sizes = {}
-        self._made.clear()
+        self._cached_rounds.clear()
 
     @property
     def period(self) -> int:
@@ -222,7 +252,7 @@ class Weights:
             self._present.clear()
             self._present.update(chosen)
             self._topology.invalidate()
-            self._made.clear()
+            self._cached_rounds.clear()
 
     keep = set_present  # the former name, for programs that use it
 
@@ -230,21 +260,23 @@ class Weights:
         if self._topology.problem:
             raise LearnerError("job", self._topology.problem)
         step = (round - 1) % self.period
-        if step not in self._made:
-            self._made[step] = self._make(step)
-        return self._made[step]
+        if step not in self._cached_rounds:
+            self._cached_rounds[step] = self._make(step)
+        return self._cached_rounds[step]
 
     def links(self, peer: int) -> list[int]:
         return sorted(self._numbers[name] for name in self._topology.links(self._names[peer]))
 
     def _make(self, step: int) -> Round:
+        """Build the matrix for one step of the period, counted from 0."""
+        # Each peer's senders, with the weight that the graph prescribes for each, or None.
         graph_rows = [
             {self._numbers[other]: w for other, w in self._topology.row(name, step).items()}
             if name in self._present
             else {}
             for name in self._names
         ]
-        receivers = [0] * len(graph_rows)  # of each peer's message
+        receivers = [0] * len(graph_rows)  # for each peer, how many peers receive its message
         for row in graph_rows:
             for other in row:
                 receivers[other] += 1
@@ -261,6 +293,7 @@ class Weights:
         return Round(rows, [1.0 - sum(row.values()) for row in rows])
 
     def _by_records(self, graph_rows: list[dict[int, float | None]]) -> Round:
+        """Build the matrix that weighs each peer by its number of records (`learner.job.sizes`)."""
         outside = dict.fromkeys(range(-self._extra_neighbours, 0), max(self._sizes.values()))
         own = [self._sizes.get(peer, 1) for peer in range(len(graph_rows))]
         sizes = [{other: own[other] for other in row} | outside for row in graph_rows]
@@ -273,6 +306,9 @@ class Weights:
         return Round(rows, [1.0 - sum(row.values()) for row in rows], extra)
 
     def _refuse_given_weights(self, graph_rows: list[dict[int, float | None]]) -> None:
+        """Raise LearnerError (job) if the graph prescribes weights, which leave none for
+        attackers.
+        """
         if any(weight is not None for row in graph_rows for weight in row.values()):
             raise LearnerError(
                 "job", "this graph has its own weights, so liars cannot be added to it; use another"
@@ -282,6 +318,9 @@ class Weights:
     def _weighed(
         self, graph_row: dict[int, float | None], degree: int, receivers: list[int]
     ) -> Row:
+        """Compute one peer's weights for its `degree` neighbours by the job's rule, such as
+        Metropolis. Except with push-sum, a weight that the graph prescribes takes precedence.
+        """
         degrees = {other: receivers[other] for other in graph_row}
         if self._rule == "push":
             return push_row(degree, degrees)

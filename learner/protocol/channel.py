@@ -59,19 +59,17 @@ def pack(
             close_all(descriptors)
             raise ConnectionError(f"cannot pass shared memory: {error}") from error
         notes = notes._replace(handles=handles)
-    packed_notes = msgpack.packb(notes)
-    prefix = PREFIX.pack(sum(map(len, in_frame)), len(header), len(packed_notes))
-    return b"".join([prefix, *in_frame, header, packed_notes]), descriptors
+    noted = msgpack.packb(notes)
+    prefix = PREFIX.pack(sum(map(len, in_frame)), len(header), len(noted))
+    return b"".join([prefix, *in_frame, header, noted]), descriptors
 
 
 def body_bytes(prefix: Payload) -> int:
     """How many bytes follow this prefix. Raises ValueError beyond the limits."""
-    payload, header, packed_notes = PREFIX.unpack(prefix)
-    if header + packed_notes > MAX_HEADER_BYTES or payload > MAX_PAYLOAD_BYTES:
-        raise ValueError(
-            f"learner frame out of bounds: header {header + packed_notes}, payload {payload}"
-        )
-    return int(payload + header + packed_notes)
+    payload, header, noted = PREFIX.unpack(prefix)
+    if header + noted > MAX_HEADER_BYTES or payload > MAX_PAYLOAD_BYTES:
+        raise ValueError(f"learner frame out of bounds: header {header + noted}, payload {payload}")
+    return int(payload + header + noted)
 
 
 def unpack(

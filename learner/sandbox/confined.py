@@ -1,8 +1,8 @@
-"""Runs a module in the sandbox, with access only to the files that it needs.
+"""Runs a Python module in the sandbox, with access only to the files that it needs.
 
-    python -m learner.sandbox.confined REACH MODULE …
-
-REACH is a `learner.sandbox.confinement.Reach` as JSON.
+`learner.sandbox.confinement.program` builds the command: `python -m learner.sandbox.confined REACH
+MODULE …`. REACH lists the files and folders that the module may use. It is a
+`learner.sandbox.confinement.Reach` as JSON. Further arguments go to the module.
 """
 
 from __future__ import annotations

@@ -1,16 +1,21 @@
-"""Puts a process into a sandbox before it runs code that came with a job.
+"""Puts a process into a sandbox before it runs code that came with a job, from another peer.
 
-Its *reach* is the files and folders that it may still use.
+To *confine* a process is to put it into the sandbox. Its *reach* is the files and folders that it
+may still use. The *owner* is the person who runs this peer. A parent process, such as the daemon,
+starts a child with `program` and `environment`, and the child then calls `confine`.
 
-On Linux, Landlock limits the process to the files it needs (`readable`). A seccomp filter closes
-the network, other processes, and the changes of files that Landlock does not see. Both hold for all
-threads and processes that it starts, and cannot be taken back.
+On Linux, the kernel's Landlock limits the process to the files that it needs (`readable`). A
+seccomp filter blocks the network, access to other processes, and those changes of files that
+Landlock does not check. Both limits hold for all threads and processes that the process starts, and
+cannot be undone.
 
 Rules kept here:
-- the process has one thread when it is confined, because others would stay free;
-- every version of Landlock gives the same protection, because the filter adds what it lacks;
-- what the platform cannot prevent is named, so that the owner knows it before approving code;
-- Windows and macOS confine nothing, which the owner must allow first (`unconfined_refusal`).
+- the process has only one thread when it is confined, because other threads would stay free;
+- every version of Landlock gives the same protection, because the filter adds what a version lacks;
+- `not_prevented` names what this machine cannot prevent, so that the owner knows it before
+  approving code;
+- Windows and macOS have no sandbox. There the owner must first allow code to run without one
+  (`unconfined_refusal`).
 """
 
 from __future__ import annotations
@@ -36,43 +41,64 @@ from learner.sandbox.landlock import version as _landlock_level
 
 HAS_SANDBOX = sys.platform == "linux"
 UNCONFINED = "ask-unconfined"  # the value of learner.code that allows code without a sandbox
-DEVICES = ("null", "zero", "full", "random", "urandom", "dri", "kfd", "dxg", "nvidia*")  # in /dev
-# NVIDIA's driver names its threads by writing to TID/comm in this folder, or does not start.
+# The devices in /dev that a confined process may use. Those after "urandom" are for GPUs.
+DEVICES = ("null", "zero", "full", "random", "urandom", "dri", "kfd", "dxg", "nvidia*")
+# This folder has one entry for each thread. It must be writable: NVIDIA's driver names its threads
+# by writing to TID/comm in it, and does not start otherwise.
 THREADS = "/proc/self/task"
-# Environment variables that a confined program gets, and how the names of others begin.
-NEEDED = ("PATH", "PYTHONHOME", "PYTHONNOUSERSITE", "VIRTUAL_ENV", "LD_LIBRARY_PATH", "LANG", "TZ")
-NEEDED_BY = ("LC_", "OMP_", "MKL_", "KMP_", "CUDA_", "NVIDIA_", "HIP_", "ROCR_", "PYTORCH_", "THP_")
-# Each continues the sentence "This machine cannot keep it from".
+# A confined program gets only the environment variables with these names or these prefixes.
+KEPT_VARIABLES = (
+    "PATH",
+    "PYTHONHOME",
+    "PYTHONNOUSERSITE",
+    "VIRTUAL_ENV",
+    "LD_LIBRARY_PATH",
+    "LANG",
+    "TZ",
+)
+KEPT_PREFIXES = (
+    "LC_",
+    "OMP_",
+    "MKL_",
+    "KMP_",
+    "CUDA_",
+    "NVIDIA_",
+    "HIP_",
+    "ROCR_",
+    "PYTORCH_",
+    "THP_",
+)
+# Texts for the owner. Each one continues the sentence "This machine cannot keep it from".
 FILES = "your files"
 NETWORK = "the network"
 PROCESSES = "your other programs"
 MODES = "changing the permissions and dates of your files"
 EMPTYING = "emptying your files"
 
-NO_NEW_RIGHTS = 38  # linux/prctl.h
-# linux/capability.h. Root keeps CAP_DAC_OVERRIDE and CAP_DAC_READ_SEARCH, with which it reads data
-# of other users. Landlock still decides which.
+NO_NEW_RIGHTS = 38  # PR_SET_NO_NEW_PRIVS of linux/prctl.h
+# From linux/capability.h. A process of root keeps only CAP_DAC_OVERRIDE and CAP_DAC_READ_SEARCH,
+# with which it reads the data of other users. Landlock still decides which files it may read.
 CAPABILITIES_VERSION = 0x20080522
 KEPT_CAPABILITIES = 1 << 1 | 1 << 2
 
 
 class NotConfined(Exception):
-    """The process cannot be confined any more."""
+    """It is too late to confine the process, because it already has several threads."""
 
 
 @dataclass(frozen=True, slots=True)
 class Reach:
-    """What a confined process may use besides the system: files and folders to `read`, and folders
-    to `write`, the first one also for temporary files. The folders `secrets` stay closed, except
-    for what is named inside them."""
+    """The paths that a confined process may use, besides the system's software."""
 
-    read: tuple[str, ...] = ()
-    write: tuple[str, ...] = ()
+    read: tuple[str, ...] = ()  # files and folders that it may read
+    write: tuple[str, ...] = ()  # folders that it may write; the first also has temporary files
+    # Folders that stay closed, even inside a readable folder. A path inside them is open only if it
+    # is named in `read` or `write`.
     secrets: tuple[str, ...] = ()
 
 
 def program(module: str, reach: Reach | None = None) -> list[str]:
-    """Return the command that runs a module, confined to `reach` if there is one."""
+    """Return the command that runs a module. It is confined to `reach`, unless that is None."""
     if reach is None:
         return module_command(module)
     reach_json = json.dumps(dataclasses.asdict(reach))
@@ -80,28 +106,38 @@ def program(module: str, reach: Reach | None = None) -> list[str]:
 
 
 def environment(reach: Reach | None = None) -> dict[str, str]:
-    """Return the environment variables for such a program. A confined one gets only those that it
-    needs, because others may hold secrets. Its home and temporary folder are where it can write."""
+    """Return the environment variables for a command from `program`.
+
+    A confined program gets only those that it needs, because others may hold secrets. Its home and
+    its temporary folder are the first folder that it may write.
+    """
     if reach is None:
         return {**os.environ, **thread_variables()}
-    own = reach.write[0]
-    needed = {k: v for k, v in os.environ.items() if k in NEEDED or k.startswith(NEEDED_BY)}
+    writable_folder = reach.write[0]
+    needed = {
+        k: v for k, v in os.environ.items() if k in KEPT_VARIABLES or k.startswith(KEPT_PREFIXES)
+    }
     return {
         **needed,
         **thread_variables(),
-        "HOME": own,
-        "TMPDIR": own,
+        "HOME": writable_folder,
+        "TMPDIR": writable_folder,
         "PYTHONPATH": os.pathsep.join(readable.search_path()),
-        "PYTHONUSERBASE": site.getuserbase(),  # `pip install --user` is below the real home
+        # Packages from `pip install --user` are below the real home, so Python must be told where.
+        "PYTHONUSERBASE": site.getuserbase(),
     }
 
 
 @contextmanager
 def with_home(reach: Reach | None) -> Iterator[Reach | None]:
-    """The reach with a temporary folder as its home, which is deleted after the block. Links in it
-    give paths such as ~/scans their meaning. Raises OSError.
+    """Yield `reach` with a new temporary folder as the home of the process. Raises OSError.
 
-    On Windows it is None: links need special rights there, and Python needs its variables."""
+    The folder is deleted after the block. It has links to the readable paths in the real home, so
+    that a path such as ~/scans still works.
+
+    On Windows this yields None, because links need special rights there, and Python needs its
+    environment variables.
+    """
     if reach is None or os.name == "nt":
         yield None
         return
@@ -120,7 +156,9 @@ def with_home(reach: Reach | None) -> Iterator[Reach | None]:
 
 
 def readable_places(reach: Reach) -> list[str]:
-    """What a confined process can read besides installed software, for its owner to see."""
+    """List the places that a confined process can read besides installed software. The list is
+    shown to the owner.
+    """
     places = [path for path in reach.read if os.path.exists(path)]
     for entry in map(Path, readable.search_path()):
         part = "" if readable.is_for_code_alone(entry) else " (Python modules and file names only)"
@@ -129,19 +167,24 @@ def readable_places(reach: Reach) -> list[str]:
 
 
 def not_prevented() -> tuple[str, ...]:
-    """List what this machine's sandbox cannot keep confined code from."""
-    level = _landlock_level()
-    if level < 1:  # code that can write any file can have other programs do the rest
+    """List what confined code can still do on this machine. It is empty with a complete sandbox."""
+    landlock_version = _landlock_level()
+    # Without Landlock, code can write any file, and so can make other programs do all the rest.
+    if landlock_version < 1:
         return FILES, NETWORK, PROCESSES
     if seccomp.is_available():
         return ()
-    emptying = (EMPTYING,) if level < landlock.TRUNCATE_SINCE else ()
+    emptying = (EMPTYING,) if landlock_version < landlock.TRUNCATE_SINCE else ()
     return NETWORK, PROCESSES, MODES, *emptying
 
 
 def unconfined_refusal(code_setting: str, config_file: object) -> Message:
-    """Say why other people's code may not run on a system without a sandbox; empty if the owner may
-    be asked about it. `code_setting` is learner.code."""
+    """Say why other people's code may not run on this system, if the system has no sandbox.
+
+    The message is empty if the owner may be asked to approve such code. `code_setting` is the value
+    of the setting learner.code, and `config_file` is the file that has it. A message's `page=`
+    wording is for the browser page.
+    """
     if HAS_SANDBOX or code_setting == UNCONFINED:
         return NO_MESSAGE
     risk = "it could read and change all your files, and use the network"
@@ -156,8 +199,9 @@ def unconfined_refusal(code_setting: str, config_file: object) -> Message:
 
 
 def confine(reach: Reach) -> None:
-    """Limit this process to `reach`, as far as the platform can. Raises NotConfined if it has
-    several threads, OSError if the system refuses."""
+    """Limit this process to `reach`, as far as the platform can. Raises NotConfined if the process
+    has several threads, and OSError if the system refuses.
+    """
     if not HAS_SANDBOX:
         return
     if len(os.listdir(THREADS)) > 1:
@@ -165,13 +209,14 @@ def confine(reach: Reach) -> None:
     has_filters = seccomp.is_available()
     landlock.call("prctl", NO_NEW_RIGHTS, 1, 0, 0, 0)
     _drop_capabilities()
-    if (level := _landlock_level()) > 0:
-        landlock.restrict(_rights(reach), level)
+    if (landlock_version := _landlock_level()) > 0:
+        landlock.restrict(_rights(reach), landlock_version)
     if has_filters:
-        seccomp.restrict(level)
+        seccomp.restrict(landlock_version)
 
 
 def _rights(reach: Reach) -> Iterator[tuple[str, int]]:
+    """Yield each path that the process may use, with its Landlock rights."""
     yield from readable.rules(reach.read, reach.secrets)
     yield THREADS, landlock.OVERWRITE
     for name in DEVICES:
@@ -180,10 +225,14 @@ def _rights(reach: Reach) -> Iterator[tuple[str, int]]:
 
 
 def _drop_capabilities() -> None:
-    """Without this, a process of root could set the clock or load a module into the kernel."""
+    """Give up all Linux capabilities except KEPT_CAPABILITIES. Otherwise a process of root could
+    set the clock, or load a module into the kernel.
+    """
     header = ctypes.create_string_buffer(struct.pack("=Ii", CAPABILITIES_VERSION, 0))
-    sets = ctypes.create_string_buffer(24)  # effective, permitted, inheritable; lower words first
+    # Three sets of 64 bits: effective, permitted and inheritable. The lower 32 bits of all three
+    # come first, and then the upper ones.
+    sets = ctypes.create_string_buffer(24)
     landlock.call("capget", header, sets)
     kept = (word & KEPT_CAPABILITIES for word in struct.unpack_from("=3I", sets))
-    if (fewer := struct.pack("=3I12x", *kept)) != sets.raw:
-        landlock.call("capset", header, fewer)
+    if (reduced_sets := struct.pack("=3I12x", *kept)) != sets.raw:
+        landlock.call("capset", header, reduced_sets)

@@ -1,7 +1,11 @@
-"""Uses Linux's Landlock to limit the files that a process may use, and its signals (landlock(7)).
+"""Limits the files that this process may use, and its signals, with Linux's Landlock.
 
-All rights that a version of Landlock knows are refused, apart from those given here. What it does
-not know is left to `learner.sandbox.seccomp`.
+Landlock is a sandbox in the kernel that needs no privileges (see `man 7 landlock`). A process
+builds a *ruleset*, in which each *rule* gives *rights*, such as to read, for one path. Then it
+restricts itself to that ruleset. `learner.sandbox.confinement` calls this module.
+
+Newer versions of Landlock know more rights. All rights that the kernel's version knows are refused,
+unless a rule gives them. What that version does not know is left to `learner.sandbox.seccomp`.
 """
 
 from __future__ import annotations
@@ -14,31 +18,35 @@ import struct
 import sys
 from collections.abc import Iterable
 
-# linux/landlock.h: system calls, the rights of files and folders, and what came later.
+# From linux/landlock.h: the numbers of three system calls, and the type of a rule for a path.
 CREATE_RULESET = 444
 ADD_RULE = 445
 RESTRICT_SELF = 446
 PATH_BENEATH = 1
+# The bits of the rights for files and folders.
 EXECUTE = 1
 WRITE_FILE = 1 << 1
 READ_FILE = 1 << 2
 READ_DIR = 1 << 3
-REFER = 1 << 13
+REFER = 1 << 13  # to move or link a file into another folder
 TRUNCATE = 1 << 14
 IOCTL = 1 << 15
+# Each *_SINCE is the version of Landlock that has introduced a feature.
 TRUNCATE_SINCE = 3  # Linux 6.2
 TCP_SINCE = 4  # Linux 6.7
 TCP = 3  # the bits for bind and connect
 SCOPES_SINCE = 6  # Linux 6.12
 SCOPES = 3  # the bits for signals and abstract sockets
+# The rights that each version has added. Version 1 has all bits below REFER.
 RIGHTS_SINCE = {1: REFER - 1, 2: REFER, TRUNCATE_SINCE: TRUNCATE, 5: IOCTL}
-OF_FILES = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE | IOCTL
-# The rights to make devices, sockets, pipes and links. They are never given: the daemon uses the
-# same folders, and such a file could redirect its reads and writes.
+# The rights that apply to a file, as opposed to a folder.
+FILE_RIGHTS = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE | IOCTL
+# The rights to create devices, sockets, pipes and symbolic links. They are never given: the daemon
+# uses the same folders, and such a file could redirect its reads and writes.
 SPECIAL = 1 << 6 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 12
-O_PATH = getattr(os, "O_PATH", 0)  # only Linux has it, and Landlock
+O_PATH = getattr(os, "O_PATH", 0)  # only Linux has this flag, and only Linux has Landlock
 
-# The rights that are given. Each holds for everything below a folder.
+# The sets of rights that callers give to paths. For a folder, they hold for everything below it.
 LIST = READ_DIR
 READ = EXECUTE | READ_FILE | READ_DIR
 OVERWRITE = WRITE_FILE | TRUNCATE
@@ -53,7 +61,7 @@ def _libc() -> ctypes.CDLL:
 
 
 def version() -> int:
-    """The version of Landlock, 0 without it."""
+    """Return the kernel's version of Landlock, or 0 if it has none."""
     if sys.platform != "linux":
         return 0
     else:
@@ -61,38 +69,43 @@ def version() -> int:
 
 
 def restrict(allowed: Iterable[tuple[str, int]], level: int) -> None:
-    """Limit this thread to the `allowed` paths and their rights, by Landlock's version `level`.
-    Paths that do not exist are skipped. Raises OSError."""
-    known = sum(right for since, right in RIGHTS_SINCE.items() if since <= level)
-    handled = struct.pack("=QQQ", known, TCP, SCOPES)
+    """Limit this thread to the `allowed` pairs of a path and its rights. Raises OSError.
+
+    `level` is the kernel's version of Landlock. Paths that do not exist are skipped.
+    """
+    known_rights = sum(right for since, right in RIGHTS_SINCE.items() if since <= level)
+    # This is struct landlock_ruleset_attr. Older versions know only its first one or two fields.
+    handled = struct.pack("=QQQ", known_rights, TCP, SCOPES)
     size = 8 if level < TCP_SINCE else 16 if level < SCOPES_SINCE else 24
     rules = call("syscall", CREATE_RULESET, handled, size, 0)
     try:
         for path, rights in allowed:
-            _add_rule(rules, path, rights & known)
+            _add_rule(rules, path, rights & known_rights)
         call("syscall", RESTRICT_SELF, rules, 0)
     finally:
         os.close(rules)
 
 
 def _add_rule(rules: int, path: str, rights: int) -> None:
+    """Give `rights` for a path in the ruleset with the file descriptor `rules`."""
     try:
-        place = os.open(path, O_PATH)
+        path_fd = os.open(path, O_PATH)
     except OSError:
         return
     try:
-        if not stat.S_ISDIR(os.fstat(place).st_mode):
-            rights &= OF_FILES
+        if not stat.S_ISDIR(os.fstat(path_fd).st_mode):
+            rights &= FILE_RIGHTS
         if rights:
-            call("syscall", ADD_RULE, rules, PATH_BENEATH, struct.pack("=Qi", rights, place), 0)
+            call("syscall", ADD_RULE, rules, PATH_BENEATH, struct.pack("=Qi", rights, path_fd), 0)
     finally:
-        # A rule belongs to an inode, and /proc makes new inodes for entries that are not in use.
+        # A path in /proc stays open. A rule belongs to an inode, and /proc makes a new inode for an
+        # entry that is not in use.
         if not path.startswith("/proc/"):
-            os.close(place)
+            os.close(path_fd)
 
 
 def call(function: str, *arguments: object) -> int:
-    """The result of a function of the C library. Raises OSError."""
+    """Call a function of the C library by its name, and return the result. Raises OSError."""
     result = int(_libc()[function](*arguments))
     if result < 0:
         error = ctypes.get_errno()

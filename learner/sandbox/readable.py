@@ -1,10 +1,16 @@
-"""Which files a confined process needs to read: the system's software, Python's modules, and data.
+"""Finds the files that a process in the sandbox must read: system software, modules, and data.
+
+`learner.sandbox.confinement` passes the result to Landlock, the sandbox of the Linux kernel. A path
+is *open* if the process may read it, and *closed* otherwise. *Secrets* are folders that must stay
+closed, such as those with a peer's keys.
 
 Rules kept here:
-- Python finds the same packages as without confinement. But people also keep other files in the
-  working directory and in the clone of an editable installation, so of these only the modules are
-  open, and the names of the other files, because an import lists the folder;
-- a link in a data folder opens what it points to, unless that is a secret or contains the link;
+- Python finds the same packages as without the sandbox. But people also keep private files in the
+  working directory, and in the source folder of an editable installation. So in these folders only
+  the modules are open. The names of the other files are visible, because an import lists the
+  folder;
+- a symbolic link in a data folder opens its target, unless the target is a secret or contains the
+  link;
 - a folder with secrets stays closed, also if it lies in a folder that is open.
 """
 
@@ -27,17 +33,25 @@ SYSTEM = (
     "/etc/nsswitch.conf", "/etc/os-release", "/etc/OpenCL", "/etc/vulkan", "/etc/fonts",
     "/opt/rocm", "/opt/cuda",
 )  # fmt: skip
-OF_A_PREFIX = ("bin", "lib", "lib64", "libexec", "include")
-INSTALLED = ("site-packages", "dist-packages")
-MODULES = (".py", ".pyc", ".so")
-OF_PACKAGES = (".dist-info", ".egg-info", ".libs")
-CLONE = Path(__file__).resolve().parents[2]  # site-packages, unless gossipd runs from its source
+# The folders of a Python installation (`sys.prefix`) that are open.
+PREFIX_FOLDERS = ("bin", "lib", "lib64", "libexec", "include")
+PACKAGE_FOLDERS = ("site-packages", "dist-packages")
+MODULE_SUFFIXES = (".py", ".pyc", ".so")
+# Folders with these suffixes have an installed package's metadata or libraries.
+PACKAGE_DATA_SUFFIXES = (".dist-info", ".egg-info", ".libs")
+# The folder with gossipd's packages: site-packages, or the source folder if gossipd runs from
+# there.
+CLONE = Path(__file__).resolve().parents[2]
 PACKAGES = ("gossipd", "gossipd_study", "learner", "overlay", "daemon", "cli")
 
 
 def rules(data: Sequence[str], secrets: Sequence[str]) -> Iterator[tuple[str, int]]:
-    """Paths with their Landlock rights, for this process and the files and folders `data`. Of the
-    `secrets`, only what `data` names inside them is open."""
+    """Yield each path that this process may read or list, with its Landlock rights.
+
+    `data` has the files and folders with its data. A path inside the `secrets` is open only if it
+    is named explicitly, as in `data`, and not if it is merely found through a link or a search for
+    modules.
+    """
     closed = tuple(_as_folder(os.path.realpath(secret)) for secret in secrets)
     named: list[str | Path] = [*SYSTEM, *_installation(), *_libraries(), *data]
     discovered = list(_link_targets(data))
@@ -47,14 +61,17 @@ def rules(data: Sequence[str], secrets: Sequence[str]) -> Iterator[tuple[str, in
         else:
             yield str(entry), LIST
             discovered += map(os.path.realpath, _modules(entry))
-    harmless = (path for path in discovered if not _as_folder(path).startswith(closed))
-    for path in dict.fromkeys([*map(os.path.realpath, named), *harmless]):
-        yield from _without(closed, path)
+    outside_secrets = (path for path in discovered if not _as_folder(path).startswith(closed))
+    for path in dict.fromkeys([*map(os.path.realpath, named), *outside_secrets]):
+        yield from _rules_without_secrets(closed, path)
 
 
 def search_path() -> list[str]:
-    """The entries of PYTHONPATH. An empty one means the working directory to Python, but is what
-    `PYTHONPATH=$PYTHONPATH:/code` leaves behind, and is left out."""
+    """Return the entries of PYTHONPATH, without empty ones.
+
+    To Python, an empty entry means the working directory. But it is usually an accident:
+    `PYTHONPATH=$PYTHONPATH:/code` leaves one behind.
+    """
     return [entry for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
 
 
@@ -62,19 +79,22 @@ def is_for_code_alone(entry: Path) -> bool:
     """Return whether this entry of `sys.path` has only code, so that all of it may be read: an
     archive, the standard library, a folder of installed packages, or one that PYTHONPATH names by
     its absolute path."""
-    if entry.name in INSTALLED or entry == Path(os.__file__).parent or not entry.is_dir():
+    if entry.name in PACKAGE_FOLDERS or entry == Path(os.__file__).parent or not entry.is_dir():
         return True
     is_named = entry in {Path(os.path.normpath(named)) for named in search_path()}
     return is_named and entry.is_absolute() and entry.resolve() != CLONE
 
 
 def _installation() -> Iterator[Path]:
-    """Python itself, gossipd, and other packages that setuptools has installed as editable."""
+    """Yield the paths of Python itself, of gossipd, and of other packages that setuptools has
+    installed as editable.
+    """
     for prefix in map(Path, (sys.prefix, sys.base_prefix, sys.base_exec_prefix)):
         if (prefix / "conda-meta").is_dir():
             yield prefix
-        # Not all of it: it can be ~/.local, or a project's folder after `python -m venv .`
-        yield from (prefix / name for name in (*OF_A_PREFIX, "pyvenv.cfg"))
+        # Outside conda, the prefix is not opened as a whole. It can be ~/.local, or a project's
+        # folder after `python -m venv .`, and so have private files.
+        yield from (prefix / name for name in (*PREFIX_FOLDERS, "pyvenv.cfg"))
     yield from (CLONE / name for name in PACKAGES)
     for name, finder in list(sys.modules.items()):
         if name.startswith("__editable__"):
@@ -83,24 +103,32 @@ def _installation() -> Iterator[Path]:
 
 
 def _libraries() -> Iterator[Path]:
-    """The shared libraries on LD_LIBRARY_PATH, where clusters have CUDA."""
+    """Yield the shared libraries in the folders of LD_LIBRARY_PATH, where clusters have CUDA."""
     for folder in os.environ.get("LD_LIBRARY_PATH", "").split(os.pathsep):
         if os.path.isabs(folder):
             yield from (path for path in _entries(Path(folder)) if ".so" in path.suffixes)
 
 
 def _modules(folder: Path, depth: int = 1) -> Iterator[Path]:
-    """What can be imported from a folder, down to `depth` levels of namespace packages."""
+    """Yield the modules and packages that can be imported from a folder. Subfolders without
+    `__init__.py` (namespace packages) are searched down to `depth` levels.
+    """
     for path in _entries(folder):
-        if path.suffix in (*MODULES, *OF_PACKAGES) or os.path.isfile(path / "__init__.py"):
+        if path.suffix in (*MODULE_SUFFIXES, *PACKAGE_DATA_SUFFIXES) or os.path.isfile(
+            path / "__init__.py"
+        ):
             yield path
         elif depth and path.name.isidentifier():
             yield from _modules(path, depth - 1)
 
 
 def _link_targets(data: Iterable[str]) -> Iterator[str]:
-    """The real paths that the links in these folders point to, and the links in there. There may be
-    a million, so each folder is resolved once, and `pathlib` is too slow."""
+    """Yield the real targets of all symbolic links below the `data` folders, and below those
+    targets.
+
+    There may be a million links. So each parent folder is resolved only once, and `pathlib` is not
+    used, because it is too slow.
+    """
     real_folder = functools.cache(os.path.realpath)
     waiting = [os.path.realpath(path) for path in data]
     seen = set(waiting)
@@ -111,12 +139,13 @@ def _link_targets(data: Iterable[str]) -> Iterator[str]:
                 inner = [entry for entry in entries if entry.is_symlink() or entry.is_dir()]
             paths = [os.readlink(entry) if entry.is_symlink() else entry.name for entry in inner]
         except OSError:
-            continue  # a file; or not readable, which the reader of the data reports
+            continue  # this is a file, or it is not readable, which the data's reader reports
         for entry, path in zip(inner, paths, strict=True):
             parent, name = os.path.split(os.path.join(folder, path))
             target = os.path.join(real_folder(parent), name)
             if name in ("", ".", "..") or os.path.islink(target):
                 target = os.path.realpath(target)
+            # Skip a target that was seen before, and one that contains the link's own folder.
             if target in seen or _as_folder(folder).startswith(_as_folder(target)):
                 continue
             seen.add(target)
@@ -126,8 +155,12 @@ def _link_targets(data: Iterable[str]) -> Iterator[str]:
                 yield target
 
 
-def _without(closed: Sequence[str], path: str) -> Iterator[tuple[str, int]]:
-    """The rule for a real path; for a folder with secrets, rules for what else is in it."""
+def _rules_without_secrets(closed: Sequence[str], path: str) -> Iterator[tuple[str, int]]:
+    """Yield the rules that open a real path, but not the `closed` folders inside it.
+
+    Landlock cannot make an exception below an open folder. So a folder that contains a secret may
+    only be listed, and its other entries are opened one by one.
+    """
     folder = _as_folder(path)
     if not any(secret.startswith(folder) for secret in closed):
         yield path, READ
@@ -135,15 +168,18 @@ def _without(closed: Sequence[str], path: str) -> Iterator[tuple[str, int]]:
         yield path, LIST
         for inner in _entries(Path(path)):
             if not inner.is_symlink():
-                yield from _without(closed, str(inner))
+                yield from _rules_without_secrets(closed, str(inner))
 
 
 def _as_folder(path: str) -> str:
-    """With one slash at its end, so that the paths below it begin with it."""
+    """Return the path with one slash at its end, so that it is a prefix only of itself and of the
+    paths below it.
+    """
     return f"{path.rstrip('/')}/"
 
 
 def _entries(folder: Path) -> list[Path]:
+    """List a folder. Returns an empty list if that fails."""
     try:
         return list(folder.iterdir())
     except OSError:

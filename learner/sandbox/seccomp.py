@@ -1,13 +1,20 @@
-"""A seccomp filter that blocks the system calls that Landlock does not cover (seccomp(2)).
+"""Blocks the system calls that Landlock does not cover, with a seccomp filter (`man 2 seccomp`).
+
+Landlock is the part of the sandbox that limits access to files. `learner.sandbox.confinement`
+installs both. A *filter* is a small program in classic BPF, which the Linux kernel runs before each
+system call. It allows the call, or makes it fail. A *step* is one instruction of that program, and
+a *rule* is the steps that decide about one system call.
 
 A filter sees the number of a call and its arguments, but no path and no other memory. So it refuses
-`chmod` for all files, also for the process's own, and cannot tell a child from another process.
+`chmod` for all files, also for those of the process itself, and it cannot tell a child from another
+process.
 
 Rules kept here:
-- calls that are newer than these tables seem not to exist, so a new kernel opens nothing;
-- each refusal has the error that libraries expect of a system without that feature.
+- a call that is newer than the tables below fails as if it did not exist. So a new kernel allows
+  nothing new;
+- each refusal has the error that libraries expect from a system without that feature.
 
-The filter is assembled here, because the bindings of libseccomp need a system library that pip
+The filter is assembled by hand, because the bindings of libseccomp need a system library that pip
 cannot install.
 """
 
@@ -26,9 +33,13 @@ from learner.sandbox.landlock import SCOPES_SINCE, TRUNCATE_SINCE, call
 
 # The numbers of a call on x86_64 and on aarch64 (asm/unistd.h); None where it does not exist.
 Numbers = tuple[int, int | None]
-MACHINES = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}  # linux/audit.h
-FIRST_UNKNOWN = 463  # setxattrat of Linux 6.13; the numbers of x32 are above it as well
+# The code by which the kernel names each architecture (linux/audit.h).
+MACHINES = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}
+# The first call that is newer than these tables: setxattrat of Linux 6.13. The calls of the x32 ABI
+# also have higher numbers.
+FIRST_UNKNOWN = 463
 
+# The calls in the next four tables are always refused.
 MODES_AND_DATES: dict[str, Numbers] = {
     "chmod": (90, None),
     "fchmod": (91, 52),
@@ -81,7 +92,7 @@ OTHER_PROCESSES: dict[str, Numbers] = {
     "mq_open": (240, 180),
     "mq_unlink": (241, 181),
 }
-# io_uring would open sockets, and inotify would tell the names in closed folders.
+# Among these, io_uring could open sockets, and inotify could reveal the names in closed folders.
 KERNEL_SERVICES: dict[str, Numbers] = {
     "add_key": (248, 217),
     "request_key": (249, 218),
@@ -97,7 +108,7 @@ KERNEL_SERVICES: dict[str, Numbers] = {
     "inotify_add_watch": (254, 27),
     "fanotify_init": (300, 262),
 }
-# The first argument of the next three kinds is a process or a thread.
+# In the next three tables, a call's first argument is the id of a process or a thread.
 SCHEDULING: dict[str, Numbers] = {
     "sched_setaffinity": (203, 122),
     "sched_setscheduler": (144, 119),
@@ -116,6 +127,7 @@ SIGNALS: dict[str, Numbers] = {
     "rt_sigqueueinfo": (129, 138),
     "rt_tgsigqueueinfo": (297, 240),
 }
+# Calls that each have a rule of their own in `_rules`.
 SINGLE: dict[str, Numbers] = {
     "socket": (41, 198),
     "socketpair": (53, 199),
@@ -131,10 +143,12 @@ SINGLE: dict[str, Numbers] = {
     "pidfd_send_signal": (424, 424),
 }
 
-# linux/seccomp.h and linux/filter.h. A step is (operation, skip if true, skip if false, value).
+# From linux/seccomp.h and linux/filter.h. A step is (operation, steps to skip if the comparison is
+# true, steps to skip if it is false, operand).
 Step = tuple[int, int, int, int]
-SET_SECCOMP = 22
-FILTER = 2
+SET_SECCOMP = 22  # PR_SET_SECCOMP
+FILTER = 2  # SECCOMP_MODE_FILTER
+# The operations of BPF. LOAD reads 32 bits into the register on which AND and comparisons work.
 LOAD = 0x20
 AND = 0x54
 EQUAL = 0x15
@@ -142,30 +156,35 @@ AT_LEAST = 0x35
 RETURN = 0x06
 ALLOW: Step = (RETURN, 0, 0, 0x7FFF0000)
 KILL: Step = (RETURN, 0, 0, 0x80000000)
+# The offsets in bytes of a call's number, architecture and arguments (struct seccomp_data).
 NUMBER_AT = 0
 MACHINE_AT = 4
 ARGUMENTS_AT = 16
 
+# Values of the arguments that the rules test.
 AF_UNIX = 1
 SOCK_STREAM = 1
 SOCK_SEQPACKET = 5
-SOCKET_TYPE = 0xF
+SOCKET_TYPE = 0xF  # the mask for a socket's type, without its flags
 PRIO_PROCESS = 0
 IOPRIO_WHO_PROCESS = 1
 F_SETOWN = 8
 F_SETOWN_EX = 15
-# These two type into a terminal.
+# These two ioctls can type text into a terminal.
 TIOCSTI = 0x5412
 TIOCLINUX = 0x541C
-ACCESS_MODE = 3
-# The second byte of an ioctl names its family: file systems in general (flags as of chattr), XFS,
-# versions of inodes, Btrfs, F2FS, FAT, and sockets. Graphics drivers have other ones.
+ACCESS_MODE = 3  # the mask for the access mode in the flags of `open`
+# The second byte of an ioctl's number names its family. The closed families are, in order: file
+# systems in general (the flags of chattr), XFS, versions of inodes, Btrfs, F2FS, FAT, and sockets.
+# Graphics drivers use other families.
 IOCTL_FAMILY = 0xFF00
 CLOSED_FAMILIES = (0x6600, 0x5800, 0x7600, 0x9400, 0xF500, 0x7200, 0x8900)
 
 
 def is_available() -> bool:
-    """Whether this system has filters, and the tables fit this Python."""
+    """Whether this system has seccomp filters, and the tables above fit this Python's
+    architecture.
+    """
     return (
         sys.platform == "linux"
         and platform.machine() in MACHINES
@@ -175,8 +194,9 @@ def is_available() -> bool:
 
 
 def restrict(landlock_level: int) -> None:
-    """Install the filter that completes this version of Landlock. Raises OSError."""
+    """Install the filter that blocks what this version of Landlock does not. Raises OSError."""
     machine = platform.machine()
+    # First kill the process if a call is for another architecture, and fail calls that are too new.
     steps = [
         (LOAD, 0, 0, MACHINE_AT),
         (EQUAL, 1, 0, MACHINES[machine]),
@@ -187,53 +207,65 @@ def restrict(landlock_level: int) -> None:
     ]
     for numbers, rule in _rules(landlock_level):
         if (number := numbers[[*MACHINES].index(machine)]) is not None:
+            # If the call has another number, skip this rule.
             steps += [(EQUAL, 0, len(rule), number), *rule]
     steps.append(ALLOW)
     program = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *step) for step in steps))
-    whole = struct.pack("@HP", len(steps), ctypes.addressof(program))
-    call("prctl", SET_SECCOMP, FILTER, whole, 0, 0)
+    sock_fprog = struct.pack("@HP", len(steps), ctypes.addressof(program))
+    call("prctl", SET_SECCOMP, FILTER, sock_fprog, 0, 0)
 
 
 def _rules(level: int) -> Iterator[tuple[Numbers, list[Step]]]:
-    """For each restricted call the steps that decide on it."""
-    me = os.getpid()
+    """Yield each restricted call with its rule. `level` is the version of Landlock."""
+    own_pid = os.getpid()
     refuse = _fail(errno.EPERM)
     yield from _for_each_call(MODES_AND_DATES | OTHER_PROCESSES | KERNEL_SERVICES, [refuse])
     yield from _for_each_call(EXTENDED_ATTRIBUTES, [_fail(errno.ENOTSUP)])
-    yield from _for_each_call(RESOURCES, [*_unless(0, (0, me), refuse), ALLOW])
-    # OpenMP ends the process if it cannot bind a thread to a core, which it names by its id. So
-    # such a request succeeds without effect.
+    yield from _for_each_call(RESOURCES, [*_unless(0, (0, own_pid), refuse), ALLOW])
+    # OpenMP ends the process if it cannot bind a thread to a core, and it names the thread by its
+    # id. So such a request succeeds, but has no effect.
     yield from _for_each_call(SCHEDULING, [*_unless(0, (0,), _fail(0)), ALLOW])
     for name, kind in (("setpriority", PRIO_PROCESS), ("ioprio_set", IOPRIO_WHO_PROCESS)):
-        yield SINGLE[name], [*_unless(0, (kind,), refuse), *_unless(1, (0, me), refuse), ALLOW]
+        yield SINGLE[name], [*_unless(0, (kind,), refuse), *_unless(1, (0, own_pid), refuse), ALLOW]
 
-    # CUDA does not start unless it can listen on a local socket, and looks for its MPS server. Such
-    # sockets carry nothing without `connect` and `accept`. Datagrams would need neither.
-    closed = _fail(errno.EACCES)
-    connected = (SOCK_STREAM, SOCK_SEQPACKET)
-    local = [*_unless(0, (AF_UNIX,), closed), *_unless(1, connected, closed, SOCKET_TYPE), ALLOW]
-    yield SINGLE["socket"], local
-    yield SINGLE["socketpair"], local
+    # Local sockets are allowed, because CUDA does not start unless it can listen on one, and it
+    # looks for its MPS server. Without `connect` and `accept`, they cannot reach another program.
+    # Datagram sockets need neither call, so they are refused.
+    no_access = _fail(errno.EACCES)
+    connection_types = (SOCK_STREAM, SOCK_SEQPACKET)
+    only_local_sockets = [
+        *_unless(0, (AF_UNIX,), no_access),
+        *_unless(1, connection_types, no_access, SOCKET_TYPE),
+        ALLOW,
+    ]
+    yield SINGLE["socket"], only_local_sockets
+    yield SINGLE["socketpair"], only_local_sockets
     yield SINGLE["connect"], [_fail(errno.ENOENT)]
 
-    unknown = _fail(errno.ENOTTY)
-    families = _if(1, CLOSED_FAMILIES, unknown, IOCTL_FAMILY)
-    yield SINGLE["ioctl"], [*families, *_if(1, (TIOCSTI, TIOCLINUX), unknown), ALLOW]
-    yield SINGLE["openat2"], [_fail(errno.ENOSYS)]  # its flags are in memory
-    for name, flags in (("open", 1), ("openat", 2)):
-        # Landlock does not check the mode 3, neither to read nor to write; and its early versions
-        # let O_TRUNC empty a file that is opened to read.
-        neither = _if(flags, (ACCESS_MODE,), closed, ACCESS_MODE)
-        emptying = _if(flags, (os.O_RDONLY | os.O_TRUNC,), closed, ACCESS_MODE | os.O_TRUNC)
+    unknown_ioctl = _fail(errno.ENOTTY)
+    families = _if(1, CLOSED_FAMILIES, unknown_ioctl, IOCTL_FAMILY)
+    yield SINGLE["ioctl"], [*families, *_if(1, (TIOCSTI, TIOCLINUX), unknown_ioctl), ALLOW]
+    # Its flags are in memory, where a filter cannot see them.
+    yield SINGLE["openat2"], [_fail(errno.ENOSYS)]
+    for name, flags_argument in (("open", 1), ("openat", 2)):
+        # Refuse two cases. Landlock does not check the access mode 3, which means neither reading
+        # nor writing. And its early versions let O_TRUNC empty a file that is opened for reading.
+        neither = _if(flags_argument, (ACCESS_MODE,), no_access, ACCESS_MODE)
+        emptying = _if(
+            flags_argument, (os.O_RDONLY | os.O_TRUNC,), no_access, ACCESS_MODE | os.O_TRUNC
+        )
         yield SINGLE[name], [*neither, *emptying, ALLOW]
 
     if level < TRUNCATE_SINCE:
-        yield SINGLE["truncate"], [closed]
+        yield SINGLE["truncate"], [no_access]
     if level < SCOPES_SINCE:
-        absent = _fail(errno.ESRCH)  # `multiprocessing` then waits for its worker to end by itself
-        yield from _for_each_call(SIGNALS, [*_unless(0, (me,), absent), ALLOW])
-        yield SINGLE["pidfd_send_signal"], [absent]
-        yield SINGLE["fcntl"], [*_if(1, (F_SETOWN, F_SETOWN_EX), refuse), ALLOW]  # for SIGIO
+        # "No such process". With this error, `multiprocessing` waits for its worker to end by
+        # itself.
+        no_such_process = _fail(errno.ESRCH)
+        yield from _for_each_call(SIGNALS, [*_unless(0, (own_pid,), no_such_process), ALLOW])
+        yield SINGLE["pidfd_send_signal"], [no_such_process]
+        # F_SETOWN could make the kernel send SIGIO to another process.
+        yield SINGLE["fcntl"], [*_if(1, (F_SETOWN, F_SETOWN_EX), refuse), ALLOW]
 
 
 def _for_each_call(
@@ -243,12 +275,17 @@ def _for_each_call(
 
 
 def _fail(error: int) -> Step:
-    """The call is not made, and has this error; with 0 it seems to succeed."""
+    """Return the step that skips the call and gives it this errno. With 0, the call seems to
+    succeed.
+    """
     return (RETURN, 0, 0, 0x00050000 | error)
 
 
 def _if(argument: int, values: tuple[int, ...], then: Step, mask: int = 0xFFFFFFFF) -> list[Step]:
-    """Steps that end with `then` if the masked argument is one of the `values`."""
+    """Return steps that end the filter with `then` if an argument of the call is one of `values`.
+
+    `argument` is the argument's index, from 0. Only its bits in `mask` are compared.
+    """
     tests = [step for value in values for step in ((EQUAL, 0, 1, value), then)]
     return [*_load(argument, mask), *tests]
 
@@ -256,11 +293,14 @@ def _if(argument: int, values: tuple[int, ...], then: Step, mask: int = 0xFFFFFF
 def _unless(
     argument: int, values: tuple[int, ...], then: Step, mask: int = 0xFFFFFFFF
 ) -> list[Step]:
-    """Steps that end with `then` if it is none of them."""
+    """Like `_if`, but the filter ends with `then` if the argument is none of the `values`."""
+    # A match skips the remaining comparisons and `then`.
     tests = [(EQUAL, len(values) - place, 0, value) for place, value in enumerate(values)]
     return [*_load(argument, mask), *tests, then]
 
 
 def _load(argument: int, mask: int) -> list[Step]:
-    """The lower 32 bits: the kernel reads no more of any argument that is tested here."""
+    """Return steps that load the lower 32 bits of an argument, and apply `mask`. The kernel reads
+    no more than these bits of any argument that is tested here.
+    """
     return [(LOAD, 0, 0, ARGUMENTS_AT + 8 * argument), (AND, 0, 0, mask)]

@@ -1,4 +1,10 @@
-"""Notes for the user about a run of scripts, because the user does not see the scripts' output."""
+"""Collects notes for the user after a simulated run of a training script.
+
+The *laboratory* simulates all peers of a job on one machine. Each simulated peer, an *owner*, runs
+the user's script in a process whose output the user does not see. So `learner.lab.script_run`
+reports the warnings from that output, and other likely mistakes, as notes. A script's `proposal` is
+what it has reported about itself before the run. The *guard* is a peer's check of its own updates.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +13,9 @@ from collections.abc import Iterator, Sequence
 
 from learner.lab.scripts.owners import Owner
 
-MAX_WARNINGS = 5  # of those that gossipd has printed in the scripts
-PREFIX = "gossipd: "
-ROUTINE = ("waiting: ", "this script has ended in round")
+MAX_WARNINGS = 5  # the limit for the guards' warnings, and also for the printed warnings
+PREFIX = "gossipd: "  # how the lines begin that gossipd prints in a script
+ROUTINE = ("waiting: ", "this script has ended in round")  # printed lines that are no warnings
 SAME_DATA = (
     "the script has called neither gossipd.part nor gossipd.split before it attached, so all owners"
     " may have the same data"
@@ -22,7 +28,9 @@ CUT_SHORT = "the run has the first owner's `steps`, and other owners plan more"
 
 
 def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]:
-    """List the notes after a run of this kind and length."""
+    """List the notes about a finished run. `kind` is "gossip" or the name of a baseline, and
+    `run_steps` is the number of steps that the run gives each owner.
+    """
     notes = []
     first = owners[0].proposal
     if len(owners) > 1 and not first.has_asked_for_part:
@@ -41,6 +49,7 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
 
 
 def _incomplete_means(owners: Sequence[Owner], kind: str) -> Iterator[str]:
+    """Yield a note for each metric that only some of the owners have reported."""
     counts = Counter(name for owner in owners for name in owner.last_metrics)
     for name, count in counts.items():
         if count < len(owners):
@@ -51,6 +60,7 @@ def _incomplete_means(owners: Sequence[Owner], kind: str) -> Iterator[str]:
 
 
 def _printed_warnings(owners: Sequence[Owner]) -> Iterator[str]:
+    """Yield the warnings that gossipd has printed in the owners' processes."""
     for owner in owners:
         for line in owner.process.output():
             text = line.removeprefix(PREFIX)

@@ -1,11 +1,19 @@
-"""The owners of a simulated run: each one's script in its process, and its trainer.
+"""Starts the scripts of a simulated run, and controls each one through a trainer.
+
+The *laboratory* simulates all peers of a job on one machine. A *script* is a user's own training
+program. An *owner* is one simulated peer, with its own process of the script. A script *attaches*
+when it calls `gossipd.attach`, which connects it to its trainer here. A *turn* is the steps that a
+script takes in one round. A run that *pools* averages all owners' gradients in every step, as a
+baseline. `learner.lab.script_run` calls `open_owners`.
 
 Rules kept here:
-- the first owner's script starts alone, so that it is the one to download data and to report a
-  mistake. As a network's founder, it decides the run's length and gives the first weights;
-- no script is told that the run has finished. It is ended instead, so that it saves no model of a
-  trial. Only a script whose own loop ends before the run gets to the code behind that loop;
-- a script that fails ends the run, with its last lines of output.
+- the first owner's script starts alone, so that only one process downloads data or reports a
+  mistake. Like the leader of a real network, it decides the run's length and gives the initial
+  weights;
+- no script is told that the run has finished. Its process is killed instead, so that it does not
+  save the model of a mere trial. The code after a script's training loop runs only if that loop
+  ends before the run does;
+- if a script fails, the run ends with an error that has the script's last lines of output.
 """
 
 from __future__ import annotations
@@ -47,7 +55,8 @@ from learner.script.trainer import ScriptTrainer
 from learner.training.evaluation import Evaluation, scored, scoring_of
 from learner.training.local_training import Progress
 
-EXIT_S = 5.0  # for a script that has closed its connection, to print its error
+EXIT_S = 5.0  # how long a script that has closed its connection gets to print its error and exit
+# An empty data set for the code that needs one. The scripts hold the real data.
 NO_RECORDS = Dataset(*[torch.empty(0)] * 4, classes=0)  # type: ignore[arg-type, misc]
 NO_EVALUATE = (
     "the script gives gossipd.attach no `evaluate`, so its models cannot be scored. Write"
@@ -59,22 +68,26 @@ NO_EVALUATE = (
 class Proposal:
     """What a script reports about itself before the run (`gossipd.script.laboratory`)."""
 
-    job: dict[str, Any]
-    uncorrected: str
-    has_samples: bool
-    has_gradients: bool
-    has_single_steps: bool
-    has_asked_for_part: bool
-    steps: int  # the number of steps that it plans, or 0
+    job: dict[str, Any]  # the job's table, with the script's number of rounds and steps
+    uncorrected: str  # why the script cannot correct its gradients for SCAFFOLD; '' if it can
+    has_samples: bool  # whether it has told its number of training samples
+    has_gradients: bool  # whether its model has PyTorch parameters that need gradients
+    has_single_steps: bool  # whether it can stop after any step; a Flower client cannot
+    has_asked_for_part: bool  # whether it has called `gossipd.part` or `gossipd.split`
+    steps: int  # the number of steps that it plans; 0 if that is unknown
 
     @classmethod
     def read(cls, folder: Path) -> Proposal:
-        """Read it from an owner's folder."""
+        """Read the proposal that a script has written into its owner's folder."""
         return cls(**json.loads((folder / PROPOSAL).read_bytes()))
 
 
 class Owner(ScriptTrainer):
-    """One owner's trainer. `steps` and `step_times_s` are of all its turns so far."""
+    """The trainer that controls one owner's script.
+
+    `steps` counts the steps of all its turns so far. `step_times_s` has the duration of one step,
+    for each turn.
+    """
 
     def __init__(
         self, job: Job, number: int, folder: Path, process: OwnerProcess, pool: GradientPool
@@ -103,16 +116,18 @@ class Owner(ScriptTrainer):
                 self.close()
             raise
         self.proposal = Proposal.read(folder)
-        self._script.warnings.clear()  # they are about a network's partners
+        self._script.warnings.clear()  # these warnings are about partners on a real network
         self.between_steps = self._serve_pool
 
     @property
     def has_ended(self) -> bool:
-        """Whether the script trains no further."""
+        """Whether the script has stopped training."""
         return self._script.has_ended
 
     def check_same_model(self, other: Owner) -> None:
-        """Raise LearnerError (layout) unless a network would train both owners' models together."""
+        """Raise LearnerError (layout) if a real network would refuse to train this owner's model
+        together with that of `other`.
+        """
         try:
             self.model.admit(other._script.hello)
         except LearnerError as error:
@@ -121,6 +136,7 @@ class Owner(ScriptTrainer):
             raise LearnerError("layout", f"owner {other.number}: {finding}. {hint}") from None
 
     def run(self, steps: int) -> None:
+        """Let the script take a turn. Raises LearnerError with the owner's number if that fails."""
         try:
             super().run(steps)
         except LearnerError as error:
@@ -133,6 +149,11 @@ class Owner(ScriptTrainer):
             self.guard_warnings.append(str(warning))
 
     def _serve_pool(self) -> None:
+        """Answer the script's requests for pooling, if it has sent any.
+
+        The request "pool" passes the shared memory that holds its gradients. The request
+        "gradients" asks to replace them by the mean of all owners' gradients.
+        """
         if (shared := self._server.take("pool")) is not None:
             segment = self._server.take_segment()
             memory = map_memory(segment, shared["size_bytes"])
@@ -156,7 +177,9 @@ class Owner(ScriptTrainer):
         return progress
 
     def evaluate(self, data: Dataset = NO_RECORDS, *, keeps: bool = False) -> list[Evaluation]:
-        """Return what the script's `evaluate` gives, with the metrics of its outputs."""
+        """Let the script run its `evaluate`. Returns the result, with the metrics that are computed
+        from any model outputs in it.
+        """
         evaluations = super().evaluate(data)
         if not evaluations:
             raise self._failure()
@@ -165,12 +188,14 @@ class Owner(ScriptTrainer):
         return [replace(evaluation, predictions=None)]
 
     def _failure(self) -> LearnerError:
-        """Explain why the script does not answer."""
+        """Return the error that explains why the script does not answer."""
         return _failure_of(self.process, self.number, wait_s=EXIT_S)
 
 
 def check_running(process: OwnerProcess, number: int) -> None:
-    """Raise LearnerError (script) if a script that has not attached yet has ended."""
+    """Raise LearnerError (script) if the process has ended. Call this before the script
+    attaches.
+    """
     if process.exit_code() == 0:
         hint = "It must call gossipd.attach, without alone=True (gossipd manual scripts)"
         raise LearnerError("script", f"the script has ended without training together. {hint}")
@@ -179,6 +204,9 @@ def check_running(process: OwnerProcess, number: int) -> None:
 
 
 def _failure_of(process: OwnerProcess, number: int, *, wait_s: float = 0.0) -> LearnerError:
+    """Return an error with the script's exit reason and last output. Waits `wait_s` for the
+    exit.
+    """
     code = process.exit_code(wait_s)
     finding = f"the script of owner {number} has left its run, or does not answer"
     if code:
@@ -191,19 +219,21 @@ def _failure_of(process: OwnerProcess, number: int, *, wait_s: float = 0.0) -> L
 
 @dataclass(frozen=True, slots=True)
 class Owners:
-    """All owners of a run of `job`. `executor` has threads for those that work at the same time."""
+    """All owners of one run."""
 
-    job: Job
-    trainers: list[Owner]
-    executor: ThreadPoolExecutor
-    pool: GradientPool
+    job: Job  # the job that is run
+    trainers: list[Owner]  # one for each owner, in the order of their numbers
+    executor: ThreadPoolExecutor  # has one thread for each owner that may work at the same time
+    pool: GradientPool  # averages the gradients, if the run pools them
 
     def evaluate(self, numbers: Sequence[int]) -> list[Evaluation]:
-        """Let these owners evaluate their models. Raises LearnerError (script)."""
+        """Let the owners with these numbers evaluate their models. Raises LearnerError (script)."""
         return list(self.executor.map(lambda number: self.trainers[number].evaluate()[0], numbers))
 
     def put(self, model: Tensor, numbers: Sequence[int] = ()) -> None:
-        """Give these owners, or all, a model of float32 [1, d] in place of their own."""
+        """Replace the models of the owners with these numbers by `model`, float32 [1, d], and reset
+        their optimizers. Without `numbers`, this applies to all owners.
+        """
         for number in numbers or range(len(self.trainers)):
             self.trainers[number].put(model)
             self.trainers[number].reset_optimizer()
@@ -219,9 +249,12 @@ def open_owners(
     threads: int = 1,
     at_once: int = 1,
 ) -> Iterator[Owners]:
-    """Start the script for each part of the job as it was `written`, and end them all after the
-    block. `decide` returns the job that is run. `at_once` owners work at a time, each with so many
-    `threads`; but all do if the run `pools` gradients. Raises LearnerError."""
+    """Start one process of the script for each owner, and end them all after the block.
+
+    `written` is the job as the user wrote it. `decide` gets the first owner's proposal, and returns
+    the job that is run. `at_once` owners work at the same time, but all of them do if the run
+    `pools` gradients. Each owner has `threads` threads. Raises LearnerError.
+    """
     count = written.partition.parts
     pool = GradientPool()
     with ExitStack() as stack:
@@ -231,7 +264,8 @@ def open_owners(
         stack.callback(starter.close)
         starting = stack.enter_context(ThreadPoolExecutor(at_once))
         working = stack.enter_context(ThreadPoolExecutor(count if pools else at_once))
-        stack.callback(starter.kill)  # first, because the threads wait for the scripts
+        # This callback runs first, because the executors' threads wait for the scripts.
+        stack.callback(starter.kill)
 
         first_process = starter.start(0)
         job = decide(starter.await_proposal(first_process))
@@ -251,7 +285,9 @@ def open_owners(
 
 
 class _Starter:
-    """Starts the owners of one run, from several threads, and keeps all that it has to end."""
+    """Starts the owners of one run, and remembers their processes and trainers to end them later.
+    Several threads may use it.
+    """
 
     def __init__(
         self, script: Script, written: Job, folder: Path, *, pools: bool, threads: int
@@ -270,6 +306,7 @@ class _Starter:
         self._is_killed = False
 
     def start(self, number: int) -> OwnerProcess:
+        """Create an owner's folder with its setup file, and start its script."""
         folder = self._folder / str(number)
         folder.mkdir()
         setup = self._setup | {"own_seed": seeds.integer(self._job.seed, number, "script")}
@@ -294,6 +331,7 @@ class _Starter:
             return self._processes[-1]
 
     def await_proposal(self, process: OwnerProcess) -> Proposal:
+        """Wait until the first owner's script has written its proposal, and return that."""
         folder = self._folder / "0"
         while not (folder / PROPOSAL).exists():
             check_running(process, 0)
@@ -301,17 +339,20 @@ class _Starter:
         return Proposal.read(folder)
 
     def attach(self, job: Job, number: int, process: OwnerProcess, pool: GradientPool) -> Owner:
+        """Create an owner's trainer. This waits until its script has attached."""
         trainer = Owner(job, number, self._folder / str(number), process, pool)
         self._trainers.append(trainer)
         return trainer
 
     def kill(self) -> None:
+        """Kill all scripts, and refuse to start further ones."""
         with self._lock:
             self._is_killed = True
         for process in self._processes:
             process.kill()
 
     def close(self) -> None:
+        """Close the trainers, and wait for the processes to exit."""
         for trainer in self._trainers:
             trainer.close()
         for process in self._processes:

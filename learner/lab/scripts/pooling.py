@@ -1,12 +1,15 @@
-"""Average the gradients of all owners' scripts in every step (`gossipd.script.pooled_gradients`).
+"""Averages the gradients of all simulated peers in every step, as a baseline for gossip training.
 
-That equals one model that trains on the owners' batches joined. Each owner's thread calls `average`
-when its script has gradients.
+The result equals one model that trains on all peers' batches joined. A simulated peer is called an
+*owner*. It runs a user's training script in a process of its own, and has a thread in this process
+(`learner.lab.scripts.owners`). That thread calls `average` whenever the script has gradients
+(`gossipd.script.pooled_gradients`). A *turn* is the steps that a script takes in one round.
 
 Rules kept here:
-- the mean is of the owners that are in a turn. So no owner waits for a script that has ended;
-- if some owners are about to step while others have only finished a backward pass, those go on
-  without a mean. They accumulate more batches for this step.
+- the mean is over the owners that are still in their turn. So no owner waits for a script that has
+  ended;
+- some owners may be about to take an optimizer step while others have only finished a backward
+  pass. Then the latter continue without a mean, because they accumulate more batches for this step.
 """
 
 from __future__ import annotations
@@ -21,10 +24,12 @@ from torch import Tensor
 
 @dataclass(slots=True)
 class _Offer:
-    gradients: Tensor
-    weight: float
-    is_step: bool
-    is_changed: bool = False
+    """The gradients with which one owner waits for the others."""
+
+    gradients: Tensor  # in memory that is shared with the script; overwritten with the mean
+    weight: float  # the owner's weight in the mean: its batch size
+    is_step: bool  # True before an optimizer step, False after a backward pass
+    is_changed: bool = False  # whether `gradients` now has the mean
 
 
 class GradientPool:
@@ -46,23 +51,28 @@ class GradientPool:
         """Stop waiting for this owner."""
         with self._lock:
             self._in_turn.discard(owner)
-            self._release()
+            self._release_if_all_wait()
 
     def average(self, owner: int, gradients: Tensor, *, weight: float, is_step: bool) -> bool:
-        """Wait for the others. Returns whether `gradients` were replaced by the weighted mean."""
+        """Wait for the other owners, and replace `gradients` in place by the weighted mean.
+
+        Returns False if this owner continues without a mean. For `is_step`, see `_Offer`.
+        """
         offer = _Offer(gradients, weight, is_step)
         released = threading.Event()
         with self._lock:
             self._waiting[owner] = offer, released
-            self._release()
+            self._release_if_all_wait()
         released.wait()
         return offer.is_changed
 
-    def _release(self) -> None:
+    def _release_if_all_wait(self) -> None:
+        """If all owners that are in a turn wait, wake those that can continue. Needs the lock."""
         if not self._waiting or not self._in_turn <= self._waiting.keys():
             return
         offers = {owner: self._waiting[owner][0] for owner in sorted(self._waiting)}
         released = [owner for owner, offer in offers.items() if not offer.is_step]
+        # All owners are at the same point: all before a step, or all after a backward pass.
         if len(released) in (0, len(offers)):
             self._replace_by_mean(list(offers.values()))
             released = list(offers)

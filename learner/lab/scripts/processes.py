@@ -1,7 +1,12 @@
-"""Start and end the processes of a script's simulated owners (`gossipd.script.owner_process`).
+"""Starts and ends the processes in which a user's training script runs for a simulation.
 
-On Linux they are forks of one server, which stays for this process's next run of the same script.
-macOS cannot safely fork PyTorch, and Windows cannot fork at all, so there each starts afresh.
+The laboratory simulates all peers of a job on one machine. Each simulated peer, an *owner*, runs
+the script in a process of its own. `learner.lab.scripts.owners` calls this module, and the code
+inside the processes is in `gossipd.script.owner_process`.
+
+On Linux the processes are forked from one *fork server*, which has already imported slow modules
+such as PyTorch. The server is kept for the next run of the same script. macOS cannot safely fork
+PyTorch, and Windows cannot fork at all, so there each owner starts a new Python.
 """
 
 from __future__ import annotations
@@ -23,22 +28,24 @@ from gossipd.script.owner_process import MODULE, Start
 from gossipd.system import processes
 from learner.errors import LearnerError
 
-SHOWN_LINES = 40  # enough for a traceback through PyTorch
+SHOWN_LINES = 40  # the lines of output that an error shows; enough for a traceback through PyTorch
 SHOWN_BYTES = 1 << 16
 POLL_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
 class Common:
-    """What the processes of all owners have in common: first imports, folder and environment."""
+    """What the processes of all owners have in common."""
 
-    modules: tuple[str, ...]
-    directory: str
-    environment: dict[str, str]
+    modules: tuple[str, ...]  # the modules that the fork server imports before it forks
+    directory: str  # the working directory
+    environment: dict[str, str]  # the environment variables
 
 
 class _ForkServer:
-    """The server for owners that have this in `common`. Several threads may use it."""
+    """The process from which the owners' processes are forked. Several threads may use this
+    class.
+    """
 
     def __init__(self, common: Common) -> None:
         self.common = common
@@ -59,7 +66,9 @@ class _ForkServer:
         return self._process.poll() is not None
 
     def ask(self, **request: Any) -> Any:
-        """Return the answer to a request. Raises LearnerError (script) if the server has ended."""
+        """Send a request to the server as a line of JSON, and return its answer. Raises
+        LearnerError (script) if the server has ended.
+        """
         requests = self._process.stdin
         answers = self._process.stdout
         assert requests is not None
@@ -74,7 +83,8 @@ class _ForkServer:
     def close(self) -> None:
         atexit.unregister(self.close)
         self._process.kill()
-        with contextlib.suppress(OSError), self._process:  # it closes the pipes, and waits
+        # Leaving the block closes the pipes and waits for the process.
+        with contextlib.suppress(OSError), self._process:
             pass
 
 
@@ -83,6 +93,9 @@ _server_lock = threading.Lock()
 
 
 def _server_for(common: Common) -> _ForkServer:
+    """Return the fork server. A new one is started unless the current one runs and fits
+    `common`.
+    """
     global _server
     with _server_lock:
         if _server is None or _server.has_ended or _server.common != common:
@@ -93,19 +106,22 @@ def _server_for(common: Common) -> _ForkServer:
 
 
 def common_environment(threads: int) -> dict[str, str]:
-    """Return the variables of all owners, without those for the user's own daemon."""
+    """Return the environment variables that all owners get. The variables GOSSIPD_* are left out,
+    because they are meant for the user's real daemon.
+    """
     inherited = {
         name: value for name, value in os.environ.items() if not name.startswith("GOSSIPD_")
     }
     return inherited | {
         "OMP_NUM_THREADS": str(threads),
-        "PYTHONUNBUFFERED": "1",  # or a log would have the traceback before the prints
-        "PYTORCH_NVML_BASED_CUDA_CHECK": "1",  # or torch.cuda.is_available would rule out forks
+        "PYTHONUNBUFFERED": "1",  # otherwise a log would have a traceback before earlier prints
+        # Without this, a call of torch.cuda.is_available would make later forks unusable.
+        "PYTORCH_NVML_BASED_CUDA_CHECK": "1",
     }
 
 
 class OwnerProcess:
-    """A running script, with all processes that it starts."""
+    """One owner's running script, with all processes that the script starts."""
 
     def __init__(self, start: Start, common: Common) -> None:
         """Start the script. Raises LearnerError (script)."""
@@ -123,12 +139,14 @@ class OwnerProcess:
             raise LearnerError("script", f"cannot start the script: {error}") from None
 
     def _fork(self, start: Start, common: Common) -> int:
+        """Let the fork server start the script. Returns the process id."""
         server = _server_for(common)
         pid: int = server.ask(start=asdict(start))
         self._poll = lambda: server.ask(poll=pid)
         return pid
 
     def _start_afresh(self, start: Start) -> int:
+        """Start the script in a new Python. Returns the process id."""
         with processes.open_log(self._log) as log:
             process = processes.start(
                 start.command(),
@@ -143,7 +161,9 @@ class OwnerProcess:
         return process.pid
 
     def exit_code(self, wait_s: float = 0.0) -> int | None:
-        """Return None if it still runs after `wait_s`. Raises LearnerError (script)."""
+        """Return the script's exit code, or None if it still runs after `wait_s`. Raises
+        LearnerError (script).
+        """
         deadline = time.monotonic() + wait_s
         while True:
             with self._lock:
@@ -154,18 +174,20 @@ class OwnerProcess:
             time.sleep(POLL_S)
 
     def kill(self) -> None:
-        """End all its processes at once, without waiting for that."""
+        """Kill the script and its child processes, without waiting for them to exit."""
         self._tree.kill()
-        with contextlib.suppress(LearnerError):  # without the server, it ends by itself
-            if self.exit_code() is None:  # a new fork has no process group yet
+        # If the fork server has ended, the script ends by itself.
+        with contextlib.suppress(LearnerError):
+            # A process that was just forked has no process group yet, so kill it by its id too.
+            if self.exit_code() is None:
                 processes.kill(self._pid)
 
     def output(self) -> list[str]:
-        """Return all lines that it has printed."""
+        """Return all lines that the script has printed."""
         with contextlib.suppress(OSError):
             return self._log.read_text("utf-8", errors="replace").splitlines()
         return []
 
     def last_output(self) -> str:
-        """Return the end of its output."""
+        """Return the last lines that the script has printed."""
         return "\n".join(self.output()[-SHOWN_LINES:])[-SHOWN_BYTES:]

@@ -1,4 +1,10 @@
-"""Which script a run trains, and which jobs the laboratory can run with it."""
+"""Describes the script that a simulated run trains with, and checks that the job fits it.
+
+The *laboratory* simulates all peers of a job on one machine. A *script* is a user's own training
+program, or the folder of an app for the framework Flower. Each simulated peer, an *owner*, runs it
+in a process of its own. A script's *own modules* are the user's modules beside it, as opposed to
+installed ones.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +22,8 @@ from learner.schema import Problem, setting
 
 FLOWER_PROJECT = "pyproject.toml"
 FLOWER_MODULES = ("gossipd.flower.app", "flwr.clientapp", "flwr.serverapp.strategy")
-MAX_DEPTH = 5  # of own modules that begin with an import of the next one, perhaps in a circle
+# How many own modules `_leading_imports` follows in a chain. Their imports may form a circle.
+MAX_DEPTH = 5
 WITH_DAEMONS = "run it with real daemons: gossipd local JOB.toml --train COMMAND"
 BY_CONFIG = "the script decides that; declare it with gossipd.config, and set script.config.KEY"
 
@@ -32,21 +39,22 @@ class ScriptSettings:
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """A training script or a Flower app's folder, with its command line. It runs in `directory`,
-    to which `file` is relative. `config` is as with --set.
+    """A training script or a Flower app's folder, with all that is needed to start it."""
 
-    `open_keys` are those of [algorithm] that the job leaves to gossipd. They are here because a
-    stored job has values for all keys."""
-
-    file: str
-    arguments: tuple[str, ...] = ()
+    file: str  # the path of the script or folder, relative to `directory`
+    arguments: tuple[str, ...] = ()  # the script's command line
+    # Values for the hyperparameters that the script declares with `gossipd.config`, as with --set.
     config: dict[str, Any] = field(default_factory=dict)
-    directory: str = "."
+    directory: str = "."  # the working directory
+    # The keys of [algorithm] that the user has left for gossipd to choose. They are kept here
+    # because a stored job has values for all keys.
     open_keys: tuple[str, ...] = ()
 
     @classmethod
     def from_table(cls, table: dict[str, Any]) -> Script:
-        """Invert `dataclasses.asdict`, also after JSON."""
+        """Rebuild a Script from the result of `dataclasses.asdict`, which may have passed through
+        JSON.
+        """
         script = cls(**table)
         return replace(script, arguments=tuple(script.arguments), open_keys=tuple(script.open_keys))
 
@@ -57,23 +65,29 @@ class Script:
 
     @property
     def words(self) -> tuple[str, ...]:
-        """What follows `python` in its command."""
+        """The words that follow `python` in the command that starts the script."""
         program = ("-m", "gossipd.flower") if self.path.is_dir() else ()
         return (*program, self.file, *self.arguments)
 
     def leading_imports(self) -> tuple[str, ...]:
-        """Name the installed modules that all owners can import before they start. So the script's
-        own modules are read anew, and variables that it sets before an import still count."""
+        """Name the installed modules that the script imports before it runs any other code.
+
+        These can be imported once for all owners, which saves time. Own modules are left out, so
+        that each run reads them anew. Later imports are left out, because the script may set
+        environment variables before them.
+        """
         if not self.path.is_dir():
             return tuple(_leading_imports(self.path, self.path.resolve().parent))
         try:
             client = read_folder(self.path).client_app.partition(":")[0]
-        except NoFlowerApp:  # the run reports that
+        except NoFlowerApp:  # the run reports this error later
             return ()
         return (*FLOWER_MODULES, *_leading_imports(_file_of(client, self.path), self.path))
 
     def digest(self) -> str:
-        """Hash its code, with the modules beside it that it imports. Raises LearnerError (job)."""
+        """Hash the script's code, with the own modules that it imports. Raises LearnerError
+        (job).
+        """
         digest = hashlib.blake2b(digest_size=16)
         try:
             for path in sorted(self._code_files()):
@@ -83,6 +97,9 @@ class Script:
         return digest.hexdigest()
 
     def _code_files(self) -> set[Path]:
+        """Find the script's file and the own modules that it imports, directly or not. For a Flower
+        app, find its project file and its Python files.
+        """
         if self.path.is_dir():
             packages = {module.parent for module in self.path.glob("[!.]*/*.py")}
             modules = [module for package in packages for module in package.rglob("*.py")]
@@ -99,14 +116,17 @@ class Script:
 
 
 def _statements(file: Path) -> list[ast.stmt]:
+    """Parse a file into its top-level statements. Returns none if it cannot be read or parsed."""
     try:
         return ast.parse(file.read_bytes()).body
-    except (OSError, SyntaxError, ValueError):  # the run reports that
+    except (OSError, SyntaxError, ValueError):  # the run reports this error later
         return []
 
 
 def _modules_of(statement: ast.AST) -> list[str]:
-    """Name the modules that a statement imports by their whole names."""
+    """Return the full names of the modules that a statement imports. Relative imports are
+    ignored.
+    """
     match statement:
         case ast.Import(names=aliases):
             return [alias.name for alias in aliases]
@@ -116,14 +136,18 @@ def _modules_of(statement: ast.AST) -> list[str]:
 
 
 def _imported_packages(file: Path) -> Iterator[str]:
+    """Yield the top-level package of each import anywhere in a file."""
     for statement in _statements(file):
         for node in ast.walk(statement):
             yield from (module.partition(".")[0] for module in _modules_of(node))
 
 
 def _leading_imports(file: Path, folder: Path, depth: int = 0) -> Iterator[str]:
-    """Name the installed modules that a file imports before any other code runs. Its first own
-    module in `folder` is followed, and ends the list."""
+    """Yield the installed modules that a file imports before any other code runs.
+
+    At the first import of an own module in `folder`, the search continues in that module's file,
+    and ends there.
+    """
     for statement in _statements(file):
         if isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant):
             continue  # the docstring
@@ -139,12 +163,15 @@ def _leading_imports(file: Path, folder: Path, depth: int = 0) -> Iterator[str]:
 
 
 def _file_of(module: str, folder: Path) -> Path:
+    """Return the path that a module with this dotted name has in `folder`."""
     path = folder.joinpath(*module.split("."))
     return path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
 
 
 def check_script(script: Script, job: Job, source: str) -> list[Problem]:
-    """List what the laboratory cannot simulate with a script, and what would have no effect."""
+    """List a job's problems with a script: a missing file, settings that the laboratory cannot
+    simulate with a script, and settings that would have no effect.
+    """
     problems = []
     if not (script.path.is_file() or (script.path / FLOWER_PROJECT).is_file()):
         message = f"there is no script or Flower app {script.path}"
