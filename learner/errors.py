@@ -1,5 +1,8 @@
 """The exception that the learner raises for mistakes that a user can correct.
 
+The *learner* is the process that trains. Another process, the *daemon*, sends it commands and shows
+its errors to the user.
+
 Rules kept here:
 - the message says what was wrong, where, and what to do about it; users see it unchanged;
 - `kind` is one of `KINDS`, and becomes the `kind` of a `Failed` reply to the daemon;
@@ -15,19 +18,23 @@ from typing import Literal, get_args
 
 from gossipd.messages import Message, Remedy
 
+# What the mistake is in. "layout": the names or shapes of the model's tensors do not fit. "script":
+# a user's own training program. "anew" is no mistake: it asks the daemon to start a new learner.
 Kind = Literal["data", "model", "job", "disk", "layout", "checkpoint", "script", "anew"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
-# In the errors of PyTorch's allocators and of drivers, and in those of cuBLAS and cuDNN. Only some
-# of them have a type of their own.
+# Texts by which a lack of GPU memory is recognized. The first is in the errors of PyTorch's
+# allocators and of drivers, the second in those of cuBLAS and cuDNN. The type of the exception is
+# not enough, because only some of these errors have a type of their own.
 NO_MEMORY = ("out of memory", "_STATUS_ALLOC_FAILED")
 
 
 class LearnerError(Exception):
-    """A mistake in the data, the model, the job, the disk, the layout, the checkpoint or the
-    training script."""
+    """A mistake that a user can correct. `kind` says where it is (see `Kind`)."""
 
     def __init__(self, kind: Kind, message: Message | str, told: str = "") -> None:
-        """`told` is the reason code for other peers (`learner.job.reasons`), '' for none."""
+        """`told` is a code for the reason that other peers may be told (`learner.job.reasons`), or
+        '' if there is none.
+        """
         super().__init__(message)
         self.kind: Kind = kind
         self.message = Message.of(message)

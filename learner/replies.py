@@ -1,4 +1,7 @@
-"""Turn the failure of a command into its reply, in a learner with or without PyTorch.
+"""Turns an exception in one of the daemon's commands into a reply to the daemon.
+
+The *daemon* is a peer's networking process. It sends commands to the *learner*, the process that
+trains. This module serves learners with and without PyTorch.
 
 A LearnerError becomes a `Failed` reply with its advice. Any other exception is a bug in gossipd:
 its traceback goes to the log, never into the reply.
@@ -31,11 +34,13 @@ def reply_to(
     payload: Received,
     carry_out: Callable[[messages.Message, Received], Answer],
 ) -> Answer:
-    """What `carry_out` returns, or Failed."""
+    """Carry out a command and return its reply with the payload. If that raises an exception,
+    return a `Failed` reply instead.
+    """
     try:
         with explaining_gpu_memory(LESS_MEMORY):
             return carry_out(command, payload)
-    except ChannelClosed:  # the daemon went away during a pause
+    except ChannelClosed:  # the daemon has gone, so nobody would get a reply
         raise
     except LearnerError as error:
         if error.__cause__ is not None:

@@ -1,4 +1,10 @@
-"""The algorithms by name. `base` defines their interface; docs/algorithms.md compares them."""
+"""Maps the names of the training algorithms to their classes, and builds a job's algorithm.
+
+A job names a built-in algorithm, or a class that a user has written. An algorithm's *traits* are
+the properties that checks of the job rely on, such as whether it uses push-sum
+(`learner.job.algorithms`). `base` defines the algorithms' interface, and docs/algorithms.md
+compares them.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +53,9 @@ def build(trainer: LocalTraining, settings: job.Job) -> Algorithm:
     cannot be loaded, or has other traits than the job states."""
     name = settings.algorithm.name
     if settings.trains_script and name == QUASI_GLOBAL:
-        name = "dpsgd"  # the script replaces its optimizer's momentum itself
+        # A user's training script replaces its optimizer's momentum itself, so only the plain
+        # averaging is left to do here.
+        name = "dpsgd"
     if name in ALGORITHMS:
         return ALGORITHMS[name](trainer, settings)
     _check(load(name, kind="job"), settings)
@@ -70,6 +78,8 @@ def _check(loaded: object, settings: job.Job) -> None:
             f" {loaded!r:.80}",
         )  # fmt: skip
     declared = getattr(loaded, "traits", settings.traits)
+    # Some built-in algorithms have gained traits after their release. A user's class inherits
+    # these, but an older job does not state them. Such a difference is accepted.
     optional = {
         trait: False
         for built_in, gained in GAINED.items()

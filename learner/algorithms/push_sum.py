@@ -1,9 +1,13 @@
-"""Push-sum, and gossip learning: a scalar per peer is mixed along with its model.
+"""Two algorithms in which each peer sends one number with its model: push-sum and gossip learning.
 
-In push-sum a peer's estimate is the ratio of its mixed model to its mixed mass. On a directed graph
-W can be column-stochastic, which preserves the sums, without being row-stochastic; plain averaging
-is then biased, and the ratio is not. With other initial masses the same ratio weights peers by
-their number of samples.
+To *mix* is to replace each peer's message by a weighted sum of its own and its neighbours'
+messages. The weights form the mixing matrix. In push-sum the extra number is the peer's *mass*, and
+the peer's real model is its mixed model divided by its mixed mass.
+
+This is needed on a directed graph. There the columns of the mixing matrix can sum to 1, which
+preserves the sum over all peers, while its rows do not. Plain averaging is then biased, but the
+ratio is not. If the initial masses are the peers' numbers of samples, the ratio also weights the
+peers by these numbers.
 """
 
 from __future__ import annotations
@@ -27,13 +31,18 @@ class StochasticGradientPush(Algorithm):
     scalars = ("mass",)
 
     def local(self, round: int) -> Tensor:
+        """Take the local steps. Returns each peer's message: its model times its mass, then the
+        mass.
+        """
         before = self.x.clone()
         mass = self._mass()
         self._take_steps()
+        # This is x − ηg(z) of the formula, because `before` is z = x / w.
         pushed = mass * before + self._peer_weights() * (self.x - before)
         return torch.cat([pushed, mass], dim=1)
 
     def mix(self, mixed: Tensor) -> None:
+        """Set each model to the ratio of the mixed values and the mixed mass."""
         pushed, mass = self.split(mixed)
         self.memory = {"mass": mass}
         self.trainer.put(pushed / mass)
@@ -43,6 +52,9 @@ class StochasticGradientPush(Algorithm):
         return pushed / mass
 
     def _mass(self) -> Tensor:
+        """Return each peer's mass, float32 [n, 1]. Before the first mixing it is the peer's
+        weight.
+        """
         return self.memory.get("mass", self._peer_weights())
 
     def _peer_weights(self) -> Tensor:
@@ -66,13 +78,19 @@ class AgeMerging(Algorithm):
     reweighs = True
 
     def local(self, round: int) -> Tensor:
-        steps = self.trainer.steps_left  # by the clock, too, all peers age alike
+        """Take the local steps. Returns each peer's message: its model, then its age."""
+        # The planned steps, not those taken. So all peers age alike, also in rounds of fixed
+        # duration.
+        steps = self.trainer.steps_left
         self._take_steps()
         age = self.memory.get("age", self.x.new_zeros(len(self.x), 1)) + steps
         self.memory = {"age": age}
         return torch.cat([self.x, age], dim=1)
 
     def weigh(self, weights: Tensor, scalars: Tensor) -> Tensor:
+        """Replace the mixing weights by weights in proportion to the neighbours' ages (`scalars`).
+        If all these ages are 0, the weights stay as they are.
+        """
         ages = (weights > 0) * scalars[:, 0]
         self.memory = {"age": ages.amax(dim=1, keepdim=True).to(self.x.device)}
         total = ages.sum(dim=1, keepdim=True)

@@ -1,10 +1,13 @@
-"""What the columns of all owners' tables mean: `[data.columns]` of a job.
+"""The section `[data.columns]` of a job, which says what each column of a table means.
+
+Each *owner*, the person who runs a peer, has a table of their own. This section describes the
+columns that all these tables have, for example:
 
     "age" = {kind = "number", unit = "years", typical = 60, spread = 10}
     "outcome" = {kind = "category", values = ["home", "transfer"], predict = true}
 
-`gossipd init --data FILE --predict COLUMN` drafts it. How a column becomes inputs of the model
-stands in `gossipd.inputs.columns`. No torch.
+`gossipd init --data FILE --predict COLUMN` drafts this section. `gossipd.inputs.columns` turns a
+column into inputs of the model. This module does not import torch.
 """
 
 from __future__ import annotations

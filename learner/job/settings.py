@@ -1,8 +1,12 @@
-"""The job: what a network trains and how. Frozen dataclasses, free of torch; `reading` reads them.
+"""The *job*: the settings that say what a network of peers trains, and how.
 
-All peers of a network have the same job. Joining peers receive it as canonical JSON and check it as
-strictly as a file. Settings of a single peer (the path of its data, its part of a shared data set)
-are not in the job but in that peer's configuration. Some sections are in `sections`.
+A user writes a job as a TOML file. Each section of that file is a frozen dataclass, either here or
+in `learner.job.sections`. `learner.job.reading` parses and checks the file. This module does not
+import torch.
+
+All peers of a network have the same job. A joining peer receives it as canonical JSON, and checks
+it as strictly as a file. The settings of a single peer, such as the path of its data or its part of
+a shared data set, are not in the job but in that peer's configuration.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""A copy of a model on disk, for peers that fetch it by fragments.
+"""A copy of this peer's model on disk, from which joining peers fetch the model piece by piece.
 
-A joining peer needs all fragments of the same round, while this peer trains on. A copy in memory
-would double the size of the process. The file has no name, so it disappears with the process.
+A joining peer needs all pieces from the same round, but this peer keeps training meanwhile. So
+`learner.session.joining` makes a copy. A copy in memory would double the size of the process. The
+file has no name, so it disappears when the process ends.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from torch import Tensor
 from learner.errors import LearnerError
 from learner.model.fragments import Ranges
 
-CHUNK_VALUES = 1 << 22
+CHUNK_VALUES = 1 << 22  # the number of values that are written at a time
 # A peer that has requested nothing for this long does not need the copy any more.
 UNUSED_S = 60.0
 
@@ -25,7 +26,9 @@ class DiskCopy:
     """The copy of a model after `round` completed rounds."""
 
     def __init__(self, folder: Path, x: Tensor, round: int) -> None:
-        """`x`: float32 [1, d]. Raises LearnerError (disk)."""
+        """Write the model `x`, float32 [1, d], to a temporary file in `folder`. Raises LearnerError
+        (disk).
+        """
         self.round = round
         try:
             folder.mkdir(parents=True, exist_ok=True)
@@ -39,11 +42,11 @@ class DiskCopy:
 
     @property
     def is_used(self) -> bool:
-        """Whether it was read in the last UNUSED_S."""
+        """Whether the copy was written or read in the last UNUSED_S seconds."""
         return time.monotonic() < self._used_at + UNUSED_S
 
     def take(self, ranges: Ranges) -> Tensor:
-        """The ranges one after the other, float32 [1, …]."""
+        """Read these index ranges of the model, and return them joined, as float32 [1, …]."""
         self._used_at = time.monotonic()
         values = torch.empty(sum(part.stop - part.start for part in ranges))
         pieces = torch.split(values, [part.stop - part.start for part in ranges])

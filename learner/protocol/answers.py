@@ -1,7 +1,8 @@
 """A model's predictions for a batch of records, which the learner passes to `gossipctl predict`.
 
-In a file, each portion is a line of JSON. Its numbers are float64 in base64, which is many times
-faster than digits.
+The *learner* is the process that runs the model, and a *record* is one example, such as a table's
+row. In a file, each batch is one line of JSON. Its numbers are float64 in base64, which is many
+times faster to write and read than decimal digits.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ class Answered:
 
     @classmethod
     def of_rows(cls, rows: Sequence[Mapping[str, Any]]) -> Answered:
-        """The inverse of `rows`. There must be at least one row."""
+        """Build the columns from one dict for each record. This is the inverse of `rows`. There
+        must be at least one row.
+        """
         record, answer, right = (
             [row[key] for row in rows] for key in ("record", "answer", "right")
         )
@@ -53,8 +56,11 @@ class Answered:
 
     @classmethod
     def of_line(cls, line: bytes) -> Answered:
-        """Parse the result of `line`. It is checked, because a model's code may have written it.
-        Raises ValueError."""
+        """Parse a line that the method `line` has written. Raises ValueError.
+
+        The types are checked, because the process that wrote the line may have run a job's own
+        code.
+        """
         try:
             texts, numbers = json.loads(line)
             values = {

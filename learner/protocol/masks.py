@@ -1,7 +1,9 @@
-"""Derives the random masks of secure aggregation, for model updates and a study's totals. No numpy.
+"""Derives the random masks of secure aggregation, with which members hide the values that they sum.
 
-Each pair of members derives a stream of random bytes from X25519. One adds it to its terms and the
-other subtracts it, so the masks cancel in the sum of all members.
+Each pair of members agrees on a secret by X25519, and derives a stream of random bytes from it:
+their *mask*. One of the two adds the mask to its values, and the other subtracts it. So all masks
+cancel in the sum over all members. This serves for model updates (`learner.sums`) and for
+statistics over all members (`gossipd_study.totals`). The module does not import numpy.
 """
 
 from __future__ import annotations
@@ -13,24 +15,30 @@ from cryptography.hazmat.primitives.ciphers import Cipher, CipherContext, algori
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-BLOCK_BYTES = 16  # of AES: `update_into` may ask for a buffer that is one block longer
+# The block size of AES. `update_into` may need a buffer that is one block longer than its input.
+BLOCK_BYTES = 16
 
 
 def mask_streams(
     secret: X25519PrivateKey, keys: Sequence[bytes], own: int, name: bytes
 ) -> list[tuple[bool, CipherContext]]:
     """Return a pair for each other member: whether this member adds their common mask, and the
-    stream that generates it.
+    stream that generates the mask.
 
-    A secret must never mask different terms under one `name`. Raises ValueError for an invalid key,
-    including a point of small order, whose shared secret is public (RFC 7748, 6.1).
+    `secret` is this member's private key, `keys` has all members' public keys, and `own` is this
+    member's index in `keys`. `name` identifies the sum. A secret must never mask different values
+    under the same `name`.
+
+    Raises ValueError for an invalid key, including a point of small order, whose shared secret is
+    public (RFC 7748, 6.1).
     """
     streams: list[tuple[bool, CipherContext]] = []
     for number, public in enumerate(keys):
         if number == own:
             continue
         shared = secret.exchange(X25519PublicKey.from_public_bytes(public))
-        # Two encodings of one point give one secret, so the pair's places are part of the key.
+        # Two members could present different encodings of the same public key, which give the same
+        # secret. So the pair's indices also go into the derived key.
         info = b"gossipd masked sum" + name + bytes(sorted((own, number)))
         key = HKDF(SHA256(), length=32, salt=None, info=info).derive(shared)
         # Each key makes one stream only, so its counter may begin at zero.

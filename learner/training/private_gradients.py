@@ -1,8 +1,12 @@
-"""Differentially private gradients, as in DP-SGD (`privacy.mechanism = "records"`).
+"""Computes differentially private gradients, as in DP-SGD (`privacy.mechanism = "records"`).
+
+A *record* is one training example. A `Computation` computes gradients for the models of n peers at
+once, where each model is a vector of d values.
 
 Rules kept here:
-- a step clips the gradient of each record and adds noise before anything else sees it: momentum,
-  mixing, compression and robust rules only process what is already private;
+- each step clips every record's gradient and adds noise, before any other code sees the gradient.
+  So momentum, averaging, compression and defences against Byzantine peers only process what is
+  already private;
 - nothing that a layer computes from several records, such as the statistics of BatchNorm, may get
   into the model.
 """
@@ -27,7 +31,9 @@ from learner.training.gradients import Computation
 
 
 class PrivateGradients:
-    """A Computation whose gradients are clipped for each record, and have noise."""
+    """Wraps a `Computation`: clips each record's gradient, and adds noise to their sum. The other
+    methods are passed through.
+    """
 
     def __init__(
         self,
@@ -37,16 +43,17 @@ class PrivateGradients:
         job: Job,
         frozen: Tensor | None = None,
     ) -> None:
-        """`frozen`: bool [d] as in Trainer."""
+        """`frozen` marks the model's values that are not trained, bool [d], as in `Trainer`."""
         self._compute = compute
         self._random = random
         self._job = job
         self.trained = layout.trained - layout.fixed  # the number of values that get noise
+        # The indices of the values that get noise.
         self._where: slice | Tensor = slice(0, self.trained)
         if frozen is not None and not layout.fixed:
             self._where = (~frozen[: layout.trained]).nonzero().flatten()
             self.trained = len(self._where)
-        self._noise: Tensor | None = None  # float64 [n, 1]
+        self._noise: Tensor | None = None  # each peer's noise multiplier σ, float64 [n, 1]
 
     def use_noise(self, noise: Sequence[float], x: Tensor) -> None:
         """Use this standard deviation for each peer, relative to the clipping norm. Call it before
@@ -74,6 +81,7 @@ class PrivateGradients:
             )  # fmt: skip
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
+        """Return the private gradients of the models x on their batches, and their losses."""
         assert self._noise is not None, "no noise was chosen"
         clip = self._job.privacy.clip
         sums, losses = self._compute.clipped_sums(x, batches, clip)
@@ -105,7 +113,7 @@ class PrivateGradients:
 
 
 def check_layers(model: nn.Module) -> None:
-    """Raises LearnerError (model) for a layer that computes with several records at once."""
+    """Raise LearnerError (model) for a layer that computes with several records at once."""
     still = still_layers(model)
     for name, layer in model.named_modules():
         if isinstance(layer, OVER_BATCH) and layer not in still:

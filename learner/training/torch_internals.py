@@ -1,7 +1,7 @@
 """All uses of torch's undocumented internals, so that no other module depends on them.
 
-As of torch 2.6 to 2.13; tests/learner/training/test_torch_internals.py fails where another version
-differs.
+They work with torch 2.6 to 2.13. If another version differs,
+tests/learner/training/test_torch_internals.py fails.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from torch import Tensor, nn
 
 Kind = TypeVar("Kind", bound=torch.optim.Optimizer)
 
+# The methods of an optimizer, besides `step`, that torch wraps (see `plain`).
 WRAPPED = ("zero_grad", "add_param_group", "state_dict", "load_state_dict")
 # The CPU's generator is a Mersenne Twister. Its state has 8 bytes for each word, after a header.
 WORDS_OF_STATE = 624
@@ -21,14 +22,17 @@ HEADER_BYTES = 24
 
 
 def has_hooks(layer: nn.Module) -> bool:
-    """Whether calling the layer does more than its `forward`. Hooks can be registered and removed
-    by the public interface, but not looked for."""
+    """Whether the layer has forward hooks, so that a call does more than its `forward`. The public
+    interface can register and remove hooks, but cannot list them.
+    """
     return bool(layer._forward_pre_hooks or layer._forward_hooks)  # noqa: SLF001
 
 
 def random_state(uniform: Tensor) -> Tensor:
-    """A state of the CPU's generator from WORDS_OF_STATE numbers in [0, 1). `manual_seed` uses only
-    32 bits, so an attacker could try all seeds."""
+    """Build a state for torch's CPU generator from WORDS_OF_STATE random numbers in [0, 1).
+
+    `manual_seed` is not enough, because it uses only 32 bits: an attacker could try all seeds.
+    """
     words = (uniform * 2**32).long()
     state = torch.Generator().manual_seed(int(words[0])).get_state()
     state[HEADER_BYTES : HEADER_BYTES + 8 * WORDS_OF_STATE] = words.view(torch.uint8)
