@@ -1,8 +1,12 @@
-"""The texts that tell an owner what a study's *totals* reveal to the other sites.
+"""The texts that tell a data owner what a study's *totals* reveal to the other sites.
 
-A total is an exact sum over all sites, from which a study's statistics are computed. The study
-package computes totals. These texts are in the core, because they are part of what an owner
-approves (docs/totals.md). No numpy.
+A *study* is a job among named data owners, its *sites*. A total is an exact sum over all sites,
+from which the study's statistics and evaluation (its *answer*) are computed. With three or more
+sites, random *masks* hide each site's part of a total. *Table 1* describes the patients, by outcome
+or by treatment *arm*. The *threshold* is the fewest records on which a shared number may rest.
+
+The study package computes the totals. These texts are in the core, because an owner reads them
+before approving a job (docs/totals.md). No numpy.
 """
 
 from __future__ import annotations
@@ -10,8 +14,8 @@ from __future__ import annotations
 from learner.job.analysis import Analysis, why_too_many_terms
 from learner.job.settings import Job
 
-# A site does not name a treatment arm with fewer patients. Such a rare value could be a free-text
-# remark about them.
+# A site does not reveal the name of a treatment arm with fewer patients than this. Such a rare
+# value could be a free-text remark about those patients.
 MIN_IN_NAMED_ARM = 3
 
 MASKED = "Your part of each total is masked. All other sites together could work it out."
@@ -163,8 +167,9 @@ def revealed_by_evaluation(job: Job) -> list[str]:
 
 
 def why_none_left_out(job: Job, sites: int) -> str:
-    """Return why the job forbids a sum that leaves out one of its `sites`,
-    or '' if it allows that."""
+    """Return why the job forbids training without one of its sites, or '' if it allows that.
+    `sites` is the number of sites.
+    """
     least = max(3, job.training.min_peers)
     if job.privacy.secure_aggregation and sites <= least:
         return f"secure aggregation allows no sum of fewer than {least} sites"
@@ -177,7 +182,9 @@ def asked_threshold(job: Job) -> int:
 
 
 def revealed_by_threshold(job: Job, own: int) -> str:
-    """Say what the job's threshold reveals to an owner whose `own` is higher."""
+    """Say what the job's threshold would reveal, for an owner whose own threshold `own` is
+    higher.
+    """
     asked = asked_threshold(job)
     group = "a single patient" if asked == 1 else f"as few as {asked} patients"
     text = (

@@ -1,8 +1,12 @@
-"""Frames on the private channel between the daemon and its learner.
+"""Reads and writes frames on the private socket between the daemon and its learner process.
 
-A frame is a prefix with three lengths, and then these: the payload's small parts as raw bytes, the
-message, and the notes on shared memory (`loans`), both in msgpack. Large parts are in shared
-memory, whose descriptors come with the prefix, so that no byte of a model passes through the
+A *frame* carries one message and its binary payload. It has four sections:
+- a prefix with the lengths of the next three sections;
+- the small parts of the payload, as raw bytes;
+- the message (the *header*), in msgpack;
+- the *notes*, in msgpack, which say where in shared memory the large parts are (`loans`).
+
+The descriptors of the shared memory come with the prefix. So no byte of a model passes through the
 daemon's event loop. This module has the framing and the learner's blocking I/O; the daemon reads
 and writes the same frames with Trio.
 """
@@ -135,7 +139,7 @@ class Channel:
     def next_is(self, kind: type[Message]) -> bool:
         """Peek at the next frame, and return whether it is of this kind and has no payload."""
         name = msgpack.packb(kind.__name__)
-        at = PREFIX.size + 1  # after a short array's length
+        at = PREFIX.size + 1  # the kind follows the first byte of the msgpack array
         try:
             return bool(self._socket.recv(at + len(name), socket.MSG_PEEK)[at:] == name)
         except ConnectionError:
