@@ -1,20 +1,28 @@
-"""Exchanges models in an async job, in which no peer waits for another one. `interface` describes
-the steps of a round, and `AsyncExchange` implements them.
+"""Implements `AsyncExchange`: how peers average their models in an *async* job, in which no peer
+waits for another peer. `interface` describes the methods that a round calls.
 
-Theory of operation. After its local work, a peer adds the steps over those edges on which both ends
-have the other's message (`edges`), and makes the result available as its next message. So a slow
-peer has few exchanges, and delays no other. If all peers are equally fast, this is W @ X with a
-delay of one round.
+Theory of operation. Two neighbours swap their current models (their *messages*) in the background,
+while both go on training. Such a swap is an *exchange* over an *edge* (`edges`). After each round
+of local training, a peer applies its completed exchanges. For each, it adds a *step*: weight ×
+(neighbour's message − own message). The result becomes its next message. So a slow peer has few
+exchanges, and delays no other peer. If all peers are equally fast, this equals gossip with a mixing
+matrix, W @ X, delayed by one round.
+
+A peer is *idle* if it takes no training steps. Idle peers get other weights (`idle_async`). The
+*merge* is the averaging after the last round.
 
 Rules kept here:
 - as many exchanges are open at a time as fit into a round, but at least two. With one at a time,
   equally fast peers would stay in the same pairs;
 - the weight of an edge is 1 / (1 + the larger number of exchanges that one of its ends has open at
-  a time), so the steps of a round never overshoot the average. If records are weighted, it is the
-  neighbour's share of those at this peer and at so many of its largest partners;
-- before its last round is complete, a peer waits for the exchanges that are open, and begins none.
-  It goes on giving its last message, which slower peers mix in each of their rounds;
-- neighbours that speak an earlier protocol version mix this peer's newest message, and give theirs.
+  a time), so the steps of a round never overshoot the average. If peers are weighted by their
+  numbers of training records, the weight is the neighbour's fraction of the records in a small
+  group: this peer, the neighbour, and enough of the largest other partners to fill the open
+  exchanges;
+- before its last round is complete, a peer waits for the exchanges that are open, and begins no new
+  exchange. It goes on giving its last message, which slower peers mix in each of their rounds;
+- neighbours that speak an earlier protocol version mix this peer's newest message, and give their
+  own newest message.
 """
 
 from __future__ import annotations
@@ -85,10 +93,12 @@ class AsyncExchange:
         )
         self._older_pairs = OlderPairs(local, nursery, run=run, configured=configured)
         self._lags = AsyncLags(local, setup.job)
-        self._row: Row = {}  # of the newest message's round
-        self._partners: tuple[str, ...] = ()  # whose messages this peer mixes
-        self._finished: tuple[str, ...] = ()  # of these, those that only give their last message
-        self._receivers: Collection[str] = ()  # that mix this peer's
+        # This peer's row of the mixing matrix, in the round of its newest message.
+        self._row: Row = {}
+        self._partners: tuple[str, ...] = ()  # the neighbours whose messages this peer mixes
+        # The partners that have done their rounds, and only give their last message.
+        self._finished: tuple[str, ...] = ()
+        self._receivers: Collection[str] = ()  # the neighbours that mix this peer's message
         self._round_s = 0.0
         self._is_ending = False
         self.epoch = 0  # a digest of the participating peers
@@ -108,24 +118,26 @@ class AsyncExchange:
     # Messages and requests from neighbours.
 
     def on_note(self, peer: str, note: Note) -> None:
-        """A neighbour's message about an exchange. No round waits for an announcement."""
+        """Handle a neighbour's note about an exchange. Announcements of rounds are ignored, because
+        no round waits for them.
+        """
         if isinstance(note, Have):
             self._edges.on_have(peer, note)
         elif isinstance(note, Paired) and self._job.traits.pairs:
             self._older_pairs.on_paired(peer, note.round)
 
     def on_linked(self, peer: str) -> None:
-        """A new link: an open exchange goes on over it."""
+        """Continue an open exchange over a new link."""
         self._edges.on_linked(peer)
 
     def on_lost(self, peer: str) -> None:
-        """A neighbour has left, or is no longer one."""
+        """End the exchange with a peer that has left, or is no longer a neighbour."""
         self._edges.forget(peer)
 
     on_restarted = on_lost
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """The blob that a neighbour requests. Raises FetchFailed."""
+        """Return the message or model that a neighbour requests. Raises FetchFailed."""
         if want.stream in (ASK, ANSWER):
             return self._edges.provide(peer, want.stream)
         if want.stream == MODEL_TO_AVERAGE:
@@ -149,13 +161,15 @@ class AsyncExchange:
         return previous not in (0, self.epoch)
 
     def on_model_replaced(self) -> None:
-        """This peer's model was replaced by another one."""
+        """Discard the earlier messages and open exchanges, because this peer's model was
+        replaced.
+        """
         self._outbox.on_model_replaced()
         self._edges.on_model_replaced()
         self._lags.on_model_replaced()
 
     def on_rounds_skipped(self, rounds: int) -> None:
-        """The earlier messages have outdated numbers."""
+        """Discard the earlier messages, because their round numbers are outdated."""
         self.on_model_replaced()
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
@@ -176,7 +190,7 @@ class AsyncExchange:
     # Internals.
 
     async def _gather(self, trained: Trained) -> Gathered:
-        """The messages that have arrived since the last round."""
+        """Collect the exchanges that have completed since the last round, with their weights."""
         number = trained.round
         self._row, self._receivers = row_and_receivers(self._local.overlay.graph, number)
         linked = self._row.keys() & self._local.overlay.links.keys()
@@ -195,12 +209,12 @@ class AsyncExchange:
             await self._lags.keep_pace(trained)
             self._round_s += trio.current_time() - began
         self._is_ending = number >= self._job.training.rounds
-        done = await self._edges.finish() if self._is_ending else self._edges.take_completed()
+        completed = await self._edges.finish() if self._is_ending else self._edges.take_completed()
         received = {
             edge.peer: Received(edge.offer.version, edge.peer_message, edge.offer.layout)
-            for edge in done
+            for edge in completed
         }
-        weights = {exchanged.peer: exchanged.weight for exchanged in done}
+        weights = {exchanged.peer: exchanged.weight for exchanged in completed}
         return Gathered(
             received,
             weights,
@@ -208,23 +222,25 @@ class AsyncExchange:
             self._partners,
             waited_s=trio.current_time() - began,
             exchange_s=max(self._edges.duration_s(), *map(view.work_s, training), 0.0),
-            earlier=tuple(exchanged.own_message for exchanged in done),
-            ages={exchanged.peer: number - 1 - exchanged.sent for exchanged in done},
+            earlier=tuple(exchanged.own_message for exchanged in completed),
+            ages={exchanged.peer: number - 1 - exchanged.sent for exchanged in completed},
             steps=self._older_pairs.take(),
         )
 
     def _weighed(self, gathered: Gathered) -> Gathered:
         """Change the weights where this peer or a sender is idle."""
         if self._lags.own and (newest := self._outbox.newest("")) is not None:
-            # Not the weights of the edges, for which an active peer may have named the share 0.
+            # Compute the weights anew. The weights of the edges cannot be used, because an active
+            # peer may have proposed the weight 0 for this idle peer.
             weights = {peer: self._weight(peer) for peer in gathered.received}
             if followed := self._lags.follow(replace(gathered, weights=weights), newest.data):
                 return followed
         return self._lags.weigh(gathered, self._round_s)
 
     def _offer(self, number: int, outgoing: Outgoing) -> None:
-        """After mixing: make this peer's message available, and open exchanges with those that are
-        free."""
+        """Publish this peer's new message after the mixing, and open exchanges with the neighbours
+        that are free.
+        """
         self._outbox.put(number, outgoing)
         self._older_pairs.offer(self._outbox.newest(""))
         for peer in self._local.overlay.links:
@@ -235,6 +251,7 @@ class AsyncExchange:
             self._local.send(peer, announced)
         if self._is_ending:
             return
+        # These partners only give their message, and do not mix this peer's message in return.
         one_way = {
             peer: 0.0 if peer in self._lags.ignored else self._weight(peer)
             for peer in self._partners
@@ -246,8 +263,9 @@ class AsyncExchange:
         self._edges.begin(mutual, one_way=one_way)
 
     def _accepts(self, peer: str) -> bool:
-        """Whether to exchange with a neighbour that asks: one of the mixing graph that trains this
-        run."""
+        """Whether to accept a neighbour's request for an exchange. The neighbour must be in the
+        mixing graph, and train the same run.
+        """
         local = self._local
         graph = self._local.overlay.graph
         if self._is_ending or peer not in graph.topology.links(graph.me):
@@ -257,8 +275,8 @@ class AsyncExchange:
     def _at_once(self) -> int:
         """Return how many exchanges may be open at a time: as many as fit into one round."""
         alone_s = self._edges.shortest_s()
-        fitting = self._round_s / alone_s if alone_s else MAX_OPEN
-        return int(min(MAX_OPEN, max(MIN_OPEN, fitting)))
+        exchanges_per_round = self._round_s / alone_s if alone_s else MAX_OPEN
+        return int(min(MAX_OPEN, max(MIN_OPEN, exchanges_per_round)))
 
     def _share(self, peer: str) -> float:
         """Return the largest weight that this peer gives to the difference from a neighbour's
@@ -274,8 +292,11 @@ class AsyncExchange:
         partners = {*self._partners}.difference(self._lags.ignored)
         if weighs_records(self._job):
             others = sorted(partners - {peer}, key=sizes.of, reverse=True)
-            together = [peer, *(others[: self._at_once() - 1] if graph_weight is None else others)]
-            _, weights = sizes.weights(together, self._row, {peer: 0.0})
+            weighted_group = [
+                peer,
+                *(others[: self._at_once() - 1] if graph_weight is None else others),
+            ]
+            _, weights = sizes.weights(weighted_group, self._row, {peer: 0.0})
             return min(1.0, weights[peer])
         return (
             1 / (1 + min(len(partners), self._at_once())) if graph_weight is None else graph_weight

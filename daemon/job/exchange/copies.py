@@ -4,19 +4,25 @@ Each learner keeps a *copy* of each neighbour's model, and adds the received cha
 (`learner.exchange.copies`). This module serves this peer's copy and its changes, and tracks which
 of the neighbours' copies the learner holds.
 
-Theory of operation. A round's message is the changes since the last round. A neighbour that holds
-this peer's copy of an earlier round fetches all changes since then. Others fetch the whole copy: on
-a new link, after a restart of either side, or if the missing changes are larger than the copy. The
-daemon takes it from the learner when a neighbour requests it. With `sparse`, copies begin with the
-initial model, which all peers have: a new neighbour fetches the changes of all rounds, unless they
-are larger than the copy or the model was replaced.
+Theory of operation. A round's message is the changes since the last round. A neighbour that holds a
+copy of this peer's model from an earlier round fetches all changes since then. Other neighbours
+fetch the whole copy: on a new link, after a restart of either side, or if the missing changes are
+larger than the copy. The daemon gets the whole copy from the learner when a neighbour requests it.
+With `sparse`, copies begin with the initial model, which all peers have: a new neighbour fetches
+the changes of all rounds, unless they are larger than the copy or the model was replaced.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- a peer's *message* is the model or update that it sends in a round.
 
 Rules kept here:
-- changes only fit the copy that they continue. Each series of changes has a random name, which
-  requests and offers contain. It ends if the learner restarts, if the model is replaced, and if a
-  round is repeated;
-- the learner has only the copy of its newest round. For a neighbour that has fetched nothing of
-  this series, it is taken before the round goes on;
+- changes only fit the copy that they continue. So consecutive changes form a *series* with a random
+  name, which requests and offers contain. A series ends if the learner restarts, if the model is
+  replaced, and if a round is repeated;
+- the learner has only the copy of its newest round. If a neighbour has fetched nothing of this
+  series yet, the daemon gets that copy from the learner before the round goes on;
 - the receiver knows the size of what it requests, and refuses everything else before it allocates
   memory.
 """
@@ -37,12 +43,13 @@ from learner.protocol.messages import Configured
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer, Want
 
-# The stream's name is followed by the series and the round of the copy that the neighbour holds.
+# A request for changes names the stream "changes SERIES ROUND", where SERIES and ROUND identify the
+# copy that the requesting neighbour holds.
 CHANGES = "changes"
 
 
 class Copies:
-    """Serves this peer's copy, and tracks the copies of its neighbours."""
+    """Serves the copy of this peer's model, and tracks the copies of its neighbours' models."""
 
     def __init__(self, configured: Configured, take_model: TakeModel) -> None:
         self._layout = configured.layout
@@ -50,16 +57,21 @@ class Copies:
         self._take_model = take_model
         self._changes_bytes = configured.message_bytes
         self._copy_bytes = 4 * configured.values + configured.message_bytes
-        self._held: dict[str, tuple[str, int]] = {}  # series and round of each neighbour's copy
-        self._lock = trio.Lock()  # one copy serves all neighbours that wait for it
+        # By neighbour: the series and the round of the copy that the learner holds.
+        self._held: dict[str, tuple[str, int]] = {}
+        # One copy from the learner serves all neighbours that wait for it.
+        self._lock = trio.Lock()
         self._start = configured.start
         self.on_model_replaced()
-        self._is_from_start = bool(self._start)  # whether the first changes belong to that copy
+        # Whether the current series starts from the initial model, which all peers have.
+        self._is_from_start = bool(self._start)
 
     # This peer's copy.
 
     def on_model_replaced(self) -> None:
-        """The earlier copy and its changes do not belong to the model: begin a new series."""
+        """Begin a new series, because the earlier copy and its changes no longer belong to the
+        model.
+        """
         self._series = secrets.token_hex(8)
         self._newest = 0
         self._changes: dict[int, Buffer] = {}  # by round, without gaps
@@ -68,8 +80,9 @@ class Copies:
         self._holders: set[str] = set()  # neighbours that have fetched from this series
 
     def put(self, round: int, message: Buffer) -> None:
-        """Make a round's changes available, or the whole copy that the learner sends first if there
-        is no other beginning."""
+        """Make a round's message available. It holds the round's changes, or the whole copy if the
+        learner has no earlier copy that changes could continue.
+        """
         is_whole = len(message) == self._copy_bytes
         has_earlier = self._newest > 0 or self._is_from_start
         if has_earlier and round == self._newest + 1 and not is_whole:
@@ -78,13 +91,16 @@ class Copies:
             self.on_model_replaced()
         self._newest = round
         self._copy = self._blob(message, round) if is_whole else None
+        # Keep only as many changes as are together smaller than the whole copy.
         while len(self._changes) * self._changes_bytes >= self._copy_bytes:
             del self._changes[min(self._changes)]
 
     async def prepare(self, receivers: Collection[str]) -> None:
-        """Take the whole copy if one of this round's `receivers` may request it."""
+        """Get the whole copy from the learner, if one of this round's `receivers` may
+        request it.
+        """
         if not self._holders.issuperset(receivers):
-            with suppress(FetchFailed):  # a request fails then, too
+            with suppress(FetchFailed):  # a neighbour's request will then fail too
                 await self.take()
 
     async def find(self, peer: str, want: Want) -> Blob:
@@ -103,11 +119,15 @@ class Copies:
         return blob
 
     def on_restarted(self, peer: str) -> None:
-        """A neighbour's learner has lost this peer's copy."""
+        """Note that a neighbour's learner has restarted, and so has lost its copy of this peer's
+        model.
+        """
         self._holders.discard(peer)
 
     async def take(self) -> Blob:
-        """The whole copy after the newest round. Raises FetchFailed."""
+        """Return the whole copy after the newest round, and get it from the learner if necessary.
+        Raises FetchFailed.
+        """
         async with self._lock:
             if self._copy is None:
                 series = self._series
@@ -118,12 +138,13 @@ class Copies:
             return self._copy
 
     def taken(self) -> Blob | None:
-        """The whole copy after the newest round, if it was taken."""
+        """Return the whole copy after the newest round, or None if `take` has not fetched it."""
         return self._copy
 
     def _round_held(self, stream: str) -> int | None:
-        """The round of this peer's copy that a neighbour holds, 0 for the initial model, None if it
-        has none of this series."""
+        """Read from a request which round's copy the neighbour holds: 0 for the initial model, and
+        None if it holds no copy of this series.
+        """
         _, series, round = [*stream.split(" "), "", ""][:3]
         if self._is_from_start and series == self._start:
             return 0
@@ -167,25 +188,30 @@ class Copies:
         check_fit(offer, f"{self._layout} {series}", self._copy_bytes)
 
     def on_exchanged(self, exchanged: Exchanged, round: int, neighbours: int) -> float:
-        """The learner gets a neighbour's whole copy from an exchange over several rounds. Returns
-        how long the connection then needs in a round: first for the changes up to `round`, later
-        for those of one round, while as many `neighbours` share it."""
+        """Record that the learner gets a neighbour's whole copy from a background exchange.
+
+        Returns an estimate of the seconds that this connection will need in a round. That is the
+        larger of two transfers: the changes that are missing up to `round`, and one round's changes
+        from all `neighbours`, which share the bandwidth.
+        """
         self._held[exchanged.peer] = _series(exchanged.offer), exchanged.offer.version
         messages = max(neighbours, round - exchanged.offer.version)
         return exchanged.duration_s * messages * self._changes_bytes / self._copy_bytes
 
     def on_mixed(self, received: Mapping[str, Received], links: Collection[str]) -> None:
-        """The learner has added these messages to the neighbours' copies."""
+        """Record that the learner has added these messages to its copies of the
+        neighbours' models.
+        """
         for peer, message in received.items():
             if peer in links:  # a peer that has left meanwhile would never be forgotten
                 self._held[peer] = _series(message), message.version
 
     def forget(self, peer: str) -> None:
-        """A neighbour has left or is no longer one, or its message was refused."""
+        """Forget a neighbour's copy, because the neighbour is gone or its message was refused."""
         self._held.pop(peer, None)
         self._holders.discard(peer)
 
 
 def _series(offered: Offer | Received) -> str:
-    """The name of the series of changes, which follows the layout's digest."""
+    """Return the name of the series of changes. It follows the digest in the field `layout`."""
     return offered.layout.partition(" ")[2]

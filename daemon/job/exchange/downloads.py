@@ -1,7 +1,11 @@
-"""Download the newest models of several neighbours (the donors), for example to join a run.
+"""Downloads the newest models of several neighbours at the same time, for example when this peer
+joins a training that has already begun. A neighbour that gives its model is called a *donor*.
 
 A download waits for a model while its bytes arrive, unless most other transfers are much faster. A
 donor that sends nothing is skipped.
+
+A model's *layout* is a digest of its tensors' names and shapes. A model with another layout is
+refused.
 """
 
 from __future__ import annotations
@@ -27,22 +31,29 @@ log = logging.getLogger("gossipd.train")
 SILENT_DONOR_S = 60.0
 # How often slow transfers are checked.
 CHECK_S = 1.0
-# With b possible Byzantine donors, the last b models may take this much longer than the others; if
-# too few models have arrived, as long again as the others took, if that is more.
+# If b donors may be Byzantine, the last b models get only this much extra time after the others
+# have arrived. If too few models have arrived for a robust average, the extra time is at least as
+# long as the others took.
 STRAGGLER_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class Donation:
-    """One neighbour's model: float32 [dimension] as bytes, after `round` completed rounds."""
+    """One neighbour's model.
+
+    | `round`: the number of rounds that the neighbour has completed.
+    - `samples`: the number of its training records.
+    - `model`: the weights as bytes, float32 [dimension].
+    """
 
     round: int
     samples: int
     model: Buffer
 
     def weight(self, earlier: int) -> float:
-        """Return this model's weight in the average, if earlier runs trained it for `earlier`
-        rounds."""
+        """Return this model's weight in the average of the donors' models. `earlier` is the number
+        of rounds in which earlier runs trained it.
+        """
         return float(max(1, self.samples) * (1 + self.round + earlier))
 
 
@@ -63,9 +74,15 @@ class ModelDownloads:
         fragment: int = 0,
         on_progress: Callable[[int], None] = lambda received_bytes: None,
     ) -> None:
-        """Models of more than `rounds` completed rounds are refused. Up to `max_byzantine` donors
-        may be Byzantine, and may delay on purpose. `fragment`: the part of the models, 0 for
-        all. `on_progress` gets the bytes that have arrived from the quickest donor."""
+        """Prepare the downloads.
+
+        | `layout`, `size_bytes`: what an offered model must have.
+        - `rounds`: the job's number of rounds. A model that claims more rounds is refused.
+        - `max_byzantine`: how many donors may be Byzantine, and delay on purpose.
+        - `refuse`: counts a refused model against its sender.
+        - `fragment`: which part of the models to download; 0 for the whole models.
+        - `on_progress`: gets the number of bytes that have arrived from the quickest donor.
+        """
         self._on_progress = on_progress
         self._overlay = overlay
         self._run = run
@@ -78,10 +95,10 @@ class ModelDownloads:
         self._began = trio.current_time()
         self._transfers = {peer: Transfer(self._began) for peer in donors}
         self._donations: dict[str, Donation] = {}
-        self._scope = trio.CancelScope()  # ends when enough models have arrived
+        self._scope = trio.CancelScope()  # cancelled when enough models have arrived
 
     async def run(self) -> dict[str, Donation]:
-        """The models that arrived, by peer."""
+        """Download the models, and return the models that arrived, by peer id."""
         with self._scope:
             async with trio.open_nursery() as nursery:
                 for peer in list(self._transfers):
@@ -123,7 +140,9 @@ class ModelDownloads:
             raise Unfit(WRONG_ROUND, f"a model of round {offer.version} of {self._rounds}")
 
     def _update_deadline(self) -> None:
-        """Stop when no model is missing, and soon if only as many as may be Byzantine are."""
+        """Stop when all models have arrived. Set a short deadline when all missing donors could be
+        Byzantine.
+        """
         missing = len(self._transfers) - len(self._donations)
         if not missing:
             self._scope.cancel()
@@ -133,7 +152,7 @@ class ModelDownloads:
             self._scope.deadline = min(self._scope.deadline, now + max(STRAGGLER_S, needed_s))
 
     async def _skip_slow_donors(self) -> None:
-        """Stop when all missing models take much longer than most others."""
+        """Stop the downloads once every missing model takes much longer than most other models."""
         while True:
             await trio.sleep(CHECK_S)
             now = trio.current_time()

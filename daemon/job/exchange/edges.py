@@ -1,26 +1,33 @@
-"""Runs exchanges in the background, so that no round waits for them. Async jobs use them for all
-neighbours, and sync jobs for connections that are too slow for a round.
+"""Swaps models with neighbours in the background, so that no round of training waits for the
+transfers. Async jobs use this for all neighbours. Sync jobs use it for connections that are too
+slow for a round.
 
-Theory of operation. The unit is an edge. After a round, a peer asks its free neighbours for their
-newest messages x_j. It keeps its own newest message x_i, and the neighbour fetches that. Both
-continue to train. When each side has told the other that the message arrived (`Have`), each adds
-its share of the difference, w (x_j − x_i) and w (x_i − x_j), to what it has learnt meanwhile. The
-two steps cancel, so the sum of the models does not change.
+A peer's *message* is its model after a round. One swap of messages between two neighbours is an
+*exchange*, and the pair of neighbours is an *edge*.
+
+Theory of operation. After a round, a peer asks its *free* neighbours (with which it has no exchange
+in progress) for their newest messages x_j. It keeps its own newest message x_i, and the neighbour
+fetches that. Both continue to train. When each side has told the other that the message arrived
+(`Have`), each adds a *step*, which is the weighted difference, w (x_j − x_i) and w (x_i − x_j), to
+what it has learnt meanwhile. The two steps cancel, so the sum of the models does not change.
 
 Rules kept here:
 - an edge is free again when this peer has a message that contains the last step over it. Otherwise
   the same difference would be added twice;
 - `at_once` exchanges are open at a time, so that they do not share a slow connection. Then the
-  neighbours take turns: one is refused until this peer has asked all those with which it has
-  exchanged less recently;
-- w is the smaller of the shares that both sides name, so it is the same at both. If records are
-  weighted, w times a side's records is the same at both (`learner.job.sizes`);
+  neighbours take turns: a neighbour is refused until this peer has asked all neighbours with which
+  it has exchanged less recently;
+- each side proposes a weight (its `share`), and w is the smaller of the two, so it is the same at
+  both sides. If peers are weighted by their numbers of training records, w times a side's records
+  is the same at both sides (`learner.job.sizes`);
 - a round adds steps whose weights sum to 1 at most, or it would overshoot the average. When the
-  number of neighbours has changed, more may be complete: they are added in the next round;
-- after a lost link, the exchange goes on over the next one. If a neighbour ends before the last
+  number of neighbours has changed, more exchanges may be complete: the rest is added in the next
+  round;
+- after a lost link, the exchange goes on over the next link. If a neighbour ends before the last
   `Have` has arrived, only one side adds its step. This is rare and harmless;
-- some neighbours only give their message: those that mix it along a one-way edge, and in async jobs
-  those that speak an earlier protocol version. Then this peer alone adds its step.
+- some neighbours only give their message, and take nothing: neighbours on a one-way edge of the
+  graph, and in async jobs neighbours that speak an earlier protocol version. Then this peer alone
+  adds its step.
 """
 
 from __future__ import annotations
@@ -45,22 +52,29 @@ from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
 
-# The names of the streams: the message of an exchange that this peer opens, and of one that the
-# neighbour has opened. A request for ANSWER never opens or ends an exchange; otherwise two peers
-# could answer each other with new requests for ever.
+# The stream names under which a message is requested: ASK opens an exchange, and ANSWER requests
+# the message of the neighbour that has opened it. A request for ANSWER never opens or ends an
+# exchange; otherwise two peers could answer each other with new requests for ever.
 ASK = "slow"
 ANSWER = "slow answer"
 # How often an open exchange is checked if nothing else happens.
 CHECK_S = 1.0
-MAX_WEIGHT = 1 + 1e-9  # of the steps that are added together
+MAX_WEIGHT = 1 + 1e-9  # the limit for the sum of the weights of the steps that one round adds
 NO_PEERS: Mapping[str, float] = MappingProxyType({})
 
 
 @dataclass(slots=True)
 class Edge:
-    """An exchange that is not complete. `own_message` is this peer's message, `peer_message` the
-    neighbour's, `share` the largest weight that this peer gives to their difference. Only an
-    attacker (for tests) sends another message than `own_message`."""
+    """An exchange that is not complete.
+
+    | `own_message`: this peer's message when the exchange was opened.
+    - `sent`: what the neighbour gets. It differs from `own_message` only at a peer that forges its
+      messages, for tests of robustness.
+    - `share`: the largest weight that this peer gives to the difference of the messages.
+    - `transfer`: the progress of the download of the neighbour's message.
+    - `offer`, `peer_message`: the description and the bytes of that message; None until it has
+      arrived.
+    """
 
     peer: str
     own_message: Blob
@@ -70,16 +84,22 @@ class Edge:
     offer: Offer | None = None
     peer_message: Buffer | None = None
     is_requested: bool = False  # whether the neighbour has requested `own_message`
-    data_link: DataLink | None = None  # that carried this request
-    weight: float | None = None  # known when the neighbour has received `own_message`
+    data_link: DataLink | None = None  # the connection that carried that request
+    # The agreed weight; None until the neighbour has received `own_message`.
+    weight: float | None = None
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
 
 @dataclass(frozen=True, slots=True)
 class Exchanged:
-    """A completed exchange. Both messages are float32 [values] as bytes, and `weight` is that of
-    their difference. `offer` describes the neighbour's message, and `sent` is the round of
-    `own_message`."""
+    """A completed exchange.
+
+    | `own_message`, `peer_message`: both messages as bytes, float32 [values].
+    - `weight`: the agreed weight of their difference.
+    - `duration_s`: how long the download of the neighbour's message took.
+    - `offer`: the description of the neighbour's message.
+    - `sent`: the round of `own_message`.
+    """
 
     peer: str
     own_message: Payload
@@ -107,15 +127,17 @@ class Edges:
         at_once: Callable[[], int] = lambda: 1,
         check: Callable[[Offer], None] | None = None,
     ) -> None:
-        """The callbacks take a neighbour's id:
-
-        `newest` returns this peer's last message for it; for '' it returns the true message, also
-        at an attacker. `accepts` says whether to exchange with it when it asks. `share` returns the
-        largest weight that this peer gives to their difference. `ratio` returns how many times as
-        much as this peer it counts.
+        """Four callbacks take a neighbour's id:
+        - `newest` returns this peer's last message for that neighbour. For '', it returns the true
+          message, even at a peer that forges its messages.
+        - `accepts` returns whether to exchange with the neighbour when it asks.
+        - `share` returns the largest weight that this peer gives to the difference of their
+          messages.
+        - `ratio` returns the neighbour's weight by records, divided by this peer's.
 
         `at_once` returns how many exchanges may be open. `check` replaces the comparison of an
-        offer with the layout and size in `configured`."""
+        offer with the layout and size in `configured`.
+        """
         self._local = local
         self._nursery = nursery
         self._run = run
@@ -129,12 +151,16 @@ class Edges:
         self._at_once = at_once
         self._open: dict[str, Edge] = {}
         self._completed: dict[str, Exchanged] = {}
-        self._added: set[str] = set()  # whose step is in no message of this peer yet
+        # The neighbours whose step has been added, but is in no message of this peer yet.
+        self._added: set[str] = set()
         self._last_exchange: dict[str, int] = {}  # by peer; a higher number is more recent
         self._queue: list[str] = []  # neighbours in the order in which they are asked
-        self._durations_s: dict[str, float] = {}  # of the last exchange with each neighbour
-        self._alone_s: dict[str, float] = {}  # what it would have taken by itself
-        self._transfers: dict[str, Transfer] = {}  # of the last exchange with each neighbour
+        # The duration of the last exchange with each neighbour.
+        self._durations_s: dict[str, float] = {}
+        # An estimate of that duration if no other exchange had been open.
+        self._alone_s: dict[str, float] = {}
+        # The download in the last exchange with each neighbour.
+        self._transfers: dict[str, Transfer] = {}
 
     @property
     def is_busy(self) -> bool:
@@ -152,8 +178,11 @@ class Edges:
     # Between two rounds.
 
     def take_completed(self) -> tuple[Exchanged, ...]:
-        """The oldest completed exchanges, each returned once. Their steps must be in the message
-        after which `begin` is called."""
+        """Remove and return the oldest completed exchanges, up to a total weight of 1.
+
+        The caller must add their steps to the model, and publish the resulting message, before it
+        calls `begin`.
+        """
         taken = []
         weight = 0.0
         for peer, exchanged in list(self._completed.items()):
@@ -165,8 +194,11 @@ class Edges:
         return tuple(taken)
 
     def begin(self, peers: Collection[str], *, one_way: Mapping[str, float] = NO_PEERS) -> None:
-        """After a message was made available: open exchanges with these neighbours, as far as they
-        are free. Those of `one_way` only give their message, which gets this weight."""
+        """Open exchanges with the free neighbours among `peers`. Call this after a new message was
+        published.
+
+        The neighbours in `one_way` only give their message. The mapping has the weight of each.
+        """
         self._added.clear()
         for edge in list(self._open.values()):
             if edge.peer_message and self._has_stalled(edge):
@@ -180,26 +212,33 @@ class Edges:
             self._nursery.start_soon(self._ask_in_order, asked, one_way)
 
     def on_linked(self, peer: str) -> None:
-        """A new link. Both sides request the other's message again, and get what is missing."""
+        """Continue an exchange over a new link. Both sides request the other's message again, and
+        get what is missing.
+        """
         if (edge := self._open.get(peer)) is not None:
             edge.is_requested = False
             if edge.offer is not None:
                 self._confirm(edge, edge.offer)
 
     def forget(self, peer: str) -> None:
-        """A neighbour has left or is no longer one, or its learner has restarted."""
+        """End the exchange with a neighbour that is gone, or whose training process has
+        restarted.
+        """
         if peer in self._open:
             self._end(self._open[peer])
 
     def on_model_replaced(self) -> None:
-        """This peer's earlier messages no longer belong to its model."""
+        """Discard all exchanges, because this peer's earlier messages no longer belong to its
+        model.
+        """
         self._completed.clear()
         for edge in list(self._open.values()):
             self._give_up(edge)
 
     def duration_s(self) -> float:
-        """The longest duration of the open exchanges, or else of the last ones; 0 if there were
-        none."""
+        """Return the longest duration of the open exchanges. Without open exchanges, use the last
+        exchange with each neighbour; 0 if there was none.
+        """
         now = trio.current_time()
         for edge in self._open.values():
             duration_s = max(self._durations_s.get(edge.peer, 0.0), edge.transfer.duration_s(now))
@@ -234,19 +273,20 @@ class Edges:
     # Messages and requests from neighbours.
 
     def provide(self, peer: str, stream: str) -> Blob:
-        """This peer's message, for a neighbour that opens an exchange (ASK) or answers this peer's
-        request (ANSWER). Raises FetchFailed."""
+        """Return this peer's message to a neighbour that opens an exchange (ASK), or that answers
+        this peer's request (ANSWER). Raises FetchFailed.
+        """
         edge = self._open.get(peer)
         asks = stream == ASK
         link = self._local.overlay.links.get(peer)
         data_link = None if link is None else link.data
-        # A second request: the neighbour has given up the last exchange, unless it asks over a new
-        # data link for the rest of the message.
+        # A second request means that the neighbour has given up the last exchange. The exception is
+        # a request over a new connection, which asks for the rest of the message.
         if asks and edge is not None and edge.is_requested and edge.data_link is data_link:
             self._end(edge)
             edge = None
-        first = self._queue[: max(1, self._at_once() - len(self._open))]
-        is_next = peer in first or peer not in self._queue
+        next_in_queue = self._queue[: max(1, self._at_once() - len(self._open))]
+        is_next = peer in next_in_queue or peer not in self._queue
         if asks and not self.is_busy and self._is_free(peer) and is_next and self._accepts(peer):
             edge = self._open_with(peer)
             if edge is not None:
@@ -258,7 +298,9 @@ class Edges:
         return edge.sent
 
     def on_have(self, peer: str, note: Have) -> None:
-        """A neighbour has received this peer's message, or has given up the exchange."""
+        """Handle a neighbour's note that it has received this peer's message, or has given up the
+        exchange.
+        """
         edge = self._open.get(peer)
         if edge is None:
             return
@@ -278,7 +320,7 @@ class Edges:
             if self._is_free(peer) and (edge := self._open_with(peer)):
                 edge.weight = one_way.get(peer)
                 await self._fetch(edge, ASK if edge.weight is None else STREAM)
-        self._queue = []  # all of them were busy
+        self._queue = []  # all queued neighbours were busy
 
     def _open_with(self, peer: str) -> Edge | None:
         own_message = self._newest("")

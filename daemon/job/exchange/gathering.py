@@ -1,10 +1,12 @@
-"""Wait for the partners' messages of a lockstep round, and find the connections that are too slow.
+"""Waits for the partners' messages in a round of a sync job, and detects connections that are too
+slow for a round. `daemon.job.exchange.rounds` calls it once in each round.
 
 In a lockstep (sync) job, neighbours train the same round at the same time. A round's *partners* are
-the neighbours whose messages it mixes.
+the neighbours whose *messages* (models or updates) this peer averages (*mixes*) with its own. A
+partner first *announces* that its message is ready. The `Inbox` then downloads the message.
 
 Rules kept here:
-- a round waits for its partners as long as `waiting` allows;
+- a round waits for its partners as long as the limits in `daemon.job.state.waiting` allow;
 - if this peer continues without a partner's message, it tells the partner, which then does not mix
   this peer's message either;
 - a round does not wait for a partner on a slow connection.
@@ -31,12 +33,13 @@ from daemon.job.state.waiting import (
     straggler_deadline,
 )
 
-# If Byzantine partners are possible, a partner that was late in this many successive rounds is not
-# waited for until it is in time again. In any job, its connection is slow if a transfer then
-# stalls: on a saturated connection, requests wait behind other data, and no transfer begins.
+# If partners may be Byzantine, a partner that was late in this many successive rounds is not waited
+# for until it is in time again. In every job, the connection to such a partner counts as slow if
+# its transfer then stalls: on a saturated connection, requests wait behind other data, and no
+# transfer begins.
 LATE_ROUNDS = 3
-# A round waits for a partner without a link for at most this part of the time that it has taken.
-# Otherwise a member could delay all rounds by breaking its links.
+# A round waits for a partner whose link is down for at most this fraction of the round's time so
+# far. Otherwise a member could delay all rounds by breaking its links.
 LOST_SHARE = 0.25
 # How often the missing messages are checked if nothing else happens.
 CHECK_S = 1.0
@@ -57,8 +60,10 @@ class Gathering:
         is_of_another_epoch: Callable[[str, int], bool],
         send_note: Callable[[str, Passed], None],
     ) -> None:
-        """`max_byzantine`: how many partners may be Byzantine. `is_of_another_epoch(peer, round)`:
-        whether a message is to be ignored. `send_note(peer, note)` sends a note."""
+        """`max_byzantine` is how many partners may be Byzantine. `is_of_another_epoch(peer, round)`
+        returns whether that partner's message must be ignored, because it does not fit this peer's
+        round. `send_note(peer, note)` sends a small message to a neighbour.
+        """
         self._local = local
         self._inbox = inbox
         self._slow = slow
@@ -66,23 +71,32 @@ class Gathering:
         self._max_byzantine = max_byzantine
         self._is_of_another_epoch = is_of_another_epoch
         self._send_note = send_note
-        self._late_rounds = Counter[str]()  # successive ones without a partner's message
-        self.max_duration_s = math.inf  # of a transfer that is not too slow for a round
-        self.waits_for_all: WaitsForAll | None = None  # the rule of rounds with a plan
+        # By partner: in how many successive rounds its message was missing.
+        self._late_rounds = Counter[str]()
+        # The longest duration of a transfer that is not too slow for a round.
+        self.max_duration_s = math.inf
+        # Set in jobs with a plan for slow connections (`planned`), whose rounds wait for every
+        # transfer above a minimum rate.
+        self.waits_for_all: WaitsForAll | None = None
 
     def is_slow(self, peer: str) -> bool:
-        """Whether this peer or the other one finds their connection too slow for a round."""
+        """Whether this peer or the neighbour finds their connection too slow for a round."""
         return peer in self._slow or self._local.view.is_slow(peer)
 
     def forget(self, peer: str) -> None:
-        """A neighbour has left. It may return over a faster connection."""
+        """Forget that a neighbour was late or slow. It has left, and may return over a faster
+        connection.
+        """
         self._late_rounds.pop(peer, None)
         self._slow.forget(peer)
 
     def may_announce(self, peer: str, number: int, began: float) -> bool:
-        """Whether a partner still trains a round, and is not silent, in a wait since `began`."""
+        """Whether a partner is still training round `number`, and has been heard from recently.
+        `began` is when this peer began to wait.
+        """
         view = self._local.view
-        # A partner is silent while it waits for the run to begin, and may hear of that later.
+        # A partner sends nothing while it waits for the training to begin, and it may learn of the
+        # beginning later than this peer. So its silence counts only from `began`.
         state = view.state(peer)
         awaits_start = number == 1 and state is not None and state.life is State.WAITING
         heard_at = began if awaits_start else view.heard_at(peer)
@@ -92,8 +106,9 @@ class Gathering:
     async def gather(
         self, number: int, partners: tuple[str, ...], local_s: float
     ) -> dict[str, Received]:
-        """The messages of round `number` that arrive in time, by partner. The other partners are
-        told. `local_s` is the duration of the local training before."""
+        """Return the messages of round `number` that arrive in time, by partner. Partners whose
+        messages are missing are told so. `local_s` is the duration of this round's local training.
+        """
         try:
             await self._wait(number, partners, local_s)
         finally:
@@ -107,8 +122,9 @@ class Gathering:
         return received
 
     async def _wait(self, number: int, partners: tuple[str, ...], local_s: float) -> None:
-        """Wait until all messages of round `number` are here, or none of the missing ones is worth
-        waiting for."""
+        """Wait until all messages of round `number` are here, or no missing message is worth
+        waiting for.
+        """
         began = trio.current_time()
         others_arrived_at = math.inf
         while True:
@@ -120,10 +136,10 @@ class Gathering:
                 break
             if self._max_byzantine and len(missing) <= self._max_byzantine:
                 others_arrived_at = min(others_arrived_at, now)
-            until = straggler_deadline(began, others_arrived_at, local_s)
+            deadline = straggler_deadline(began, others_arrived_at, local_s)
             lost_s = {peer: self._local.view.lost_for_s(peer) for peer in missing}
             max_lost_s = LOST_SHARE * (now - began + local_s)
-            if now >= until:
+            if now >= deadline:
                 break
             may_any_arrive = any(
                 self._may_arrive(peer, number, durations_s, began, now)
@@ -132,12 +148,12 @@ class Gathering:
             )
             if not may_any_arrive:
                 break
-            training = [
+            still_training = [
                 peer for peer in missing if self._local.view.may_announce(peer, self._run, number)
             ]
-            self._local.progress.waits.wait_for(training, now)
+            self._local.progress.waits.wait_for(still_training, now)
             soon_s = max(MIN_CHECK_S, max_lost_s) if any(lost_s.values()) else CHECK_S
-            with trio.move_on_at(min(until, now + min(CHECK_S, soon_s))):
+            with trio.move_on_at(min(deadline, now + min(CHECK_S, soon_s))):
                 await self._local.changed()
         self._late_rounds = Counter({peer: self._late_rounds[peer] + 1 for peer in missing})
         for peer in missing:
@@ -147,7 +163,9 @@ class Gathering:
     def _may_arrive(
         self, peer: str, number: int, durations_s: Mapping[str, float], began: float, now: float
     ) -> bool:
-        """Whether to wait for a partner's announcement or message, in a wait since `began`."""
+        """Whether a partner's announcement or message is still worth waiting for. `began` is when
+        the wait began.
+        """
         view = self._local.view
         if self._max_byzantine and self._late_rounds[peer] >= LATE_ROUNDS:
             return False
@@ -180,24 +198,25 @@ class Gathering:
         if self.is_slow(peer) or self._local.view.has_passed(peer, number):
             return
         transfer = self._inbox.transfer(peer)
-        slow = False
+        is_too_slow = False
         is_wanted = not self._is_of_another_epoch(peer, number)
         if transfer is not None and is_wanted and self._local.view.offers(peer, number):
             is_often_late = self._late_rounds[peer] >= LATE_ROUNDS
             if trio.current_time() < transfer.stalls_at():
-                slow = self._is_too_slow(transfer, durations_s.get(peer, 0.0))
+                is_too_slow = self._is_too_slow(transfer, durations_s.get(peer, 0.0))
             elif is_often_late and not self._inbox.failed(peer, number):
-                slow = True
+                is_too_slow = True
                 self._inbox.forget(peer)  # the next try gets as much time as a first transfer
-        if slow:
+        if is_too_slow:
             self._slow.add(peer, number)
             self._inbox.cancel(peer, number + 1)
         self._inbox.give_up(peer, number)
-        self._send_note(peer, Passed(self._run, number, slow))
+        self._send_note(peer, Passed(self._run, number, is_too_slow))
 
     def _durations_s(self, partners: Sequence[str]) -> dict[str, float]:
-        """The duration of each partner's last transfer, estimated while it runs. Transfers that
-        ended without any data are left out."""
+        """Return the duration of each partner's last transfer; an estimate if it is still running.
+        Transfers that ended without any data are left out.
+        """
         now = trio.current_time()
         transfers = {peer: self._inbox.transfer(peer) for peer in partners}
         return {

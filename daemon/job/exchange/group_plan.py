@@ -1,16 +1,27 @@
-"""What a group does in an exchange, from its members' `Conditions`. Without I/O.
+"""Decides how a group of peers exchanges its models on slow connections: how strongly to compress
+them, and how long to train between two exchanges. `planned` calls these functions, which do no I/O.
 
-No member leads: each decides by the same rule from the same notes. Members that have heard
+Before each exchange, every member sends the others a *note* with its measured speeds
+(`Conditions`). The *plan* is the compression and timing that follow from these notes. A *turn* is
+the local training between two exchanges. Its *span* is the number of rounds that it covers, and its
+*overlap* the number of steps that are taken while messages travel. The *joint model* is a model of
+which all members hold an identical copy. A member's *line* is its internet connection.
+
+No member coordinates: each decides by the same rule from the same notes. Members that have heard
 different notes choose different forms or spans. They then lose an exchange, but no training.
 
-A message has one of four *forms*:
-- GOSSIP: it is whole, and mixed by the job's graph, as without a plan;
-- WHOLE: it is whole, and goes to all members. Their mean is a new joint model;
-- the digest of a base: it has compressed changes of that, and goes to all members;
-- OF_COPY and a name: it has compressed changes of the sender's copy, and is mixed by the graph.
+A *message* (what a member sends in an exchange) has one of four *forms*:
+- GOSSIP: the uncompressed model, averaged with the neighbours in the job's graph, as without a
+  plan;
+- WHOLE: the uncompressed model, sent to all members. The mean of these messages is a new joint
+  model;
+- the digest of a joint model (the *base*): compressed changes relative to that model, sent to all
+  members;
+- OF_COPY and a name: compressed changes relative to the *copy* of the sender's model that its
+  neighbours keep, averaged with the neighbours in the graph.
 
-The last is for networks without a joint model. There each member plans for itself, from its
-neighbours' notes, and GOSSIP messages are mixed with those of changes.
+The last form is for networks without a joint model. There each member plans for itself, from its
+neighbours' notes, and GOSSIP messages can be averaged together with messages that hold changes.
 """
 
 from __future__ import annotations
@@ -33,10 +44,16 @@ OF_COPY = "copy "
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The `form` of this exchange's messages, the `bits` a weight of this peer's, and the next
-    turn. `slowest` is the member whose line takes longest, if that is clearly one. They are a
-    clique if each has named all others as its partners. Without a joint model, this peer
-    `wants_copies` if it would send changes, and `keeps_copies` if it or a neighbour would."""
+    """The result of planning one exchange.
+
+    | `form`: the form of this exchange's messages.
+    - `bits`: the bits per weight in this peer's message; 0 if it is not compressed.
+    - `next_turn`: the turn that follows this exchange.
+    - `slowest`: the member whose line is clearly the slowest, or ''.
+    - `is_clique`: whether each member has named all other members as its partners.
+    - `wants_copies`: without a joint model, whether this peer would send compressed changes.
+    - `keeps_copies`: without a joint model, whether this peer or a neighbour would send them.
+    """
 
     form: str = GOSSIP
     bits: float = 0.0
@@ -53,7 +70,7 @@ class Decision:
 
 
 def group_digest(members: Collection[str]) -> int:
-    """Name a set of members."""
+    """Return a checksum that identifies a set of members."""
     return zlib.crc32(" ".join(sorted(members)).encode())
 
 
@@ -66,57 +83,69 @@ def decide(
     rounds_left: int,
     last: Decision,
 ) -> Decision:
-    """Decide for the members that have sent their `conditions`, this peer among them.
-    `rounds_left` follow this exchange, and `last` is the decision before."""
+    """Plan an exchange among all members that have sent their `conditions`, including this peer
+    (`me`).
+
+    `rounds_left` is the number of rounds after this exchange. `last` is the previous decision.
+    """
     notes = conditions.values()
     bits, turn, slowest = _plan(job, workload, conditions, me=me, rounds_left=rounds_left)
-    own = conditions[me]
-    if bits and own.base and all(note.base == own.base for note in notes):
-        return Decision(own.base, bits if rounds_left else last_bits(bits), turn, slowest)
-    # Members that do not all mix with each other, as after a block, cannot share a model. Once,
-    # their notes may only be older than a join.
-    is_clique = all(note.group == own.group for note in notes)
+    own_values = conditions[me]
+    if bits and own_values.base and all(note.base == own_values.base for note in notes):
+        return Decision(own_values.base, bits if rounds_left else last_bits(bits), turn, slowest)
+    # Members that do not all average with each other, as after an owner has blocked a peer, cannot
+    # share a joint model. The first such exchange is tolerated, because the notes may only have
+    # been sent before a member joined.
+    is_clique = all(note.group == own_values.group for note in notes)
     if is_clique or last.is_clique:
         return Decision(WHOLE if bits else GOSSIP, 0.0, turn, slowest, is_clique)
-    # They would also find different spans.
-    turn = next_turn(job, Plan(), overlap=own.overlap, rounds_left=rounds_left)
+    # These members would also compute different spans, so use a turn without a plan.
+    turn = next_turn(job, Plan(), overlap=own_values.overlap, rounds_left=rounds_left)
     return Decision(GOSSIP, 0.0, turn, slowest, is_clique)
 
 
 def decide_among_neighbours(
     job: Job, workload: Workload, conditions: Mapping[str, Conditions], *, me: str, rounds_left: int
 ) -> Decision:
-    """Do `decide` for this peer alone, in a network without a joint model. The last message is
-    whole, so that the merge averages models that the scripts have had."""
+    """Plan an exchange for this peer alone, in a network without a joint model. The arguments are
+    as in `decide`.
+
+    The message of the last round is not compressed, so that the final averaging uses models that
+    the training scripts have really had.
+    """
     workload = replace(workload, can_span=False)
     bits, turn, slowest = _plan(job, workload, conditions, me=me, rounds_left=rounds_left)
-    others = [note for member, note in conditions.items() if member != me]
+    other_values = [note for member, note in conditions.items() if member != me]
     decision = Decision(
         next_turn=turn,
         slowest=slowest,
         wants_copies=bits > 0,
-        keeps_copies=bits > 0 or any(note.wants_copies for note in others),
+        keeps_copies=bits > 0 or any(note.wants_copies for note in other_values),
     )
     name = copy_name(conditions[me], me)
-    if bits and name and rounds_left and all(copy_name(note, me) == name for note in others):
+    if bits and name and rounds_left and all(copy_name(note, me) == name for note in other_values):
         return replace(decision, form=OF_COPY + name, bits=bits)
     return decision
 
 
 def copy_in(form: str) -> str:
-    """Name the copy of which a message in this form has changes; '' for any other form."""
+    """Return the name of the copy to which a message in this form refers; '' for any other form."""
     return form.removeprefix(OF_COPY) if form.startswith(OF_COPY) else ""
 
 
 def copy_name(note: Conditions, member: str) -> str:
-    """Name what the note's sender has of a member's weights; '' for nothing."""
+    """Return the name of the copy that the note's sender holds of a member's model. Without such a
+    copy, return the digest of the sender's joint model, or ''.
+    """
     return note.copies.get(short(member), note.base)
 
 
 def _plan(
     job: Job, workload: Workload, conditions: Mapping[str, Conditions], *, me: str, rounds_left: int
 ) -> tuple[float, Turn, str]:
-    """Return this peer's bits a weight or 0, the next turn, and the slowest member."""
+    """Return the bits per weight for this peer (0 for no compression), the next turn, and the
+    slowest member.
+    """
     members = sorted(conditions)
     notes = conditions.values()
     owners = [
@@ -141,13 +170,19 @@ def _plan(
 
 
 def _rate_of(sender: str, notes: Collection[Conditions]) -> float:
-    """Return the rate at which a member's messages reach the last receiver."""
+    """Return the lowest rate, in bytes per second, at which any member receives the sender's
+    messages.
+    """
     return min(note.rates.get(short(sender), math.inf) for note in notes)
 
 
 def _slowest(conditions: Mapping[str, Conditions]) -> str:
-    """Name the member whose messages all travel at less than half the rate of those between the
-    others, or ''. Its line may also slow down what it receives."""
+    """Return the member whose messages all travel at less than half the rate of the messages
+    between the other members, or ''.
+
+    Messages to that member are not compared if possible, because its line may also slow down what
+    it receives.
+    """
     rates = {
         (sender, receiver): note.rates[short(sender)]
         for receiver, note in conditions.items()
@@ -155,9 +190,11 @@ def _slowest(conditions: Mapping[str, Conditions]) -> str:
         if short(sender) in note.rates
     }
     for member in conditions:
-        own = [rate for (sender, _), rate in rates.items() if sender == member]
-        others = [rate for pair, rate in rates.items() if member not in pair]
-        others = others or [rate for (sender, _), rate in rates.items() if sender != member]
-        if own and others and 2 * max(own) < min(others):
+        own_values = [rate for (sender, _), rate in rates.items() if sender == member]
+        other_values = [rate for pair, rate in rates.items() if member not in pair]
+        other_values = other_values or [
+            rate for (sender, _), rate in rates.items() if sender != member
+        ]
+        if own_values and other_values and 2 * max(own_values) < min(other_values):
             return member
     return ""

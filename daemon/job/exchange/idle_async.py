@@ -1,14 +1,24 @@
-"""Sets the mixing weights of an async job in which some peers are *idle*: they take no training
-steps. A peer's *lag* is 0 if it trains, and positive if it is idle. `idle_peers` has the theory.
+"""Sets the averaging weights in an async job (where no peer waits for another peer) if some peers
+are *idle*. An idle peer takes no training steps, for example because its training script has ended,
+but still averages.
 
-Peers count different rounds here, so a lag only tells how far the nearest active peer is.
+An idle peer's model lacks the newest steps, so plain averaging with it would undo progress
+(`idle_peers` has the theory). Therefore each peer announces its *lag*: 0 if it trains (it is
+*active*), and positive if it is idle. A *message* is the model that a peer sends to a *partner*, a
+neighbour with which it averages.
+
+In an async job, peers are in different rounds. So a lag is only the number of hops to the nearest
+active peer.
 
 Rules kept here:
-- an idle peer takes the mean of the messages that have arrived, if one has a smaller lag. Its
-  rounds last as long as those of its fastest such partner, or it would use them all up at once;
-- an active peer gives an idle one no weight on a complete graph, or when that one has finished;
-- otherwise it compares the idle peer's message with its own of their exchange before. A much
-  slower peer does not: the idle one has followed faster peers meanwhile, and lacks no steps.
+- an idle peer takes the mean of the messages that have arrived, if at least one sender has a
+  smaller lag. Its rounds last as long as the rounds of its fastest such partner. Otherwise it would
+  use up all the job's rounds at once;
+- an active peer gives an idle partner the weight 0 on a complete graph, or when that partner has
+  finished;
+- otherwise the active peer adds the weighted difference between the idle partner's message and its
+  own message of their previous exchange. A much slower active peer uses its current message
+  instead, because the idle partner has followed faster peers meanwhile, and lacks no steps.
 """
 
 from __future__ import annotations
@@ -34,8 +44,9 @@ from daemon.job.state.local_peer import LocalPeer
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Payload
 
-# An idle peer's message is one of its rounds old. If that is less than this share of the own round,
-# it is nearer to this peer's newest message than to the one before.
+# An idle peer's message is one of the idle peer's rounds old. If such a round is shorter than this
+# fraction of this peer's round, the message is nearer to this peer's newest message than to its
+# previous message.
 MIN_ROUND_SHARE = 0.5
 # How often an overdue partner is checked. Its next announcement ends the wait at once.
 CHECK_S = 0.1
@@ -47,9 +58,10 @@ class AsyncLags:
     def __init__(self, local: LocalPeer, job: Job) -> None:
         self._local = local
         self._job = job
+        # This peer's lag.
         self.own = 0
         self.ignored: Collection[str] = ()  # idle partners that pass on nothing new
-        self._lags: dict[str, int] = {}  # of the partners
+        self._lags: dict[str, int] = {}  # the lag of each partner
         self._previous: dict[str, Payload] = {}  # this peer's last message to each idle partner
 
     def on_model_replaced(self) -> None:
@@ -59,24 +71,28 @@ class AsyncLags:
     def on_trained(
         self, trained: Trained, partners: Collection[str], finished: Collection[str]
     ) -> None:
-        """Read the lags of a round's partners, of which some have `finished`."""
+        """Update this peer's lag from the lags of a round's partners. `finished` lists the partners
+        that have done all their rounds.
+        """
         if not heeds_lags(self._job, trained.round):
             self.own = 0
             self.ignored = ()
             self._lags = {}
             return
         self._lags = {peer: newest_lag(self._local, peer) for peer in partners}
-        nearest = min(self._lags.values(), default=0)
-        self.own = min(nearest, self.own) + 1 if trained.is_idle else 0
+        smallest_lag = min(self._lags.values(), default=0)
+        self.own = min(smallest_lag, self.own) + 1 if trained.is_idle else 0
         idle = {peer for peer, lag in self._lags.items() if lag}
-        if idle and min(nearest, self.own) == 0 and is_complete(self._local, trained.round):
+        if idle and min(smallest_lag, self.own) == 0 and is_complete(self._local, trained.round):
             self.ignored = idle
         else:
             self.ignored = idle.intersection(finished)
         self._previous = {peer: self._previous[peer] for peer in idle & self._previous.keys()}
 
     async def keep_pace(self, trained: Trained) -> None:
-        """Extend an idle round while all the partners that it follows need longer for theirs."""
+        """Make an idle peer's round last as long as the round of its fastest partner with a smaller
+        lag.
+        """
         local = self._local
         began = trio.current_time() - trained.local_s
         while self.own and not (local.pause or trained.is_run_over()):
@@ -94,8 +110,12 @@ class AsyncLags:
                 await local.changed()
 
     def follow(self, gathered: Gathered, newest: Payload) -> Gathered | None:
-        """Return `gathered` with the weights for an idle peer, whose own last message is `newest`.
-        Returns None if no sender is nearer to an active peer than this one."""
+        """Return `gathered` with the weights for an idle peer: the mean of the senders' messages,
+        without its own model.
+
+        `newest` is this peer's last message. Returns None if no sender has a smaller lag than this
+        peer.
+        """
         senders = [peer for peer in gathered.received if peer not in self.ignored]
         if not any(self._lags.get(peer, 0) < self.own for peer in senders):
             return None
@@ -103,25 +123,27 @@ class AsyncLags:
         return mean_of(gathered, senders, with_own=False)
 
     def weigh(self, gathered: Gathered, round_s: float) -> Gathered:
-        """Replace the usual weights of idle senders. `round_s` is the duration of the own round."""
+        """Return `gathered` with changed weights for the idle senders. `round_s` is the duration of
+        this peer's round.
+        """
         weights = dict(gathered.weights)
-        earlier = dict(zip(gathered.received, gathered.earlier, strict=True))
-        compared = {}
+        own_messages = dict(zip(gathered.received, gathered.earlier, strict=True))
+        difference_weights = {}
         for peer in gathered.received:
             if peer in self.ignored:
                 weights[peer] = 0.0
             elif self._lags.get(peer) and not self.own:
                 previous = self._previous.get(peer)
-                self._previous[peer] = earlier[peer]
+                self._previous[peer] = own_messages[peer]
                 if previous is None:
                     weights[peer] = 0.0
                 elif self._local.view.work_s(peer) >= MIN_ROUND_SHARE * round_s:
-                    earlier[peer] = previous
-                    compared[peer] = weights[peer]
-        weights |= capped(compared, MAX_COMPARED)
+                    own_messages[peer] = previous
+                    difference_weights[peer] = weights[peer]
+        weights |= capped(difference_weights, MAX_COMPARED)
         return replace(
             gathered,
             weights=weights,
             own_weight=1.0 - math.fsum(weights.values()),
-            earlier=tuple(earlier.values()),
+            earlier=tuple(own_messages.values()),
         )

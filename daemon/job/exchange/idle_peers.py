@@ -1,24 +1,28 @@
-"""Sets the mixing weights of a sync round in which some peers are *idle*: they have taken no
-training step, for example because their scripts have ended.
+"""Sets the averaging weights of a round in a sync job if some peers are *idle*: they have taken no
+training step, for example because their training scripts have ended. The other peers are *active*.
 
-Theory of operation. An idle peer's message lacks the newest steps, so a mean with it undoes a part
-of them. But a weight of zero would cut a ring. So each peer announces its `lag`: how many of the
-last rounds have no step in its message. It is 0 at an active peer. At an idle one it becomes the
-number of edges to the nearest active peer. Then:
+In a sync job, all peers train the same round, and then average (*mix*) their *messages* (models)
+with those of their neighbours. A *robust rule* is a way of mixing that tolerates Byzantine peers.
 
-- a peer takes the mean of the messages with the smallest lag, which at an idle peer are others';
-- it compares each other message with an own one of the same lag, and adds w (its message − the own
-  one). This difference has what other peers have learnt, and lacks no steps. On a complete graph it
-  has nothing new, and is left out.
+Theory of operation. An idle peer's message lacks the newest training steps, so averaging with it
+undoes a part of these steps. But giving it the weight zero would disconnect a graph such as a ring.
+So each peer announces its `lag`: how many of the last rounds have no step in its message. It is 0
+at an active peer. At an idle peer, it becomes the number of edges to the nearest active peer. Then:
+
+- a peer takes the mean of the messages with the smallest lag. At an idle peer, these are messages
+  of other peers;
+- for each remaining message, the peer adds w × (that message − its own message of the same lag).
+  This difference holds what other peers have learnt, and undoes no steps. On a complete graph it
+  holds nothing new, and is left out.
 
 Rules kept here:
-- if all lags are equal, the weights are the usual ones;
-- jobs with a robust rule ignore lags. Without its idle honest partners, or without its own model,
-  a peer could have a majority of Byzantine messages;
+- if all lags are equal, the usual weights apply;
+- jobs with a robust rule ignore lags. Without its idle honest partners, or without its own model, a
+  peer could have a majority of Byzantine messages;
 - peers before IDLE_SINCE announce no lag, and count as active;
-- a round that mixes copies (`gossip.wire` topk and sparse, or a plan) has no earlier messages to
-  compare with. Unless the graph is complete, idle peers take the mean of all their partners, and
-  keep their usual weight.
+- a round that sends only compressed changes (`gossip.wire` topk and sparse, or `planned`) has no
+  earlier messages to compare with. Unless the graph is complete, idle peers take the mean of all
+  their partners, and keep their usual weight.
 """
 
 from __future__ import annotations
@@ -38,15 +42,16 @@ from learner.job.fields import mixes_by_graph
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Payload
 
-# The largest sum of the weights of differences. They act a round late, so with a sum of 1 the
-# models would oscillate for ever; half of that leaves room for quasi-global momentum.
+# The limit for the sum of the weights of differences. Differences act one round late, so with a sum
+# of 1 the models would oscillate for ever. Half of that leaves room for quasi-global momentum.
 MAX_COMPARED = 0.5
-# That limit at a peer that takes over others' models. Two such neighbours oscillate from 1/2 on.
+# The same limit at an idle peer, which replaces its model by its neighbours' models. Two such
+# neighbours oscillate if the sum is 1/2 or more.
 MAX_COMPARED_IDLE = 0.25
 
 
 def heeds_lags(job: Job, number: int) -> bool:
-    """Tell whether idle peers get other weights in round `number` of a job."""
+    """Whether the lags change the mixing weights in round `number` of a job."""
     return mixes_by_graph(job.message_fields) and not job.robust.active and not job.rests(number)
 
 
@@ -59,7 +64,9 @@ def newest_lag(local: LocalPeer, peer: str) -> int:
 
 
 def is_complete(local: LocalPeer, number: int) -> bool:
-    """Tell whether all peers mix with each other in round `number`, and this one reaches them."""
+    """Whether the graph is complete in round `number` (all peers mix with each other), and this
+    peer has links to all of them.
+    """
     graph = local.overlay.graph
     learners = graph.learners()
     return all(
@@ -81,7 +88,9 @@ def capped(weights: Mapping[str, float], max_total: float) -> dict[str, float]:
 
 
 def mean_of(gathered: Gathered, peers: Collection[str], *, with_own: bool) -> Gathered:
-    """Give all weight to these peers, in the usual proportions."""
+    """Return `gathered` with the weight 0 for all senders except `peers`, and the remaining weights
+    scaled to a sum of 1. This peer's own model keeps a weight only if `with_own` is true.
+    """
     weights = {peer: gathered.weights[peer] if peer in peers else 0.0 for peer in gathered.weights}
     own_weight = gathered.own_weight if with_own else 0.0
     total = math.fsum([own_weight, *weights.values()])
@@ -93,7 +102,7 @@ def mean_of(gathered: Gathered, peers: Collection[str], *, with_own: bool) -> Ga
 
 @dataclass(frozen=True, slots=True)
 class OwnMessage:
-    """A message of this peer, and the last round whose steps are in it."""
+    """A message of this peer. `stepped` is the last round whose training steps are in it."""
 
     vectors: Payload
     stepped: int
@@ -105,13 +114,18 @@ class LockstepLags:
     def __init__(self, local: LocalPeer, job: Job) -> None:
         self._local = local
         self._job = job
-        # By fragment: the last round whose steps are in the model, and this peer's last message.
+        # By fragment (the part of the model that a round sends): the last round whose steps are in
+        # the model, and this peer's last message.
         self._stepped = [0] * job.gossip.fragments
         self._previous: dict[int, OwnMessage] = {}
-        self._keeps_until = 0  # a round; messages take memory only while peers are idle
+        # This peer's messages are kept until this round. So they take memory only while peers are
+        # idle.
+        self._keeps_until = 0
 
     def forget_messages(self) -> None:
-        """The model has changed without `weigh`, so the earlier messages do not belong to it."""
+        """Forget this peer's earlier messages. Call this when the model has changed without a call
+        of `weigh`.
+        """
         self._previous.clear()
 
     def on_trained(self, trained: Trained) -> None:
@@ -126,8 +140,11 @@ class LockstepLags:
         return max(0, number - self._stepped[number % len(self._stepped)])
 
     async def keep_pace(self, trained: Trained, lead: int) -> None:
-        """Wait at an idle peer until its neighbours have trained the round before. On a changing
-        graph it would run ahead of them, and they would skip rounds to catch up."""
+        """If this peer is idle, wait until its neighbours have trained the previous round.
+
+        On a graph that changes each round, it would otherwise run ahead of them, and they would
+        skip rounds to catch up.
+        """
         local = self._local
         view = local.view
         if not self.own(trained.round) or local.overlay.graph.topology.period == 1:
@@ -145,7 +162,7 @@ class LockstepLags:
                 await local.changed()
 
     def weigh(self, trained: Trained, gathered: Gathered) -> Gathered:
-        """Replace the usual weights of a round whose messages have different lags."""
+        """Return `gathered` with changed weights if the round's messages have different lags."""
         number = trained.round
         if not heeds_lags(self._job, number) or trained.message is None:
             return gathered
@@ -184,29 +201,38 @@ class LockstepLags:
         each sender, the last round whose steps are in its message."""
         newest = max(own_message.stepped, *stepped.values())
         is_behind = own_message.stepped < newest
-        fresh = {peer: gathered.weights[peer] for peer in stepped if stepped[peer] == newest}
+        # The usual weights of the senders whose messages have the newest steps.
+        newest_weights = {
+            peer: gathered.weights[peer] for peer in stepped if stepped[peer] == newest
+        }
         if is_complete(self._local, number):
-            return mean_of(gathered, fresh, with_own=not is_behind)
+            return mean_of(gathered, newest_weights, with_own=not is_behind)
         if self._mixes_copies(gathered):
             return mean_of(gathered, stepped, with_own=False) if is_behind else gathered
 
+        # For each other sender: the own message that is subtracted from its message.
         earlier: dict[str, Payload] = {}
         for peer in stepped:
             if own_message.stepped <= stepped[peer] < newest:
                 earlier[peer] = own_message.vectors
             elif stepped[peer] < own_message.stepped and previous is not None:
                 earlier[peer] = previous.vectors
-        compared = {peer: gathered.weights[peer] for peer in earlier}
+        difference_weights = {peer: gathered.weights[peer] for peer in earlier}
         if is_behind:
-            share = math.fsum(fresh.values()) or 1.0
-            compared = {peer: weight / share for peer, weight in compared.items()}
-            fresh = scaled(fresh, 1.0)
-        compared = capped(compared, MAX_COMPARED_IDLE if is_behind else MAX_COMPARED)
-        senders = sorted(stepped, key=lambda peer: peer in earlier)  # see `Gathered.earlier`
+            newest_total = math.fsum(newest_weights.values()) or 1.0
+            difference_weights = {
+                peer: weight / newest_total for peer, weight in difference_weights.items()
+            }
+            newest_weights = scaled(newest_weights, 1.0)
+        difference_weights = capped(
+            difference_weights, MAX_COMPARED_IDLE if is_behind else MAX_COMPARED
+        )
+        # The senders in `earlier` must come last (see `Gathered.earlier`).
+        senders = sorted(stepped, key=lambda peer: peer in earlier)
         return replace(
             gathered,
             received={peer: gathered.received[peer] for peer in senders},
-            weights=dict.fromkeys(senders, 0.0) | fresh | compared,
-            own_weight=max(0.0, 1.0 - math.fsum(fresh.values())),
+            weights=dict.fromkeys(senders, 0.0) | newest_weights | difference_weights,
+            own_weight=max(0.0, 1.0 - math.fsum(newest_weights.values())),
             earlier=tuple(earlier.values()),
         )

@@ -5,6 +5,16 @@ to mix.
 A neighbour *announces* each message with a small note, and then *offers* it with its size and
 *layout* (a digest of the tensors' names and shapes). To request it *ahead* means before it exists.
 
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
+- in a *sync* (lockstep) job, neighbours train the same round at the same time and wait for each
+  other;
+- in an *async* job, no peer waits for another peer;
+- a *plan* is the compression and the overlap of training with transfers that the peers choose for
+  slow connections;
+- the *joint model* is a model of which all peers hold an identical copy.
+
 Rules kept here:
 - a message is requested ahead, so that it travels as soon as it exists. If that was not possible or
   has failed, it is requested when its sender announces it. Only an announced message is mixed;
@@ -54,8 +64,12 @@ class Unfit(FetchFailed):
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """One neighbour's message of round `version`, float32 [values] as bytes, with the offered
-    `layout`."""
+    """One neighbour's message.
+
+    | `version`: its round.
+    - `vectors`: its values as bytes, float32 [values].
+    - `layout`: the layout with which it was offered.
+    """
 
     version: int
     vectors: Buffer
@@ -64,7 +78,12 @@ class Received:
 
 @dataclass(slots=True)
 class Request:
-    """A neighbour's message of round `version`, from its request until it is mixed."""
+    """The state of a request for a neighbour's message of round `version`, until that message is
+    mixed.
+
+    `stream` is the name under which it is requested. Cancelling `scope` ends the download.
+    `received` is None until the whole message has arrived.
+    """
 
     version: int
     stream: str
@@ -80,13 +99,18 @@ class Incoming:
     """The requests and transfers of one neighbour's messages."""
 
     requests: dict[int, Request] = field(default_factory=dict)  # by round
-    transfer: Transfer | None = None  # of the last announced message
-    failed: set[int] = field(default_factory=set)  # rounds: refused, given up or failed
+    transfer: Transfer | None = None  # the transfer of the last announced message
+    # The rounds whose messages were refused, were given up, or failed.
+    failed: set[int] = field(default_factory=set)
+    # The bytes that had arrived of deleted messages, until `Inbox.finish` counts them.
     deleted_bytes: int = 0
 
     def begin(self, request: Request) -> Transfer:
-        """The transfer of a message. It begins with its offer or its announcement, whichever comes
-        first: the time before is the neighbour's work."""
+        """Return the request's `Transfer`, and start timing it if it is new.
+
+        A transfer begins with the offer or the announcement, whichever comes first. The time before
+        that is the neighbour's training.
+        """
         if request.transfer is None:
             now = trio.current_time()
             last = self.transfer
@@ -104,30 +128,41 @@ class Incoming:
 
 @dataclass(frozen=True, slots=True)
 class Gathered:
-    """The messages of a round and their weights, by peer, and the peer's own weight."""
+    """What a round has collected for mixing: the partners' messages and their weights by peer id,
+    and the weight of this peer's own model.
+    """
 
     received: dict[str, Received] = field(default_factory=dict)
     weights: dict[str, float] = field(default_factory=dict)
     own_weight: float = 1.0
     partners: tuple[str, ...] = ()
-    missing: int = 0  # partners without whose message this peer continues
+    missing: int = 0  # how many partners' messages this peer continues without
     waited_s: float = 0.0
     slow: tuple[str, ...] = ()  # partners whose connections are too slow for a round
-    early_s: float = 0.0  # by which half of the partners finished their work before this peer
+    # How much earlier than this peer half of the partners finished their training.
+    early_s: float = 0.0
     exchange_s: float = 0.0  # duration of an exchange that the round did not wait for
-    # Async: this peer's messages for which those in `received` were exchanged, and their ages in
-    # its own rounds. Sync: those with which the last ones in `received` are compared; the weights
-    # of these differences are no part of the sum of 1 (`idle_peers`).
+    # This peer's own messages, which the learner subtracts from received messages. In an async job,
+    # there is one for each entry of `received`, and `ages` has their ages in this peer's rounds. In
+    # a sync job, they belong to the last entries of `received`, and the weights of these
+    # differences do not count towards the sum of 1 (`idle_peers`).
     earlier: tuple[Payload, ...] = ()
     ages: Mapping[str, int] = field(default_factory=dict)
-    steps: tuple[Buffer, ...] = ()  # opposite steps from pairwise exchanges, to be added
-    copies: tuple[str, ...] = ()  # neighbours whose copies the learner has to keep
+    # Vectors to add to the model, from pairwise averaging with older peers (`older_pairs`).
+    steps: tuple[Buffer, ...] = ()
+    # The neighbours of whose models the learner has to keep copies (`copies`).
+    copies: tuple[str, ...] = ()
     exchanged: tuple[str, ...] = ()  # peers whose exchanges over several rounds were just added
-    summed: tuple[str, ...] = ()  # peers whose updates are in a sum, and were not `received`
-    idle_s: float = 0.0  # in the state `waiting`, without a group; no time of the round
-    plan: ExchangePlan | None = None  # if it differs from a round without one
-    own_place: int | None = None  # as in `Mix`, if the mean becomes the joint model
-    bases: tuple[str, ...] | None = None  # as in `Mix`, if the neighbours' copies are mixed
+    # Peers whose updates are in a secure sum, and so are not in `received`.
+    summed: tuple[str, ...] = ()
+    # Time spent waiting for a group for a secure sum; it does not count as time of the round.
+    idle_s: float = 0.0
+    # The plan of this exchange; None if it is the same as without a plan.
+    plan: ExchangePlan | None = None
+    # If the mean becomes the joint model: this peer's position among the senders, by id.
+    own_place: int | None = None
+    # If copies of the neighbours' models are mixed: the name of the copy that each message changes.
+    bases: tuple[str, ...] | None = None
 
     @property
     def models(self) -> int:
@@ -168,7 +203,9 @@ class Inbox:
         self._from: defaultdict[str, Incoming] = defaultdict(Incoming)
 
     def ask(self, peer: str, version: int, stream: str = STREAM) -> None:
-        """Let a neighbour send its message of round `version` as soon as it has it."""
+        """Request a neighbour's message of round `version` ahead, so that it is sent as soon as it
+        exists.
+        """
         self._request(peer, version, stream)
 
     def has_asked(self, peer: str, version: int, stream: str) -> bool:
@@ -177,8 +214,9 @@ class Inbox:
         return request is not None and request.stream == stream
 
     def pull(self, peer: str, version: int, stream: str = STREAM) -> None:
-        """A neighbour has announced its message of round `version`: fetch it, unless it is on its
-        way or no longer needed."""
+        """Fetch a message that a neighbour has announced, unless it is already on its way or no
+        longer needed.
+        """
         request = self._request(peer, version, stream)
         if request is not None and not request.is_announced:
             request.is_announced = True
@@ -188,7 +226,9 @@ class Inbox:
             incoming.transfer = incoming.begin(request)
 
     def got(self, peer: str, version: int) -> Received | None:
-        """A neighbour's message of exactly round `version`, if it is announced and has arrived."""
+        """Return a neighbour's message of exactly round `version`; None unless it is announced and
+        has arrived.
+        """
         request = self._from[peer].requests.get(version)
         return request.received if request is not None and request.is_announced else None
 
@@ -215,31 +255,37 @@ class Inbox:
         return {peer for peer, incoming in self._from.items() if incoming.requests}
 
     def forget(self, peer: str) -> None:
-        """The neighbour has left or begins anew: delete its messages and cancel their transfers."""
+        """Delete a neighbour's messages and cancel their transfers, because it has left or
+        restarted.
+        """
         if (incoming := self._from.pop(peer, None)) is not None:
             for version in list(incoming.requests):
                 incoming.cancel(version)
 
     def close(self) -> None:
-        """The run has ended: cancel all transfers."""
+        """Cancel all transfers, because the training has ended."""
         for peer in self.peers():
             self.forget(peer)
 
     def finish(self, version: int) -> int:
-        """Round `version` is over: delete its messages, and those of earlier rounds. Returns how
-        many bytes had arrived of the messages that were deleted since the last call."""
-        count = 0
+        """Delete the messages of round `version` and of earlier rounds.
+
+        Returns how many bytes had arrived of all messages that were deleted since the last call.
+        """
+        arrived_bytes = 0
         for incoming in self._from.values():
-            for over in [other for other in incoming.requests if other <= version]:
-                incoming.cancel(over)
+            for finished_round in [other for other in incoming.requests if other <= version]:
+                incoming.cancel(finished_round)
             if incoming.failed:
                 incoming.failed = {other for other in incoming.failed if other > version}
-            count = count + incoming.deleted_bytes
+            arrived_bytes = arrived_bytes + incoming.deleted_bytes
             incoming.deleted_bytes = 0
-        return count
+        return arrived_bytes
 
     def _request(self, peer: str, version: int, stream: str) -> Request | None:
-        """The request for a message, which is made if there is none; None if it has failed."""
+        """Return the request for a message, and start a new request if necessary. Returns None if
+        that message has failed before.
+        """
         incoming = self._from[peer]
         if version in incoming.failed:
             return None

@@ -12,9 +12,24 @@ Every exchange keeps these rules:
   is working;
 - `average` calls `mix` exactly once, because this completes the round in the learner.
 
-In gossip each peer has its own model, and a round that does not count still trains it. If an
-exchange `is_joint`, all members have one model, and a round that does not count is discarded: the
-peer returns to that model, and the round has no result and uses up none of the job's rounds.
+A round *counts* if it advances the round number; otherwise it is repeated. In plain gossip, each
+peer has its own model, and a round that does not count still trains that model. In a *joint*
+exchange (`is_joint`, as with secure aggregation), all members have the same model, and a round that
+does not count is discarded: the peer returns to that model, and the round has no result and uses up
+none of the job's rounds.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
+- a peer's *message* is the model or update that it sends in a round;
+- a *note* is a small message to one neighbour;
+- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
+  *stream*;
+- in a *sync* (lockstep) job, neighbours train the same round at the same time and wait for each
+  other;
+- in an *async* job, no peer waits for another peer;
+- a *script* is a user's own PyTorch training program, which connects to the daemon.
 """
 
 from __future__ import annotations
@@ -41,7 +56,7 @@ from overlay.wire.messages import Want
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What an exchange is built from."""
+    """The arguments from which an exchange is built."""
 
     local: LocalPeer
     learner: Learner
@@ -49,8 +64,11 @@ class Setup:
     run: str
     job: Job
     configured: Configured  # the learner's reply to Configure
+    # Copies the current model from the learner.
     take_model: TakeModel
-    has_plan: Callable[[], bool] = lambda: False  # by now; the job's author may tell it later
+    # Returns whether the run compresses its exchanges by a plan (`planned`). The job's author may
+    # announce that after the run has begun.
+    has_plan: Callable[[], bool] = lambda: False
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,12 +76,16 @@ class Trained:
     """The result of a round's local training."""
 
     round: int
-    message: Outgoing | None  # None if it follows the mixing (async), or stays in the learner
+    # None in async jobs, where the message is made after the mixing, and if it stays in the
+    # learner.
+    message: Outgoing | None
+    # The duration of the local training.
     local_s: float
-    is_cut_off: bool  # this peer has lost its partners: it sends nothing, and repeats the round
+    # True if this peer has lost its partners. It then sends nothing, and repeats the round.
+    is_cut_off: bool
     # Whether the run would end now. An exchange that can wait without a limit then gives up.
     is_run_over: Callable[[], bool] = lambda: False
-    is_idle: bool = False  # the round has taken no step (`idle_peers`)
+    is_idle: bool = False  # True if the round has taken no training step (`idle_peers`)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +94,7 @@ class Averaged:
 
     gathered: Gathered  # without the bytes of the messages
     mixed: Mixed  # the learner's reply
+    # False if the round has to be repeated.
     counts: bool
     message: Outgoing | None  # in async jobs, the next message for the neighbours
 
@@ -80,8 +103,9 @@ class Mixer(Protocol):
     """Gives a round's messages to the learner."""
 
     async def __call__(self, gathered: Gathered, *, counts: bool) -> Averaged:
-        """Mix them into the model. Unless the round `counts`, it is repeated with new batches.
-        Raises LearnerFailed, LearnerDied."""
+        """Average the gathered messages into the model. If `counts` is false, the round is repeated
+        with new batches. Raises LearnerFailed, LearnerDied.
+        """
 
 
 @runtime_checkable
@@ -89,8 +113,11 @@ class NeedsGroup(Protocol):
     """An exchange that discards a round's work unless this peer is in a group."""
 
     def why_wait(self) -> str:
-        """Why this peer would train the next round in vain, for its owner; '' if it would not.
-        `LocalPeer.changed` returns when that may have changed."""
+        """Return the reason why training the next round would be in vain, to show it to the user;
+        '' if it would not be.
+
+        The answer may have changed whenever `LocalPeer.changed` returns.
+        """
 
 
 @runtime_checkable
@@ -104,24 +131,29 @@ class SpansRounds(Protocol):
 
 @runtime_checkable
 class PlansTurns(Protocol):
-    """An exchange that chooses the length of each turn, and the form of its message."""
+    """An exchange that chooses the length of each *turn* (the local training between two
+    exchanges), and how its message is encoded.
+    """
 
     turn: Turn | None
-    """Set by `before_training`. None for an ordinary round, whose steps make its message."""
+    """The current turn, set by `before_training`. None for an ordinary round, whose local training
+    returns the message itself.
+    """
 
     async def encode(self, done: LocalDone) -> Buffer:
         """After the steps of a `turn`, return its message. Raises LearnerFailed, LearnerDied."""
 
 
 class Exchange(Protocol):
-    """The exchanges of one run."""
+    """Sends and receives the models in all rounds of one run."""
 
     # Whether neighbours are in the same round. If so, a peer that falls behind catches up.
     lockstep: ClassVar[bool]
-    # Whether all members have the same model after each round, and no other one leaves a peer. A
-    # peer that was away then takes one donor's model and never keeps its own, and no merge runs.
+    # Whether all members have the same model after each round, and no other model ever leaves a
+    # peer. A peer that was away then takes the model of one neighbour and never keeps its own, and
+    # the run needs no final averaging.
     is_joint: ClassVar[bool]
-    # The streams, notes and notices that its runs send. All others are closed (`state.gate`).
+    # The kinds of message that this exchange sends. `state.gate` forbids all others.
     allowed_messages: ClassVar[AllowedMessages]
     epoch: int  # a digest of the participating peers, set by `before_training`
 
@@ -139,15 +171,18 @@ class Exchange(Protocol):
         and after the last round."""
 
     def on_not_given(self, peer: str) -> None:
-        """One of the `leaders` did not give a usable model. Leave it out of `leaders` for a
-        while."""
+        """Record that one of the `leaders` did not give a usable model, and leave it out of
+        `leaders` for a while.
+        """
 
     # The steps. Each may raise LearnerFailed or LearnerDied.
 
     async def take_up_model(self) -> None:
-        """Tell a joint exchange that the learner has a model that no round of this peer has made:
-        the run's first model, a donor's, or that of a new script. Before the first call, this peer
-        has no model to give, and no `leaders`."""
+        """Tell a joint exchange that the learner has a model that does not come from a round of
+        this peer: the run's first model, a neighbour's model, or the model of a new script.
+
+        Before the first call, this peer has no model to give, and no `leaders`.
+        """
 
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
@@ -162,26 +197,30 @@ class Exchange(Protocol):
     # Changes at this peer, between two rounds.
 
     def on_model_replaced(self) -> None:
-        """This peer's earlier messages no longer belong to its model."""
+        """Discard this peer's earlier messages, because its model was replaced."""
 
     def on_rounds_skipped(self, rounds: int) -> None:
-        """This peer has jumped ahead by so many rounds, with its own model."""
+        """Called when this peer has jumped ahead by `rounds` rounds, and kept its own model."""
 
     # Messages and requests from neighbours, at any time.
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """The blob that a neighbour requests, also the model for a joining peer. A request
-        `ahead` may wait until its blob exists. Raises FetchFailed."""
+        """Return the blob that a neighbour requests, such as a round's message, or the model for a
+        joining peer.
+
+        If `want.ahead` is set, the request may wait until its blob exists. Raises FetchFailed.
+        """
 
     def on_note(self, peer: str, note: Note) -> None:
-        """A neighbour's message about this run. Kinds that the exchange does not use are
-        ignored."""
+        """Handle a neighbour's note about this run. Kinds of note that the exchange does not use
+        are ignored.
+        """
 
     def on_linked(self, peer: str) -> None:
-        """There is a new link to a neighbour, which may have missed messages."""
+        """Called when there is a new link to a neighbour, which may have missed notes."""
 
     def on_lost(self, peer: str) -> None:
-        """A neighbour has left, was blocked, or is no longer a neighbour."""
+        """Called when a neighbour has left, was blocked, or is no longer a neighbour."""
 
     def on_restarted(self, peer: str) -> None:
-        """A neighbour's learner has restarted."""
+        """Called when a neighbour's learner has restarted."""

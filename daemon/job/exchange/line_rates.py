@@ -1,13 +1,18 @@
-"""Measures how quickly each partner's messages arrive, for the plan of the exchanges (`planned`).
+"""Measures the rate, in bytes per second, at which each partner's messages arrive.
+
+A *partner* is a peer with which this peer averages models. Its *message* is its *whole*
+(uncompressed) model, or compressed *changes*. A *line* is a peer's internet connection. `planned`
+uses the rates to choose how strongly to compress; that choice is the *plan*.
 
 Rules kept here:
 - a rate includes the latency, and the other transfers that share the two lines. So a message of
-  `rate` × t bytes takes about t, and a plan that follows the rates settles at that;
-- the median of the last transfers counts, so one hiccup changes no plan;
-- before a partner's first message, a *probe* of zeros stands in for it. A whole model could take
-  longer than a hundred steps;
-- a limited line lets a short *burst* pass at once, so changes can make it look quick. If a whole
-  message has then shown that it is not, such transfers raise the rate only after ever longer waits.
+  `rate` × t bytes takes about t, and a plan that follows the rates settles at that message size;
+- the median of the last transfers counts, so a single slow transfer does not change the plan;
+- before a partner's first message, the rate is measured with a *probe*, a download of zeros.
+  Measuring with a whole model could take longer than a hundred training steps;
+- a rate-limited line lets a short *burst* of data pass at once, so small messages can make it look
+  fast. If a whole message has then shown that the line is slow, a number of bursts are ignored.
+  That number doubles each time this happens.
 """
 
 from __future__ import annotations
@@ -24,23 +29,27 @@ from daemon.job.state.group import Group
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer
 
-PROBE = "probe"  # its stream, followed by a size in bytes
-KEPT = 3  # transfers
-# A probe grows from the first size by GROWTH, until it takes long enough to tell the rate.
+PROBE = "probe"  # a probe is requested under the stream name "probe SIZE", with its size in bytes
+KEPT = 3  # the number of transfers whose median is the rate
+# The first probe has FIRST_PROBE_BYTES. Each further probe is GROWTH times as large, until a probe
+# takes at least PROBE_S, which is long enough to tell the rate. A probe is given up after
+# MAX_PROBE_S.
 FIRST_PROBE_BYTES = 8192
 MAX_PROBE_BYTES = 8 << 20
 GROWTH = 4
 PROBE_S = 0.25
 MAX_PROBE_S = 5.0
-SHORTEST_S = 1e-4  # a clock may not tick during a transfer
-FIRST_IGNORED_BURSTS = 20  # a guess; it doubles after each wrong rate
+SHORTEST_S = 1e-4  # the lower limit of a duration, because a clock may not tick during a transfer
+FIRST_IGNORED_BURSTS = 20  # a guess; it doubles each time that bursts have given a wrong rate
 
 
 @dataclass(slots=True)
 class _Line:
+    """The measurements for one partner."""
+
     rates: deque[float]
-    bursts: int = 0  # since the last whole message
-    ignored_bursts: int = 0  # so many of them do not count
+    bursts: int = 0  # the number of bursts since the last whole message
+    ignored_bursts: int = 0  # how many of these bursts are ignored
 
 
 class LineRates:
@@ -59,7 +68,7 @@ class LineRates:
         return {peer: median(self._lines[peer].rates) for peer in peers if peer in self._lines}
 
     def add(self, peer: str, size_bytes: int, duration_s: float) -> None:
-        """Record a transfer. A peer's first one counts for all that are kept."""
+        """Record a transfer. A peer's first transfer fills all KEPT places of its median."""
         rate = max(1.0, size_bytes / max(duration_s, SHORTEST_S))  # a message may be empty
         line = self._lines.setdefault(peer, _Line(deque([rate] * KEPT, maxlen=KEPT)))
         known_rate = median(line.rates)
@@ -74,7 +83,7 @@ class LineRates:
         line.rates.append(rate)
 
     def forget(self, peer: str) -> None:
-        """A neighbour has left. It may return over another line."""
+        """Forget the rate of a neighbour that has left. It may return over another line."""
         self._lines.pop(peer, None)
 
     async def probe(self, peers: Iterable[str]) -> None:
@@ -92,19 +101,23 @@ class LineRates:
         return Blob(0, "", 0, bytes(int(size)))
 
     async def _probe(self, peer: str) -> None:
+        """Download probes of growing size from a peer, and record the rate of the last probe."""
         size = min(FIRST_PROBE_BYTES, self._max_probe_bytes)
         try:
             while (took_s := await self._time_of(peer, size)) < PROBE_S:
                 if size == self._max_probe_bytes:
                     break
                 size = min(GROWTH * size, self._max_probe_bytes)
-            if PROBE_S <= took_s < MAX_PROBE_S:  # a busy machine can look like a slow line, once
+            # Measure twice: a busy machine can look like a slow line in a single probe.
+            if PROBE_S <= took_s < MAX_PROBE_S:
                 took_s = min(took_s, await self._time_of(peer, size))
         except FetchFailed:
             return  # the next round tries again
         self.add(peer, size, took_s)
 
     async def _time_of(self, peer: str, size: int) -> float:
+        """Download a probe of `size` bytes, and return how many seconds that took."""
+
         def check(offer: Offer) -> None:
             if offer.size_bytes != size:
                 raise FetchFailed(f"a probe of {offer.size_bytes} bytes instead of {size}")

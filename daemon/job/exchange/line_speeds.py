@@ -1,17 +1,21 @@
-"""Finds the sites whose *line* (their own internet connection) is much slower than the others'.
-Sync rounds do not wait for these sites (`slow_exchanges`).
+"""Finds the sites whose *line* (their own internet connection) is much slower than the others'. A
+*site* is a peer that trains. In a sync job, rounds normally wait for the *messages* (models) of all
+*partners* (the neighbours that average with this peer). They do not wait for these sites
+(`slow_exchanges`).
 
-A round compares the transfers of its own partners (`daemon.job.state.waiting`). To a site on a slow
-line they all look alike, so it would wait for all of them, and its fast partners would wait for its
-next round. Therefore each peer measures its own line, and tells its neighbours.
+A round already skips a partner whose transfer is much slower than the others
+(`daemon.job.state.waiting`). But at a site on a slow line, all transfers are equally slow. So that
+site would wait for all of them, and its fast partners would wait for its next round. Therefore each
+peer measures its own line, and tells its neighbours.
 
 Without I/O. Rules kept here:
-- a line's time is what one message would take with the whole line for itself;
+- a line is measured by its *time*: the seconds that one message would take if it had the whole line
+  for itself;
 - the best of the last measurements counts: a busy machine or a slow sender only adds time;
-- times are kept while a peer is away, so that a return does not begin with a full line. The first
-  faster transfer corrects them. A neighbour's time ends when this peer has measured
+- times are kept while a peer is away, so that its slow line is not overloaded when it returns. The
+  first faster transfer corrects them. A neighbour's time is forgotten when this peer has measured
   KEPT_MEASUREMENTS rounds without it, or blocks it;
-- a neighbour that tells no time, as in earlier versions, is neither slow nor fast.
+- a neighbour that announces no time, as in earlier versions, is neither slow nor fast.
 """
 
 from __future__ import annotations
@@ -21,13 +25,19 @@ from collections.abc import Callable, Collection, Iterable
 
 from daemon.job.state.waiting import Transfer, max_duration_s
 
-# One for each round; a guess. With more, a line that has become slow is noticed later. With fewer,
-# a line seems slow more often because its senders were busy with other partners.
+# How many measurements are kept, one for each round; a guess. With more, a line that has become
+# slow is noticed later. With fewer, a line more often seems slow only because its senders were busy
+# with other partners.
 KEPT_MEASUREMENTS = 30
 
 
 def line_time_s(transfers: Iterable[Transfer]) -> float:
-    """The seconds per message when these transfers together were fastest; 0 if nothing arrived."""
+    """Estimate the line's time from transfers that may have overlapped; 0 if nothing arrived.
+
+    For the period of each transfer, divide its duration by the number of messages that all
+    transfers together carried in it. The smallest result counts.
+    """
+    # The rate of each transfer, in messages per second.
     rates = [
         (transfer, transfer.fraction / (transfer.progress_s - transfer.began_s))
         for transfer in transfers
@@ -58,16 +68,16 @@ class LineSpeeds:
         self._is_blocked = is_blocked
         self._measured_s: deque[float] = deque(maxlen=KEPT_MEASUREMENTS)
         self._announced_s: dict[str, float] = {}
-        self._ages = Counter[str]()  # of the neighbours' times, in measured rounds
+        self._ages = Counter[str]()  # the age of each neighbour's time, in measured rounds
         self._work_s: deque[float] = deque(maxlen=KEPT_MEASUREMENTS)
 
     @property
     def own_s(self) -> float:
-        """The time of this peer's line."""
+        """The time of this peer's line, in seconds per message."""
         return min(self._measured_s, default=0.0)
 
     def of(self, peer: str) -> float:
-        """The time of a neighbour's line."""
+        """Return the time that a neighbour has announced for its line."""
         return self._announced_s.get(peer, 0.0)
 
     def measure(self, transfers: Iterable[Transfer], *, work_s: float) -> None:
@@ -88,8 +98,11 @@ class LineSpeeds:
             self._ages[peer] = 0
 
     def is_slow(self, time_s: float) -> bool:
-        """Whether a line is much slower than the fastest neighbour's. A median would not do,
-        because a fast line seems slow while its senders are slow or busy."""
+        """Whether a line with this time is much slower than the fastest neighbour's line.
+
+        A comparison with the median would not work, because a fast line seems slow while its
+        senders are slow or busy.
+        """
         fastest_s = min(self._announced_s.values(), default=time_s)
         return time_s > max_duration_s([fastest_s], min(self._work_s, default=0.0))
 

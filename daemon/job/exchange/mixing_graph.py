@@ -1,10 +1,13 @@
-"""Convert the job's mixing graph for the overlay, and read a round's partners from the overlay's.
+"""Helper functions for the mixing graph and the mixing weights of gossip averaging.
 
-The mixing graph says who averages models with whom. A peer's *row* of the mixing matrix has its
-partners, with their weights.
+The *mixing graph* says who averages models with whom. A peer's neighbours in it are its *partners*.
+A peer's *row* of the mixing matrix maps each partner to its weight, or to None if a rule such as
+Metropolis computes the weight. A *learner* is a member that trains. The overlay (the peer-to-peer
+network) builds the graph from the job's settings, which `topology_of` converts for it.
 
-The rounds of a run are numbered from 1, the graphs of a period from 0. The weight of a missing
-partner is added to the peer's own weight, so rows sum to 1.
+A graph can change from round to round, and repeats after its *period*. The rounds are numbered from
+1, but the graphs of a period from 0. The weight of a missing partner is added to the peer's own
+weight, so rows sum to 1.
 """
 
 from __future__ import annotations
@@ -23,8 +26,11 @@ Rows = Mapping[str, Row]
 
 
 def topology_of(gossip: Gossip, *, may_call: bool = True) -> Choice:
-    """The job's mixing graph as the overlay's `Choice`. An external topology that this peer may not
-    call becomes an empty graph."""
+    """Convert the job's settings for the mixing graph into the overlay's `Choice`.
+
+    A job can name code that builds its own graph. If this peer may not run that code (`may_call` is
+    false), the graph is empty.
+    """
     if gossip.own_graph and not may_call:
         return Choice("static")
     edges = (parse_edge(text) for text in gossip.edges)
@@ -38,8 +44,9 @@ def topology_of(gossip: Gossip, *, may_call: bool = True) -> Choice:
 
 
 def row_and_receivers(graph: Graph, number: int) -> tuple[Row, frozenset[str]]:
-    """This peer's row of the mixing matrix in round `number`, and the members that mix this peer's
-    message."""
+    """Return this peer's row of the mixing matrix in round `number`, and the members that mix this
+    peer's model in that round.
+    """
     me = graph.me
     step = number - 1
     linked = graph.topology.links(me)
@@ -48,12 +55,14 @@ def row_and_receivers(graph: Graph, number: int) -> tuple[Row, frozenset[str]]:
 
 
 def rows_of(graph: Graph, number: int) -> Rows:
-    """The rows of all learners in round `number`, as this peer computes them."""
+    """Return the rows of all learners in round `number`, as this peer computes them."""
     return {peer: graph.mixing(peer, number - 1) for peer in graph.learners()}
 
 
 def weighted_rows(rows: Rows, rule: str) -> list[dict[int, float]]:
-    """The rows with all weights, by the peers' indices in `rows`."""
+    """Fill in the missing weights of `rows` by `rule`, and replace each peer id by its position in
+    `rows`.
+    """
     index = {peer: number for number, peer in enumerate(rows)}
     out_degrees = Counter(other for row in rows.values() for other in row)
     by_rule = uniform_row if rule == "uniform" else metropolis_row
@@ -70,7 +79,9 @@ def weighted_rows(rows: Rows, rule: str) -> list[dict[int, float]]:
 
 
 def participants(overlay: Group) -> int:
-    """A digest of the peers that train and their incarnations, greater than 0."""
+    """Return a digest of the live learners and their SWIM incarnations. It changes when a learner
+    joins, leaves or restarts, and is never 0.
+    """
     peers = sorted(
         f"{record.peer_id} {record.incarnation}"
         for record in overlay.members.live()
@@ -94,11 +105,14 @@ def mixing_row(
     degrees: Mapping[str, int],
     stated_weights: Mapping[str, float | None],
 ) -> tuple[float, dict[str, float]]:
-    """This peer's own weight, and the weights of the peers whose messages arrived.
+    """Return this peer's own weight, and the weights of the peers whose models arrived.
 
-    `degrees`: each peer's number of partners. `given`: the topology's own weights; where it has
-    none, the rule computes them. The own weight makes the sum 1; with the rule `push` it is the
-    share that this peer did not send.
+    | `rule`: a key of ROWS.
+    - `own_degree`, `degrees`: the number of partners of this peer, and of each sender.
+    - `stated_weights`: the weights that the graph itself states. The rule computes the others.
+
+    The own weight makes the sum 1. With the rule `push`, it is the fraction that this peer did not
+    send away.
     """
     row = ROWS[rule](own_degree, degrees)
     if rule == "push":

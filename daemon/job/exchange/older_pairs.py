@@ -1,15 +1,17 @@
-"""Lets this peer train ad-psgd with neighbours that speak protocol version 12 or 13.
+"""Lets this peer train AD-PSGD (asynchronous pairwise averaging) with neighbours that speak the old
+protocol version 12 or 13. `async_rounds` calls it.
 
 In those versions, a peer fetches the model x_j of one random neighbour, as it was after that
 neighbour's last mixing, and moves its own model x_i to the average. The neighbour has to take the
-opposite step, (x_i − x_j) / 2: it fetches this step and adds it at its next mixing. This peer only
-takes the neighbour's part. Peers of later versions exchange by edges (`async_rounds`).
+opposite step, (x_i − x_j) / 2: it fetches this step and adds it at its next mixing. This peer plays
+only the passive role: it gives its model, and then fetches the opposite step. A *mixing* is the
+averaging at the end of a round. Peers of later versions use another protocol (`edges`).
 
 Rules kept here:
 - a model is given to one neighbour between two mixings. With several, the sum of the opposite steps
   would overshoot the average;
 - no more than MAX_STEPS steps wait to be mixed, or are being fetched from the same neighbour;
-  others are lost.
+  further steps are dropped.
 """
 
 from __future__ import annotations
@@ -29,7 +31,8 @@ from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
 
-# The names of the streams: a model for averaging, and the opposite step for its owner.
+# The stream names under which the two payloads are fetched: a model for averaging, and the opposite
+# step for the peer that gave the model.
 MODEL_TO_AVERAGE = "lend"
 OPPOSITE_STEP = "owed"
 MAX_STEPS = 8
@@ -45,16 +48,18 @@ class OlderPairs:
         self._nursery = nursery
         self._run = run
         self._configured = configured
-        self._model: Blob | None = None  # until a neighbour fetches it
-        self._steps: list[Buffer] = []  # for the next mixing
-        self._fetching: Counter[str] = Counter()  # steps that are being fetched, by peer
+        self._model: Blob | None = None  # the model on offer; None once a neighbour has fetched it
+        self._steps: list[Buffer] = []  # the opposite steps for the next mixing
+        self._fetching: Counter[str] = Counter()  # how many steps are being fetched from each peer
 
     def offer(self, model: Blob | None) -> None:
-        """The model after a mixing can be fetched."""
+        """Make the model after a mixing available to one neighbour."""
         self._model = model
 
     def provide(self) -> Blob:
-        """The model, for the first neighbour that asks. Raises FetchFailed."""
+        """Return the model to the first neighbour that asks. Raises FetchFailed for later
+        neighbours.
+        """
         if self._model is None:
             raise FetchFailed("another neighbour averages with this peer's model")
         model = self._model
@@ -62,13 +67,15 @@ class OlderPairs:
         return model
 
     def on_paired(self, peer: str, round: int) -> None:
-        """A neighbour has averaged with this peer's model: fetch the opposite step."""
+        """Start fetching the opposite step from a neighbour that has averaged with this peer's
+        model.
+        """
         if len(self._steps) < MAX_STEPS and self._fetching[peer] < MAX_STEPS:
             self._fetching[peer] += 1
             self._nursery.start_soon(self._fetch_step, peer, round)
 
     def take(self) -> tuple[Buffer, ...]:
-        """The steps to add, float32 [values] each, as bytes."""
+        """Remove and return the steps to add to the model, each as bytes, float32 [values]."""
         steps = tuple(self._steps)
         self._steps = []
         return steps

@@ -1,15 +1,24 @@
 """Keeps what neighbours can fetch from this peer: the messages of its last rounds, and its model
 for peers that join. A *message* is the model or update that a round sends.
 
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
+- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
+  *stream*;
+- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
+- an *attacker* is a peer that is configured to send forged messages, to test robustness.
+
 Rules kept here:
-- two rounds are kept, because neighbours in lockstep are at most one round apart; more if the
-  mixing graph changes (`neighbours.tolerated_lead`). The oldest goes before the next is made if all
-  its receivers are past it, so that the next can have its memory. One that all have confirmed goes
-  at once;
-- a neighbour that asks ahead gets a message only if it is announced as a partner that mixes it;
+- two rounds are kept, because neighbours in a sync job are at most one round apart. More are kept
+  if the mixing graph changes (`neighbours.tolerated_lead`). To save memory, the oldest message is
+  freed before the next message is made, if all its receivers have passed its round. A message that
+  all receivers have confirmed is freed at once;
+- a neighbour may request a message before it exists. It then gets the message only if this peer
+  chooses it as a partner in that round;
 - the model, or the fragment of it that a peer requests, is copied from the learner at the request,
-  and kept until another one is requested or the next message is made;
-- an attacker (for tests) has a forged message for each neighbour, which it also gives as its model.
+  and kept until another part is requested or the next message is made;
+- an attacker has a forged message for each neighbour, which it also gives as its model.
 """
 
 from __future__ import annotations
@@ -30,13 +39,18 @@ class TakeModel(Protocol):
     """Copies the model from the learner."""
 
     async def __call__(self, fragment: int = 0, *, sent: bool = False) -> tuple[int, Buffer]:
-        """Returns (completed rounds, model float32 [dimension]), or with `fragment` > 0 this part
-        of the model; with `sent` see `messages.Snapshot`. Raises FetchFailed."""
+        """Return the number of completed rounds, and the model as bytes, float32 [dimension].
+
+        If `fragment` is above 0, return only that fragment. If `sent` is true, return the model as
+        the neighbours know it (see `messages.Snapshot`). Raises FetchFailed.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class Outgoing:
-    """A round's message, float32 [values] as bytes; `lies` are an attacker's forged messages."""
+    """A round's message as bytes, float32 [values]. At an attacker, `lies` has a forged message for
+    each neighbour.
+    """
 
     message: Buffer
     lies: Mapping[str, Buffer] = field(default_factory=dict)
@@ -58,10 +72,13 @@ class Receivers:
         self._by_round: dict[int, Collection[str]] = {}
         self._added = trio.Event()
         self._newest = 0
-        self._unconfirmed: set[str] = set()  # receivers of the newest round
+        # The receivers of the newest round that have not confirmed its message.
+        self._unconfirmed: set[str] = set()
 
     def add(self, number: int, peers: Collection[str], *, kept: int) -> None:
-        """Round `number` is announced; so many rounds are `kept`."""
+        """Record that `peers` are to mix the message of round `number`. Only the last `kept` rounds
+        are remembered.
+        """
         self._by_round = {
             old: receivers for old, receivers in self._by_round.items() if old > number - kept
         }
@@ -76,8 +93,9 @@ class Receivers:
         return self._by_round.get(number, ())
 
     def confirm(self, peer: str, number: int) -> bool:
-        """A neighbour has round `number`'s message. Returns whether that is the newest, and this
-        neighbour was the last of its receivers."""
+        """Record that a neighbour has received the message of round `number`. Returns True if that
+        is the newest message, and all its receivers have now confirmed it.
+        """
         if number != self._newest or peer not in self._unconfirmed:
             return False
         self._unconfirmed.remove(peer)
@@ -93,7 +111,11 @@ class Receivers:
 
 
 class Outbox:
-    """The blobs of one run; every offer contains `layout` and `samples`."""
+    """The messages and the model that neighbours can fetch in one run.
+
+    Each blob is offered with `layout` (a digest of the tensors' names and shapes) and `samples`
+    (the number of training records).
+    """
 
     def __init__(
         self, *, layout: str, samples: int, take_model: TakeModel, rounds: Callable[[], int]
@@ -104,10 +126,11 @@ class Outbox:
         self._samples = samples
         self._take_model = take_model
         self._rounds: dict[int, Blob] = {}
-        self._newest_round = NEWEST  # also after its message is freed
+        self._newest_round = NEWEST  # the newest round, even after its message has been freed
         self._lies: dict[int, dict[str, Blob]] = {}
         self._model: Blob | None = None
-        self._model_of = (0, False), 0  # when `_model` was taken, and which part it is
+        # The `moment` at which `_model` was copied, and which fragment it is.
+        self._model_of = (0, False), 0
         self._is_outdated = False
 
     def put(self, number: int, outgoing: Outgoing) -> None:
@@ -128,8 +151,11 @@ class Outbox:
             del self._rounds[number], self._lies[number]
 
     def on_delivered(self, number: int) -> None:
-        """Free the newest message, which all its receivers have, and those that it has displaced.
-        An attacker keeps it as its model."""
+        """Free the newest message, because all its receivers have it, and the messages that are too
+        old to be kept.
+
+        An attacker frees nothing, because it gives its message as its model.
+        """
         if number != max(self._rounds, default=None) or self._lies[number]:
             return
         for old in list(self._rounds):
@@ -138,8 +164,11 @@ class Outbox:
         self._is_outdated = True
 
     async def find(self, peer: str, want: Want, *, completed: int, has_ended: bool = False) -> Blob:
-        """The blob that a neighbour requests, after `completed` rounds here. If the run
-        `has_ended`, the merge has changed the model since the last round. Raises FetchFailed."""
+        """Return the blob that a neighbour requests. Raises FetchFailed.
+
+        `completed` is the number of rounds that this peer has completed. `has_ended` is true after
+        the run's end, when the final averaging has changed the model since the last round.
+        """
         if want.stream == STREAM:
             return self._round(peer, want.version)
         name, _, fragment = want.stream.partition(" ")
@@ -148,12 +177,13 @@ class Outbox:
         raise FetchFailed(f"there is no stream {want.stream[:20]!r}")
 
     def newest(self, peer: str) -> Blob | None:
-        """The last round's message for this neighbour. None before the first round, if it is freed,
-        or if the model was replaced since."""
+        """Return the last round's message for this neighbour. Returns None before the first round,
+        if the message was freed, or if the model has been replaced since.
+        """
         return self._round(peer, NEWEST) if self._rounds and not self._is_outdated else None
 
     def on_model_replaced(self) -> None:
-        """The last message no longer belongs to this peer's model."""
+        """Mark the last message as outdated, because this peer's model was replaced."""
         self._is_outdated = True
         self._model = None
 

@@ -1,19 +1,34 @@
-"""The exchange of a sync job with a plan: compressed changes, which overlap with the next steps.
+"""Implements `PlannedExchange`: how a sync job averages models over slow connections. It sends
+compressed changes in place of whole models, and goes on training while they travel.
+
+Terms:
+- the *plan* is the compression and timing that the members compute from their measured speeds;
+- an *exchange* is one sending and averaging (*mixing*) of the members' *messages*. A message's
+  *form* says whether it is a *whole* (uncompressed) model or compressed changes, and to what the
+  changes refer;
+- a *turn* is the local training between two exchanges. Its *span* is the number of rounds that it
+  covers, and its *overlap* the number of steps that are taken while messages travel;
+- the *joint model* is a model of which all members hold an identical copy. Its digest is called the
+  *base*;
+- a *note* is a small message to a neighbour, and a *line* is a peer's internet connection;
+- the *learner* is the child process that holds the model.
 
 Theory of operation. Members with a joint model are all linked. Before each exchange, each tells the
-others its `Conditions`: its measured times, and the digest of its joint model. From these notes
-all find the same form of the messages, and the same next turn (`group_plan`). The messages then
-travel as in any sync round. A turn may span several rounds; its exchange has the last one's number.
-In a large network, or one with a named topology, the same happens among neighbours in the graph.
+others its `Conditions`: its measured times, and the digest of its joint model. From these notes all
+find the same form of the messages, and the same next turn (`group_plan`). The messages then travel
+as in any sync round. A turn may span several rounds; its exchange has the number of the last of
+these rounds. In a large network, or one with a named topology, the same happens among neighbours in
+the graph.
 
 Rules kept here:
-- the plan costs no wait of its own, except for the partners' notes. Each is sent when a turn
-  begins, or after the steps if these have to tell something new;
+- the plan costs no wait of its own, except for the partners' notes. A note is sent when a turn
+  begins. If the base is not known yet then, the note is sent after the turn's steps;
 - only messages whose form fits are mixed. What a lost exchange leaves unsent is sent later;
 - a member whose partner heads for a later exchange, as after a join, exchanges nothing. It takes
   the shortest turns until it has reached that number, and the partner waits for it;
-- a round waits for every line of at least MIN_RATE, so a line's speed changes no owner's weight;
-- with a partner that plans nothing, such as an older release, all rounds are those without a plan.
+- a round waits for every line of at least MIN_RATE, so a slow line does not reduce a member's
+  weight in the average;
+- with a partner that plans nothing, such as an older release, all rounds run as without a plan.
 """
 
 from __future__ import annotations
@@ -63,7 +78,8 @@ from overlay.wire.messages import Offer, Want
 
 # How long a round waits for the further links that a plan needs.
 LINKS_S = 5.0
-# Changes are smaller than a whole message, unless a tiny model has many tensors.
+# Compressed changes are smaller than a whole message, unless a tiny model has many tensors. They
+# may exceed its size by this much.
 MAX_EXTRA_BYTES = 1 << 16
 
 
@@ -79,7 +95,7 @@ class PlannedExchange(RoundExchange):
         training = setup.job.training
         size = setup.configured.message_bytes
         self.turn: Turn | None = None
-        """That of the round which has begun; None without a plan."""
+        """The turn that has begun; None without a plan."""
         self._learner = setup.learner
         self._has_plan = setup.has_plan
         self._workload = Workload(
@@ -91,21 +107,27 @@ class PlannedExchange(RoundExchange):
             counts_steps=not (training.round_s or training.local_epochs),
         )
         self._rates = LineRates(setup.local.overlay, run=setup.run, message_bytes=size)
-        self._number = 0  # of the exchange that the turn leads to
-        self._is_with_all = True  # else only with the neighbours in the graph
+        self._number = 0  # the round number of the exchange at the end of the current turn
+        # True if the exchange is among all members; false if only among the neighbours in the
+        # graph.
+        self._is_with_all = True
         self._decision = Decision(next_turn=Turn(setup.configured.resumed_span))
-        self._members: Collection[str] = ()  # the others that have taken part in the decision
-        self._is_behind = False  # a partner heads for a later exchange
-        self._theirs: dict[str, Conditions] = {}  # the newest of each neighbour
-        self._own: Conditions | None = None  # as it was sent last
-        # What the next conditions say. The base is None while only the learner knows it.
+        # The other members that have taken part in the decision.
+        self._members: Collection[str] = ()
+        self._is_behind = False  # True if a partner is heading for a later exchange than this peer
+        self._theirs: dict[str, Conditions] = {}  # the newest conditions of each neighbour
+        self._own: Conditions | None = None  # this peer's conditions, as they were sent last
+        # The values for this peer's next conditions. The base is None while only the learner knows
+        # it.
         self._base: str | None = None
         self._copy_names: Mapping[str, str] = {}
         self._follows_plan = False
         self._steps_s: deque[float] = deque(maxlen=KEPT)
-        self._work = WorkTime()  # of exchanges with changes
+        # The time for encoding and mixing, in exchanges with compressed changes.
+        self._work = WorkTime()
         self._whole_work = WorkTime()
         self._encode_s = 0.0
+        # How long this peer has waited for the partners' conditions in the last exchange.
         self._barrier_s = 0.0
 
     @property
@@ -129,7 +151,7 @@ class PlannedExchange(RoundExchange):
             return
         is_first = peer not in self._theirs
         self._theirs[peer] = note
-        if is_first:  # it may not have listened before
+        if is_first:  # the neighbour may not have been listening when the conditions were sent
             self._send_conditions([peer])
 
     def on_linked(self, peer: str) -> None:
@@ -156,7 +178,7 @@ class PlannedExchange(RoundExchange):
         """Begin the turn whose first round is `number`."""
         has_plan = self._has_plan()
         self._is_with_all = has_joint_model(self._job, len(self._local.overlay.graph.learners()))
-        # A tiny message is never compressed, but its owner's line is waited for all the same.
+        # A tiny message is never compressed, but a round still waits for its sender's slow line.
         size = self._workload.whole_bytes
         is_planned = has_plan and (size >= MIN_MESSAGE_BYTES or self._job.plan.is_fixed)
         await self._link_with_all(is_planned and self._is_with_all)
@@ -180,8 +202,9 @@ class PlannedExchange(RoundExchange):
         return await super().before_training(self._number)
 
     async def encode(self, done: LocalDone) -> Buffer:
-        """After a turn's steps: agree on the form of the messages, and return this peer's. Raises
-        LearnerFailed, LearnerDied."""
+        """Agree with the partners on the form of the messages, and return this peer's message in
+        that form. Called after a turn's steps. Raises LearnerFailed, LearnerDied.
+        """
         assert self.turn is not None
         began = trio.current_time()
         self._follows_plan = done.follows_plan
@@ -253,8 +276,11 @@ class PlannedExchange(RoundExchange):
         return self._local.progress.ending.last_round or self._job.training.rounds
 
     async def _link_with_all(self, is_wanted: bool) -> None:
-        """Ask for links to all members, or no longer. Without them, the first exchange would leave
-        the members with different joint models."""
+        """Ask the overlay for links to all members if `is_wanted` is true, and otherwise withdraw
+        that request.
+
+        Without these links, the first exchange would leave the members with different joint models.
+        """
         local = self._local
         overlay = local.overlay
         others = set(overlay.graph.learners()) - {overlay.my_id}
@@ -280,6 +306,9 @@ class PlannedExchange(RoundExchange):
         return all(overlay.version_of(peer) >= PLANS_SINCE for peer in self._partners())
 
     def _tell_conditions(self, base: str) -> None:
+        """Build this peer's conditions for the current exchange, and send them to all
+        neighbours.
+        """
         assert self.turn is not None
         me = self._local.overlay.my_id
         partners = self._partners()
@@ -334,10 +363,15 @@ class PlannedExchange(RoundExchange):
             local.progress.waits.wait_for((), trio.current_time())
 
     def _number_at(self, peer: str) -> int:
-        """Return the number of the exchange that a neighbour has told of last."""
+        """Return the number of the exchange in a neighbour's newest conditions; 0 if it has sent no
+        conditions.
+        """
         return self._theirs[peer].round if peer in self._theirs else 0
 
     def _decide(self, conditions: dict[str, Conditions] | None) -> Decision:
+        """Decide on this exchange and the next turn, from the partners' conditions and
+        this peer's.
+        """
         assert self._own is not None
         me = self._local.overlay.my_id
         rounds_left = max(0, self._last_round - self._number)
@@ -362,7 +396,7 @@ class PlannedExchange(RoundExchange):
         )
 
     def _with_forms(self, gathered: Gathered) -> Gathered:
-        """Add what the learner has to know of the messages' forms."""
+        """Add to `gathered` what the learner has to know about the messages' forms."""
         if self._decision.is_joint:
             me = self._local.overlay.my_id
             return replace(gathered, own_place=sum(peer < me for peer in gathered.received))
@@ -372,7 +406,9 @@ class PlannedExchange(RoundExchange):
         return replace(gathered, bases=bases if keeps_copies else None)
 
     def _described(self) -> ExchangePlan | None:
-        """Return what this exchange does, unless that is the same as without a plan."""
+        """Describe this exchange's plan for the metrics; None if it is the same as
+        without a plan.
+        """
         assert self.turn is not None
         decision = self._decision
         if decision.form == GOSSIP and self.turn == Turn():
@@ -391,7 +427,9 @@ class PlannedExchange(RoundExchange):
         return self._decision.form
 
     def _check_offer(self, stream: str, offer: Offer) -> None:
-        """Changes have any size. Only the announcement tells a message's form."""
+        """Raise Unfit if an offered message cannot be used. Compressed changes can have any size up
+        to a limit, and only the announcement tells a message's form.
+        """
         whole_bytes = self._workload.whole_bytes
         if offer.size_bytes > whole_bytes + MAX_EXTRA_BYTES:
             raise Unfit(SIZE, f"{offer.size_bytes} bytes offered instead of {whole_bytes}")
@@ -399,6 +437,9 @@ class PlannedExchange(RoundExchange):
         check_fit(offer, self._configured.layout, size)
 
     def _is_of_another_epoch(self, peer: str, number: int) -> bool:
+        """Whether a partner's message must be ignored, because its exchange, form or size does not
+        fit.
+        """
         note = self._local.view.announced(peer, number)
         if note is None:
             return self.turn is not None and self._number_at(peer) > number
@@ -410,8 +451,10 @@ class PlannedExchange(RoundExchange):
         return len(message.vectors) != self._workload.whole_bytes
 
     def _fitting_forms(self, peer: str) -> Collection[str]:
-        """Return the forms in which this peer can mix a partner's message. Whole ones go together,
-        also if their senders disagree on whether the mean is a joint model."""
+        """Return the forms in which this peer can mix a partner's message. Whole messages can
+        always be mixed with each other, even if their senders disagree on whether the mean is a
+        joint model.
+        """
         if self._form == WHOLE:
             return GOSSIP, WHOLE
         if self._decision.is_joint:
@@ -435,13 +478,16 @@ class PlannedExchange(RoundExchange):
         return self._members if self._decision.is_joint else super()._expected_senders(number)
 
     def _ask_early(self, number: int, partners: Sequence[str]) -> None:
-        """A link serves two requests of a stream at a time only for successive rounds."""
+        """Request the next round's messages early, but only if the next turn has one round. A link
+        serves two requests of a stream at a time only for successive rounds.
+        """
         if self._decision.next_turn.span == 1:
             super()._ask_early(number, partners)
 
     def _weigh(self, trained: Trained, gathered: Gathered) -> Gathered:
-        """In a joint round, all members give each message the same weight. Members without steps
-        have none."""
+        """Set the mixing weights. If the mean becomes the joint model, all members must compute the
+        same weights. Members that took no steps then get the weight 0.
+        """
         if self.turn is None:
             return super()._weigh(trained, gathered)
         if not self._decision.is_joint:

@@ -1,21 +1,36 @@
-"""Exchanges models in a lockstep (sync) round. After its local training, a peer offers its message,
-announces it to the neighbours, waits for their messages, and computes the mixing weights.
-`interface` describes the methods that a round calls.
+"""Implements `RoundExchange`: how peers average (*mix*) their models in a round of a sync job, in
+which neighbours wait for each other. After its local training, a peer makes its message available,
+and *announces* it to the neighbours. It then waits for the messages of its *partners* (the
+neighbours that it mixes with in this round), and computes the mixing weights. `interface` describes
+the methods that a round calls.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a peer's *message* is the model or update that it sends in a round;
+- a *note* is a small message to one neighbour;
+- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
+  *stream*;
+- a *line* is a peer's connection to the internet;
+- the *mixing graph* says who averages models with whom;
+- *copies* exist only with `gossip.wire` topk or sparse. Each peer then keeps a copy of its
+  neighbours' models, and messages hold only changes.
 
 Rules kept here:
 - messages are requested before they exist, and sent when their sender announces the receiver as a
-  partner. So a round waits for one way of the network, not for a round trip, and at most as long
-  as `gathering` allows;
+  partner. So a round waits for the one-way latency, not for a round trip, and at most as long as
+  `gathering` allows;
 - a round does not wait for a partner on a slow connection, but the two still announce their rounds,
   so that neither runs ahead. If the algorithm allows it, they exchange over several rounds
   (`slow_exchanges`);
-- partners confirm a large message with a `Receipt`. When all have, the next message gets its
-  memory. A late or older partner confirms nothing, and can fetch it as long as `outbox` says. One
-  that crashes after its receipt repeats the round without this message;
-- some algorithms keep a sum over all peers (trackers, masses). When a peer joins or leaves, all
-  peers restart this sum. Peers that have restarted do not mix with peers that have not: each
-  announcement contains the `epoch`, a digest of the participating peers, and messages of another
-  epoch are ignored.
+- partners confirm a large message with a `Receipt`. When all partners have confirmed, the message's
+  memory is freed. A late or older partner confirms nothing, and can fetch the message as long as
+  `outbox` keeps it. A partner that crashes after its receipt repeats the round without this
+  message;
+- some algorithms keep a sum over all peers (as in gradient tracking and push-sum). When a peer
+  joins or leaves, all peers restart this sum. Peers that have restarted do not mix with peers that
+  have not: each announcement contains the `epoch`, a digest of the participating peers, and
+  messages of another epoch are ignored.
 """
 
 from __future__ import annotations
@@ -59,12 +74,13 @@ from overlay.transfer.data_link import Blob
 from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Offer, Want
 
 # Messages up to this size are requested a round earlier, so that the request has arrived even if
-# training takes no time. This costs the memory of a second message from each partner. Larger ones
-# are requested when their round begins.
+# training takes no time. This costs the memory of a second message from each partner. Larger
+# messages are requested when their round begins.
 EARLY_BYTES = CHUNK_BYTES
-# Messages from this size on are confirmed. A second smaller one hardly adds to a peer's memory.
+# Messages of at least this size are confirmed. Keeping a smaller message for longer hardly adds to
+# a peer's memory.
 RECEIPT_BYTES = 4 << 20
-# The merge after the last round (`daemon.job.merging`), with its sketches and its order.
+# The messages of the *merge*, the averaging after the last round (`daemon.job.merging`).
 MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE.name,))
 
 
@@ -89,11 +105,13 @@ class RoundExchange:
         self._job = job
         self._configured = configured
         self._slow = SlowConnections()
-        self._exchanged: tuple[str, ...] = ()  # see Gathered
+        # The peers whose background exchanges were added before this round.
+        self._exchanged: tuple[str, ...] = ()
         self.epoch = 0  # a digest of the participating peers
-        # By neighbour and kind, to be repeated on a new link.
+        # The last note of each kind that was sent to each neighbour, to be repeated on a new link.
         self._last_notes: defaultdict[str, dict[type, Announce | Passed]] = defaultdict(dict)
-        # The last announcement for those that are no partners, and who has had one of that round.
+        # The last announcement, in its form for neighbours that are not partners, and the
+        # neighbours that have got any announcement of that round.
         self._announced: Announce | None = None
         self._announced_to: set[str] = set()
         self._receivers = Receivers()
@@ -150,7 +168,7 @@ class RoundExchange:
     # Messages and requests from neighbours.
 
     def on_note(self, peer: str, note: Note) -> None:
-        """A neighbour's message about a round."""
+        """Handle a neighbour's note about a round."""
         completed = self._local.progress.position.round
         match note:
             case Announce():
@@ -166,17 +184,22 @@ class RoundExchange:
                 self._edges.on_have(peer, note)
 
     def on_linked(self, peer: str) -> None:
-        """A new link: repeat what the neighbour may have missed while there was none."""
+        """Repeat over a new link the notes that the neighbour may have missed while it
+        had no link.
+        """
         for note in self._last_notes[peer].values():
             self._local.send(peer, note)
         if self._announced is not None and peer not in self._announced_to:
-            # Or it would wait for this announcement until the next one.
+            # Otherwise the neighbour would wait for this announcement until the next round's
+            # announcement.
             self._announced_to.add(peer)
             self._send_note(peer, self._announced)
         self._edges.on_linked(peer)
 
     def on_lost(self, peer: str) -> None:
-        """A neighbour has left, or is no longer one. It may return over a faster connection."""
+        """Forget a peer that has left, or is no longer a neighbour. It may return over a faster
+        connection.
+        """
         self._last_notes.pop(peer, None)
         self._gathering.forget(peer)
         self._inbox.forget(peer)
@@ -185,15 +208,16 @@ class RoundExchange:
             self._copies.forget(peer)
 
     def on_restarted(self, peer: str) -> None:
-        """A neighbour's learner has restarted: it repeats its round, and its message is another
-        one. It has lost an open exchange."""
+        """Discard the messages and the open exchange of a neighbour whose learner has restarted. It
+        will repeat its round, with a different message.
+        """
         self._inbox.forget(peer)
         self._edges.forget(peer)
         if self._copies is not None:
             self._copies.on_restarted(peer)
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """The blob that a neighbour requests. Raises FetchFailed."""
+        """Return the blob that a neighbour requests. Raises FetchFailed."""
         if want.stream in (ASK, ANSWER):
             return await self._background.provide(peer, want.stream)
         if want.ahead:
@@ -221,12 +245,13 @@ class RoundExchange:
         for peer in self._inbox.peers() - self._local.overlay.links.keys():
             if view.state(peer) is None:  # its link was lost and did not come back
                 self.on_lost(peer)
-        self._local.bytes_received += self._inbox.finish(number - 1)  # if rounds were skipped
+        # Delete the messages of rounds that were skipped.
+        self._local.bytes_received += self._inbox.finish(number - 1)
         for peer in self._local.overlay.links:
             if (note := view.announced(peer, number)) is not None:
                 self._pull(peer, note)
         self._ask(number)
-        oldest = number - self.lead - 1  # this round's message would displace it
+        oldest = number - self.lead - 1  # the kept round that this round's message will displace
         if all(view.round_of(peer) >= oldest for peer in self._receivers.of(oldest)):
             self._outbox.release(oldest)
         previous = self.epoch
@@ -234,7 +259,9 @@ class RoundExchange:
         return previous not in (0, self.epoch)
 
     def on_model_replaced(self) -> None:
-        """This peer's model was replaced by another one."""
+        """Discard all earlier messages and open exchanges, because this peer's model was
+        replaced.
+        """
         self._outbox.on_model_replaced()
         if self._copies is not None:
             self._copies.on_model_replaced()
@@ -242,7 +269,9 @@ class RoundExchange:
         self._lags.forget_messages()
 
     def on_rounds_skipped(self, rounds: int) -> None:
-        """Skipped rounds do not bring the next try of a slow connection nearer."""
+        """Withdraw the outdated messages. Skipped rounds do not count towards the next try of a
+        slow connection.
+        """
         self._withdraw_messages()
         self._slow.postpone(rounds)
 
@@ -275,7 +304,7 @@ class RoundExchange:
         return averaged
 
     async def add_completed(self) -> tuple[str, ...]:
-        """See `SpansRounds`."""
+        """Add the completed background exchanges to the model, and return their peers."""
         return await self._background.add(self._edges.take_completed())
 
     async def finish_run(self) -> bool:
@@ -297,8 +326,11 @@ class RoundExchange:
             self._outbox.on_delivered(number)
 
     def _withdraw_messages(self) -> None:
-        """The model stays, but its last message is outdated. Open exchanges go on, except those of
-        copies, which need the changes of all later rounds."""
+        """Mark this peer's last message as outdated, although the model stays.
+
+        Open background exchanges go on. With copies they end, because a copy needs the changes of
+        all later rounds.
+        """
         if self._copies is None:
             self._outbox.on_model_replaced()
             self._lags.forget_messages()
@@ -309,7 +341,8 @@ class RoundExchange:
         """Announce this peer's message and gather the others'. `local_s` is the duration of the
         local training before."""
         row, partners, receivers = self._find_partners(number)
-        sizes = self._local.sizes  # as they were announced, also if others arrive meanwhile
+        # Keep the numbers of records that are announced now, even if new numbers arrive meanwhile.
+        sizes = self._local.sizes
         weighs = weighs_records(self._job)
         self._announce(number, receivers, sizes.around(partners, row) if weighs else 0.0)
         self._ask_early(number, partners)
@@ -327,7 +360,9 @@ class RoundExchange:
                 if self._local.overlay.version_of(peer) >= RECEIPTS_SINCE:
                     self._local.send(peer, Receipt(self._run, number))
         await self._background.keep_pace(began - local_s)
-        # Along one-way edges, senders do not hear that a line is slow. A plan waits for each line.
+        # Measure this peer's line only where a slow line can be skipped. Along one-way edges,
+        # senders do not hear that a line is slow. And a job with a plan (`planned`) waits for each
+        # line.
         if partners == receivers and self._gathering.waits_for_all is None:
             self._background.measure(local_s)
         slow = tuple(
@@ -354,10 +389,10 @@ class RoundExchange:
         )
 
     def _newest(self, peer: str) -> Blob | None:
-        """The last message for a neighbour, whole."""
+        """Return this peer's last message for a neighbour, as a whole model and not as changes."""
         return self._outbox.newest(peer) if self._copies is None else self._copies.taken()
 
-    # What a plan changes (`planned`).
+    # Methods that `planned.PlannedExchange` overrides.
 
     @property
     def _next_number(self) -> int:
@@ -366,7 +401,7 @@ class RoundExchange:
 
     @property
     def _form(self) -> str:
-        """See `Announce.form`."""
+        """How this peer's message is encoded (`Announce.form`); '' for a plain message."""
         return ""
 
     def _check_offer(self, stream: str, offer: Offer) -> None:
@@ -396,8 +431,9 @@ class RoundExchange:
         return "push" if self._job.traits.pushes else self._job.gossip.mixing
 
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
-        """This peer's row of the mixing matrix, the partners whose messages it mixes, and those
-        that mix its message (the same partners unless the graph is directed)."""
+        """Return this peer's row of the mixing matrix, the partners whose messages it mixes, and
+        the partners that mix its message. The two lists are equal unless the graph is directed.
+        """
         overlay = self._local.overlay
         view = self._local.view
         own_state = self._local.train_state()
@@ -415,7 +451,9 @@ class RoundExchange:
         )
 
     def _announce(self, number: int, receivers: tuple[str, ...], around: float) -> None:
-        """Announce a round to all neighbours. Those that are no partners also need its number."""
+        """Announce a round to all neighbours. Neighbours that are not partners also need the
+        round's number.
+        """
         line_s = self._background.speeds.own_s
         lag = self._lags.own(number)
 
@@ -449,8 +487,11 @@ class RoundExchange:
             self._inbox.pull(peer, note.round, self._stream(peer))
 
     def _ask(self, number: int, mixing: Sequence[str] = ()) -> None:
-        """Request the messages of round `number` from those who will probably be partners in it.
-        `mixing`: the partners of the round before, if that is not complete."""
+        """Request the messages of round `number` ahead, from the neighbours that will probably be
+        partners in it.
+
+        `mixing` lists the partners of the previous round, if that round is not complete yet.
+        """
         overlay = self._local.overlay
         view = self._local.view
         copies = self._copies
@@ -469,5 +510,6 @@ class RoundExchange:
         return STREAM if self._copies is None else self._copies.stream(peer)
 
     def _is_of_another_epoch(self, peer: str, number: int) -> bool:
+        """Whether a partner's message must be ignored, because its sum is over other peers."""
         epoch = self._local.view.epoch(peer, number)
         return self._configured.keeps_sum and epoch not in (None, self.epoch)

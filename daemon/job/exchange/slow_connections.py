@@ -1,8 +1,10 @@
 """Remembers the connections that were too slow for a sync round, and decides when to try them
 again.
 
-Without I/O. A try costs bandwidth but no time, because a round does not wait for this connection
-alone.
+In a sync job, each round of training waits for the models of some neighbours. It does not wait for
+a neighbour whose connection is marked as slow here (`gathering` sets the mark). The mark is lifted
+after some rounds, with exponential backoff. Such a try costs bandwidth but no time, because a round
+does not wait for this connection alone. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -18,23 +20,28 @@ class Connection:
     """A connection that was slow when it was last used."""
 
     is_slow: bool = False  # False while it is tried again
-    retry_after: int = RETRY_ROUNDS // 2  # rounds
+    retry_after: int = RETRY_ROUNDS // 2  # the number of rounds between two tries
+    # The round of the next try.
     retry_at: int = 0
 
 
 class SlowConnections:
-    """The slow connections of one run. `peer in slow` says whether the connection to a neighbour
-    is slow."""
+    """The slow connections of one training run. `peer in slow` is true if the connection to that
+    neighbour is slow.
+    """
 
     def __init__(self) -> None:
         self._connections: dict[str, Connection] = {}
-        self.is_own_slow = False  # this peer's own line, and so every connection
+        # True if this peer's own internet access is slow, and with it every connection.
+        self.is_own_slow = False
 
     def __contains__(self, peer: str) -> bool:
         return self.is_own_slow or (peer in self._connections and self._connections[peer].is_slow)
 
     def add(self, peer: str, number: int) -> None:
-        """A transfer takes too long for round `number`: set the round of the next try."""
+        """Mark a connection as slow, because its transfer took too long in round `number`, and
+        schedule the next try.
+        """
         connection = self._connections.setdefault(peer, Connection())
         if not connection.is_slow:
             connection.is_slow = True
@@ -42,15 +49,15 @@ class SlowConnections:
             connection.retry_at = number + connection.retry_after
 
     def forget(self, peer: str) -> None:
-        """A neighbour's connection was fast enough, or the neighbour has left."""
+        """Forget a connection that was fast enough, or whose neighbour has left."""
         self._connections.pop(peer, None)
 
     def retry(self, number: int) -> None:
-        """Round `number` begins: try the connections again whose time has come."""
+        """Lift the mark from the connections that are due for a try in round `number`."""
         for connection in self._connections.values():
             connection.is_slow = connection.is_slow and number < connection.retry_at
 
     def postpone(self, rounds: int) -> None:
-        """Move all tries by so many rounds."""
+        """Delay all tries by `rounds` rounds."""
         for connection in self._connections.values():
             connection.retry_at += rounds

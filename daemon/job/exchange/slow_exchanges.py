@@ -1,8 +1,10 @@
 """Exchanges models in the background with partners that are too slow to reach in a sync round.
 
-Two peers send each other their newest messages, and go on training. Some rounds later both messages
-have arrived. Each peer then adds a *step* to its model: weight * (partner's message - own message).
-The usual weight is 1/2. `edges` has the protocol; this module chooses the partners and the weights.
+In a sync job, each round normally waits for the models (*messages*) of its *partners*, the
+neighbours with which this peer averages. In a background exchange, two peers send each other their
+newest messages, and go on training. Some rounds later both messages have arrived. Each peer then
+adds a *step* to its model: weight * (partner's message - own message). The usual weight is 1/2.
+`edges` has the protocol; this module chooses the partners and the weights.
 
 Terms:
 - a *connection* joins two peers. It is slow if one of them finds that a message takes too long for
@@ -43,9 +45,10 @@ from learner.job.sizes import weighs_records
 from learner.protocol.messages import Meet, Met
 from overlay.transfer.data_link import Blob, FetchFailed
 
-# Rounds. With more, slow sites drift further between two exchanges; with one, all wait for them.
+# The number of rounds that an exchange between two slow lines should take. With more, slow sites
+# drift further apart between two exchanges. With 1, all peers would wait for them.
 SPAN = 2
-# Each open exchange holds two messages in memory.
+# The maximum number of open exchanges. Each holds two messages in memory.
 AT_ONCE = 2
 
 
@@ -62,7 +65,7 @@ class SlowExchanges:
         copies: Copies | None,
         newest: Callable[[str], Blob | None],
     ) -> None:
-        """`newest(peer)`: this peer's last message for a neighbour, whole."""
+        """`newest(peer)` returns this peer's last message for a neighbour, as a whole model."""
         self._local = setup.local
         self._job = setup.job
         self._learner = setup.learner
@@ -70,7 +73,7 @@ class SlowExchanges:
         self._slow = slow
         self._gathering = gathering
         self._copies = copies
-        self._partners: Sequence[str] = ()  # none in a job without such exchanges
+        self._partners: Sequence[str] = ()  # empty in a job without background exchanges
         self.is_idle = False  # whether this peer's last round has taken no step
         self.speeds = LineSpeeds(setup.local.view.is_blocked)
         self.edges = Edges(
@@ -88,7 +91,9 @@ class SlowExchanges:
         )
 
     async def provide(self, peer: str, stream: str) -> Blob:
-        """See `Edges.provide`."""
+        """Return this peer's message to a neighbour that requests it (`Edges.provide`). Raises
+        FetchFailed.
+        """
         if not self._job.exchanges_over_rounds:
             raise FetchFailed("this job has no exchanges over several rounds")
         if self._copies is not None and not self.edges.is_busy:
@@ -98,7 +103,7 @@ class SlowExchanges:
     # The steps of a round.
 
     def judge_own_line(self, number: int) -> None:
-        """Round `number` begins: decide whether all connections are slow in it."""
+        """Decide whether this peer's own line makes all connections slow in round `number`."""
         is_left_out = self._slow.is_own_slow or any(map(self._gathering.is_slow, self._partners))
         self._slow.is_own_slow = is_left_out and self.speeds.is_slow(self.speeds.own_s)
         if self._slow.is_own_slow:
@@ -106,7 +111,9 @@ class SlowExchanges:
                 self._inbox.cancel(peer, number)
 
     async def begin(self, partners: Sequence[str]) -> None:
-        """After the round's message was made available: ask the partners on slow connections."""
+        """Open exchanges with the partners on slow connections. Call this after the round's message
+        was made available.
+        """
         if not self._job.exchanges_over_rounds:
             return
         self._partners = partners
@@ -129,10 +136,9 @@ class SlowExchanges:
 
     def measure(self, local_s: float) -> None:
         """Measure this peer's line by the last transfer from each partner."""
-        # Without a measurement, the line never counts as slow. That is intended:
-        # - with copies, because their messages differ in size;
-        # - with a user's own algorithm, which may support only the weight 1/2;
-        # - with a graph that changes each round, where partners change before an exchange ends.
+        # Without a measurement, the line never counts as slow. That is intended in three cases.
+        # With copies, messages differ in size. A user's own algorithm may support only the weight
+        # 1/2. And on a graph that changes each round, partners change before an exchange ends.
         is_plain = self._copies is None and not is_code_reference(self._job.algorithm.name)
         if not is_plain or not self._partners or self._local.overlay.graph.topology.period > 1:
             return
@@ -143,8 +149,9 @@ class SlowExchanges:
         self.speeds.measure(transfers, work_s=local_s / len(self._partners))
 
     async def add(self, completed: Sequence[Exchanged]) -> tuple[str, ...]:
-        """Add completed exchanges to the model. Returns the peers of those that the learner
-        accepted."""
+        """Add completed exchanges to the model. Returns the peers whose messages the learner (the
+        training process) accepted.
+        """
         for exchanged in completed:
             self._on_completed(exchanged)
         added = []
@@ -165,9 +172,10 @@ class SlowExchanges:
     def _weight(self, exchanged: Exchanged) -> float:
         """Return the weight of an exchange's step: usually the one that both peers agreed on.
 
-        The exception is a complete graph on which one of the two is idle (`idle_peers`). The active
-        peer then uses 0, so that it loses no progress, and the idle one takes the active one's
-        model."""
+        The exception is a complete graph on which one of the two peers is *idle*: it takes no
+        training steps (`idle_peers`). The active peer then uses 0, so that it loses no progress,
+        and the idle peer takes the active peer's model.
+        """
         local = self._local
         number = max(1, local.progress.position.round)
         is_partner_idle = newest_lag(local, exchanged.peer) > 0
@@ -177,11 +185,11 @@ class SlowExchanges:
             return exchanged.weight
         if is_partner_idle:
             return 0.0
-        # With several partners, whole differences to the same own message would overshoot.
+        # With several partners, adding each difference with the weight 1 would overshoot.
         return 1.0 if len(self._partners) == 1 else exchanged.weight
 
     def _on_completed(self, exchanged: Exchanged) -> None:
-        """An exchange is complete; its connection may be fast enough for a round again."""
+        """Check by a completed exchange whether its connection is fast enough for a round again."""
         # In a round all partners share the connection, so it must be fast enough for all of them.
         neighbours = len(self._local.view.states())
         duration_s = exchanged.duration_s * neighbours
@@ -203,11 +211,17 @@ class SlowExchanges:
 
     def _share(self, peer: str) -> float:
         """Return the largest weight that this peer gives to the difference from a neighbour's
-        model. Earlier versions announce no time of their line, and always take the mean of two."""
+        model.
+
+        Neighbours of earlier versions announce no speed of their line, and always take the mean of
+        the two models.
+        """
         pair_weight = self._ratio(peer) / (1 + self._ratio(peer))
         is_reduced = self._are_several_slow and self.speeds.of(peer)
         return pair_weight * 2 / (1 + AT_ONCE) if is_reduced else pair_weight
 
     def _ratio(self, peer: str) -> float:
-        """How many times as much as this peer a neighbour counts."""
+        """Return a neighbour's number of training records divided by this peer's; 1 if the job does
+        not weight peers by records.
+        """
         return self._local.sizes.ratio(peer) if weighs_records(self._job) else 1.0

@@ -1,12 +1,18 @@
-"""Measures how long a peer takes to encode and mix one kind of message, for the plan (`planned`).
+"""Measures how long this peer takes to encode its model for sending, and to average in the models
+that it receives.
 
-A plan avoids the kind that is slow, and so never measures it again. One hiccup would then decide
-for the rest of the run.
+There are two kinds of message: whole (uncompressed) models, and compressed changes. Each kind has
+its own `WorkTime`. From these times, `planned` chooses the kind for the next exchange of models.
+That choice is the *plan*.
+
+A plan avoids the kind that is slow, and so never measures it again. A single slow measurement would
+then decide for the rest of the training.
 
 Rules kept here:
 - the median of the last exchanges counts;
 - the times of a kind that is not used expire, so that the plan may try it again;
-- a try costs a whole message, so each wait for an expiry is twice as long as the one before.
+- such a try can cost the transfer of a whole model, so the times live twice as long after each
+  expiry.
 """
 
 from __future__ import annotations
@@ -16,12 +22,13 @@ from statistics import median_low
 
 from daemon.job.exchange.line_rates import KEPT
 
-# In exchanges. A guess: a run of 1,000 exchanges then has at most five tries.
+# The number of exchanges after which unused times expire for the first time. A guess: a run of
+# 1,000 exchanges then has at most five tries.
 FIRST_LIFETIME = 20
 
 
 class WorkTime:
-    """The time for whole messages, or for changes, in one run."""
+    """The recent times for one kind of message."""
 
     def __init__(self) -> None:
         self._times_s: deque[float] = deque(maxlen=KEPT)
@@ -30,16 +37,18 @@ class WorkTime:
 
     @property
     def seconds(self) -> float:
-        """The usual time; 0 if it is not known."""
+        """The median time, in seconds; 0 if it is not known."""
         return median_low(self._times_s or [0.0])
 
     def add(self, seconds: float) -> None:
-        """Record an exchange of this kind."""
+        """Record the time of an exchange that used this kind of message."""
         self._times_s.append(seconds)
         self._age = 0
 
     def on_unused(self) -> None:
-        """Count an exchange of the other kind."""
+        """Count an exchange that used the other kind, and let the times expire if they
+        are too old.
+        """
         self._age += 1
         if self._times_s and self._age >= self._lifetime:
             self._times_s.clear()

@@ -1,4 +1,6 @@
-"""Attachments: the description of a job's columns and its code, if they are too long for a message.
+"""Stores and transfers a job's *attachments*: the description of its data columns and its model
+code, if they make the job too long for one message. A *job* is the settings with which all peers
+train.
 
 The job's text then contains only their SHA-256 hashes (`data.attached`, `model.attached`), so the
 job's signature covers the attachments too. Each peer keeps attachments in files, fetches them from

@@ -5,8 +5,10 @@ owner sets the lowest role from which jobs are accepted (`learner.jobs_from`). A
 reason why an author is not accepted, or '' if there is none.
 
 A `Proof` is the time of signing, the author's certificate `Chain` and the signature. Without
-certificates the chain is empty. `signer.word` signs a tuple of fields, and `signer.author` verifies
-them and returns who signed, or None without certificates.
+certificates the chain is empty. The overlay's `signer.word` signs a tuple of fields.
+`signer.author` verifies such a signature, and returns who signed, or None without certificates. A
+*job* is the settings with which all peers train, and an *order* pauses, stops or resumes a job at
+all peers.
 
 Rules kept here:
 - an author's role is the one it had when it signed; its certificate may have expired since;
@@ -87,7 +89,9 @@ class Authors:
 
     def _objection_to_author(self, author: Certified) -> str:
         """Return an objection if the author's role is too low or the author is revoked, or ''."""
-        if author.is_relay:  # an older member would pass its jobs on
+        # A relay only forwards connections. A member of an older release would still pass its jobs
+        # on.
+        if author.is_relay:
             return f"{short(author.peer_id)} is a relay"
         if author.role not in self._accepted_roles:
             return (

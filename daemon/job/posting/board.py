@@ -1,9 +1,22 @@
-"""Holds the network's current job, and decides whether it may run at this peer.
+"""Defines `JobBoard`, which holds the network's current job, and decides whether that job may run
+at this peer.
 
 A job (`posted_job`) spreads from neighbour to neighbour (`spreading`). Two things can keep it from
 running here: it is *refused* if the settings of this peer's owner forbid it (`owner_limits`), and
 *unapproved* while it waits for the owner (`consent`). Such checks return their reason as a
 sentence, which is empty if there is none.
+
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- the *author* of a job is the member that submitted it;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- in a *secure sum*, peers add random *masks* that cancel in the sum, so that no peer sees another's
+  update;
+- a *private* job uses differential privacy, and ε is its privacy budget.
 
 Rules kept here:
 - the job with the highest (version, digest) wins at every peer, so all peers end with the same job.
@@ -11,9 +24,10 @@ Rules kept here:
   arrives;
 - a job from the network is checked as strictly as a job file before it is accepted, and stored
   before it is sent on;
-- a job waits if its secure sums need fewer members than those of the previous job, or if that was
-  a closed study and this one has further recipients. This holds even if the owner runs a training
-  script, or has approved later versions in advance;
+- a job waits if its secure sums need fewer members than those of the previous job, or if the
+  previous job was a closed study (only its sites get results) and the new job has further
+  recipients. This holds even if the owner runs a training script, or has approved later versions in
+  advance;
 - after a restore from a backup, the owner may have withdrawn, so any job waits for an approval
   (`daemon.storage.stale_state`).
 """
@@ -62,9 +76,14 @@ class JobBoard:
         is_outside: Callable[[], bool] = bool,
         last_group: Callable[[], str] = str,
     ) -> None:
-        """`approve` as in `why_asked`. `is_outside` returns whether the job is a closed study of
-        other sites, and `last_group` the sites of this peer's last totals, with commas. The other
-        arguments are the fields of `OwnerLimits`."""
+        """Take the owner's settings.
+
+        | `approve`: the setting learner.approve, which says when the owner is asked (`why_asked`).
+        - `is_outside`: returns whether the job is a closed study in which this peer is not a site.
+        - `last_group`: returns the sites of this peer's last totals, separated by commas.
+
+        The other arguments are the fields of `OwnerLimits`.
+        """
         self.limits = OwnerLimits(
             allowed=frozenset(allowed),
             source=source,
@@ -77,13 +96,18 @@ class JobBoard:
         self.approve = approve
         self._is_outside = is_outside
         self._last_group = last_group
-        self.smallest_before = 0  # `smallest_group` of the last job that could run here
+        # The minimum size of a secure sum in the last job that could run here.
+        self.smallest_before = 0
         self.recipients_before: tuple[str, ...] = ()  # that job's `Study.recipients`
         self.approval = Approval()
-        # By run: why its data need an approval (`gossipd_study.totals.approved_records`).
+        # By run: why this peer's changed data need a new approval
+        # (`gossipd_study.totals.approved_records`).
         self.changed_records: dict[str, str] = {}
-        self.withdrawal = ""  # its kind, if the owner has declined or withdrawn (`withdrawals`)
-        self.is_restored = False  # from a backup, and the owner has not approved the job since
+        # Says whether the owner has declined the job or withdrawn from it (`withdrawals`); '' if
+        # neither.
+        self.withdrawal = ""
+        # True if the peer was restored from a backup, and the owner has not approved the job since.
+        self.is_restored = False
         self.own_run = ""  # the run that this peer's owner submitted last; its code is trusted
         self.posted: PostedJob | None = None
         self.is_void = False  # the author of `posted` was revoked, so any other job replaces it
@@ -94,9 +118,12 @@ class JobBoard:
         return (0, "") if self.posted is None or self.is_void else self.posted.rank
 
     def proposal(self, job: Job) -> PostedJob:
-        """Return an unsigned posting of a job that this peer's owner submits, with a higher version
-        than the current job. Its code is trusted. Raises JobRejected if there is no higher version,
-        or if its owner requires more privacy."""
+        """Prepare a job that this peer's owner submits: give it a higher version than the current
+        job. The result is not signed yet, and its code is trusted.
+
+        Raises JobRejected if there is no higher version, or if the owner's settings require more
+        privacy.
+        """
         if was_upgraded():
             raise JobRejected(UPGRADED)
         if reason := self.limits.privacy_refusal(job):
@@ -111,17 +138,26 @@ class JobBoard:
     def approval_by_submission(self, posted: PostedJob, *, is_repeat: bool = False) -> Approval:
         """Return the approval of a job that this peer's owner submits, before it is posted.
 
-        To ask for a lower threshold is to approve it. But an owner that only repeats the current
-        job's request, and has not approved that for these sites, keeps its own threshold."""
-        asked = asked_threshold(posted.job)
-        lowers = bool(asked)
-        if asked and self.posted is not None and asked_threshold(self.posted.job) == asked:
+        A job can ask the sites to lower their *threshold*: the minimum number of records behind a
+        shared statistic. An owner who submits such a job approves the lower threshold. The
+        exception is an owner who only repeats the current job's request, and has not approved it
+        for these sites.
+        """
+        requested_threshold = asked_threshold(posted.job)
+        approves_lower_threshold = bool(requested_threshold)
+        if (
+            requested_threshold
+            and self.posted is not None
+            and asked_threshold(self.posted.job) == requested_threshold
+        ):
             has_no_new_site = set(posted.job.study.sites) <= set(self.posted.job.study.sites)
-            lowers = self.approval.lowered_for == self.posted.run and has_no_new_site
+            approves_lower_threshold = (
+                self.approval.lowered_for == self.posted.run and has_no_new_site
+            )
         return Approval(
             posted.run,
             posted.text,
-            lowered_for=posted.run if lowers else "",
+            lowered_for=posted.run if approves_lower_threshold else "",
             repeat_of_owner=posted.run if is_repeat else "",
         )
 
@@ -206,11 +242,14 @@ class JobBoard:
         return bool(self.unapproved) and not self._why_job_waits(posted)
 
     def is_standing(self, posted: PostedJob) -> bool:
-        """Whether a job may run because later versions are approved, or the owner is not asked."""
+        """Whether a job may run without an approval of its own: the owner has approved later
+        versions in advance, or is not asked about such jobs.
+        """
         is_open_ended = bool(self.approval.kind) or not self.asks(posted.job)
         return is_open_ended and not self.withdrawal and not self._why_job_waits(posted)
 
     def _why_job_waits(self, posted: PostedJob) -> str:
+        """Return why a job needs the owner's approval, or '' if it does not."""
         if self.is_restored:
             return f"{RESTORED}, so {posted.job.name} needs your approval"
         if posted.run == self.approval.run:
@@ -231,8 +270,9 @@ class JobBoard:
         return why_asked(job, approve=self.approve, private_data=self.private_data(job))
 
     def _weakened_protection(self, job: Job) -> str:
-        """Say how a job protects less than the last one; '' if it does not, or the owner is not
-        asked."""
+        """Say how a job protects less than the previous job; '' if it does not, or if the owner is
+        not asked.
+        """
         # `asks` does not count the data of an owner's own training script as private.
         asks_about_script = job.trains_script and self.approve != "never"
         if not (self.asks(job) or asks_about_script):
@@ -244,7 +284,8 @@ class JobBoard:
     def private_data(self, job: Job) -> str:
         """Return the source of the private data on which a job trains here, or ''."""
         source = self.limits.source or job.data.source
-        has_no_data = source == OWN  # the job leaves the data to each peer; this one names none
+        # OWN means that each peer names its own data, and this peer has named no data.
+        has_no_data = source == OWN
         return "" if job.trains_script or has_no_data or is_public(source) else source
 
     def allowed_source(self) -> str:

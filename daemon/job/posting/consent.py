@@ -3,12 +3,25 @@
 A job is *private* if it uses differential privacy, with the budget ε. Its *base* is a pretrained
 model. Its *totals* are sums over the records of all sites, from which statistics are computed.
 
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- in a *secure sum*, peers add random *masks* that cancel in the sum, so that no peer sees another's
+  update;
+- the *threshold* is the minimum number of records behind a statistic that a site shares. A job can
+  ask the sites to lower it;
+- dpsgd and scaffold are two training algorithms.
+
 Rules kept here:
 - another member's job that would train on this owner's private data waits for the owner's approval
   (`learner.approve`), and so does every job that contains code or needs a base;
 - the same job again needs no second approval, unless it is private and has spent some of its ε. Nor
-  does a job for scripts that only has dpsgd in place of scaffold, and so sends less;
-- an approval of a script's run covers the other runs with its config, unless they are private;
+  does a job for scripts that differs only by using dpsgd in place of scaffold, because it sends
+  less;
+- an approval of a script's run covers the script's other runs with the same hyperparameters (its
+  *config*), unless they are private;
 - an approval of a lower threshold is for one run, so its owner is asked again about the next.
 """
 
@@ -37,7 +50,8 @@ class Approval:
     moved_to: str = ""
     lowered_for: str = ""  # `run` if the owner has also approved its lower threshold, otherwise ''
     repeat_of_owner: str = ""  # `run` if the owner has ordered it by job.repeat, otherwise ''
-    # 'yes' if the owner was told that `kind` covers small counts of new records, as since 0.6.0.
+    # 'yes' if the owner was told that an approval of later jobs also covers a small number of new
+    # records, as it does since 0.6.0; otherwise ''.
     covers_growth: str = ""
 
     @property
@@ -92,7 +106,8 @@ def _is_other_run(job: Job, approved: Job) -> bool:
         training=training,
         experiment=replace(job.experiment, config=approved.experiment.config),
     )
-    return like_approved.to_json() == job.to_json()  # in which true is not 1
+    # Compare the JSON texts, because in Python `True == 1`.
+    return like_approved.to_json() == job.to_json()
 
 
 def kind_of(job: Job) -> str:
@@ -133,14 +148,17 @@ def why_asked(job: Job, *, approve: str, private_data: str) -> str:
 
 
 def weakening(job: Job, *, smallest_before: int, recipients_before: tuple[str, ...]) -> str:
-    """Say how a job protects less than the last one; '' if it does not. The other arguments are
-    that job's `smallest_group` and `Study.recipients`."""
+    """Say how a job protects less than the previous job; '' if it does not.
+
+    `smallest_before` is the previous job's `smallest_group`. `recipients_before` lists the sites
+    that got its results (`Study.recipients`).
+    """
     before = smallest_before
     now = smallest_group(job)
     if before and not now:
         return f"the job {job.name} drops secure aggregation: others would see your model"
     if now < before:
         return f"the job {job.name} lowers the smallest group from {before} to {now} members"
-    if further := job.study.recipients_beyond(recipients_before):
-        return f"the job {job.name} would give what you send to {further} too"
+    if new_recipients := job.study.recipients_beyond(recipients_before):
+        return f"the job {job.name} would give what you send to {new_recipients} too"
     return ""

@@ -1,14 +1,24 @@
-"""Compare the models with which the members end a run.
+"""Compares the models with which the members end a run, so that an owner knows whether all have the
+same model.
 
 Each member posts a notice on the topic FINAL: MERGING when its rounds are done, then the hashes of
 its final model. Only equal hashes count as the same model.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- a *statement* is a site's signed report of how much it has trained in a run;
+- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
+- the *owner* is the person or organization that runs a peer.
+
 Rules kept here:
 - members are compared by the tensors that they exchange. Personal layers and counters may differ;
 - release 0.3 posts no such notice, but its final statement has the hash of its whole model;
-- if a merge has left several models, one prevails: the one whose holders have together trained the
-  most rounds, or else the first. So idle members and late joiners outvote no member that has
-  trained. All members compute this from the same notices;
+- if a merge has left several models, one model *prevails*, and the other members adopt it. It is
+  the model whose holders have together trained the most rounds; in a tie, the model that was posted
+  first. So idle members and late joiners cannot outvote a member that has trained. All members
+  compute this from the same notices;
 - a model that an owner has imported after the end never prevails.
 """
 
@@ -41,8 +51,13 @@ class FinalModel(FinalHashes):
 
 @dataclass(frozen=True, slots=True)
 class Rounds:
-    """In how many of a run's rounds a member has `trained`; at least so many unless it `has_ended`.
-    `alone`: in how many of these no partner has used its update; None if that is not known."""
+    """How much a member has trained in a run.
+
+    | `trained`: the number of rounds in which it took steps. This is a lower bound until
+    `has_ended` is true.
+    - `alone`: in how many of these rounds no partner used its update; None if that is not known.
+    - `has_ended`: false while the member's last statement is not final.
+    """
 
     trained: int
     alone: int | None
@@ -56,7 +71,8 @@ class Comparison:
     same: list[str] = field(default_factory=list)
     different: list[str] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)  # live, but without a final hash so far
-    away: list[str] = field(default_factory=list)  # gone before they had one
+    # Members that went offline before they had a final hash.
+    away: list[str] = field(default_factory=list)
     has_own_tensors: bool = False  # whether some of `same` differ in tensors that are not shared
 
     @property
@@ -79,8 +95,9 @@ class FinalModels:
         self._post(MERGING)
 
     def post_model(self, hashed: ModelHashed, rounds: int, *, unmixed_rounds: int) -> None:
-        """Tell the others with which model this peer ends. `rounds` as in `FinalHashes`; no partner
-        has used its update in `unmixed_rounds`."""
+        """Tell the others the hashes of this peer's final model. `rounds` is the number of rounds
+        in which this peer took steps, and `unmixed_rounds` how many of them no partner has used.
+        """
         self._notices.publish(UNMIXED, unmixed_rounds, run=self._local.progress.run, at_once=True)
         self._post(FinalHashes(hashed.shared_sha256, hashed.sha256, rounds))
 
@@ -128,8 +145,9 @@ class FinalModels:
         return {notice.peer for notice in self._notices.about(FINAL.name, self._local.progress.run)}
 
     def prevailing(self) -> dict[str, int]:
-        """Return the holders of the model that prevails, with the rounds that each has trained.
-        Only a model that a live member can give counts."""
+        """Return the members that hold the prevailing model, each with the rounds that it has
+        trained. A model can prevail only if a live member holds it.
+        """
         local = self._local
         models = self.posted()
         by_hash = {model.sha256: model for model in models.values()}
@@ -158,7 +176,7 @@ class FinalModels:
         own_model = models.get(local.overlay.my_id)
         if own_model is None:
             return None
-        older = self._of_older_members()
+        older_statements = self._of_older_members()
         live = local.trainers.live_others()
         members = {
             *models,
@@ -171,9 +189,11 @@ class FinalModels:
             if peer in models and models[peer].shared_sha256 == own_model.shared_sha256:
                 comparison.same.append(peer)
                 comparison.has_own_tensors |= models[peer].sha256 != own_model.sha256
-            elif peer in older and older[peer].model_sha256 == own_model.sha256:
+            elif (
+                peer in older_statements and older_statements[peer].model_sha256 == own_model.sha256
+            ):
                 comparison.same.append(peer)
-            elif peer in models or peer in older:
+            elif peer in models or peer in older_statements:
                 comparison.different.append(peer)
             elif peer in live:
                 comparison.unknown.append(peer)
@@ -182,7 +202,9 @@ class FinalModels:
         return comparison
 
     def verdict(self, job: Job) -> Message:
-        """Say whether all have this peer's final model; empty before the end, or without others."""
+        """Build the message that says whether all members have this peer's final model. It is empty
+        before the end, or without other members.
+        """
         comparison = self.compare()
         if comparison is None or not comparison.is_equal or comparison.away:
             return self.differences(job)
@@ -231,9 +253,12 @@ class FinalModels:
         return by_member
 
     def participation(self) -> str:
-        """Say in how many of the run's rounds a partner has used each member's update; '' if no
-        other member could take part. Of a member that has not ended, or has an older release, only
-        the rounds with steps are known."""
+        """Build the sentence that says in how many rounds a partner has used each member's update;
+        '' if no other member could take part.
+
+        For a member that has not ended, or runs an older release, only the rounds with steps are
+        known.
+        """
         local = self._local
         rounds = local.progress.position.round
         counts = self.rounds_by_member()
@@ -254,9 +279,12 @@ class FinalModels:
         return f"who took part in the {rounds} rounds: {', '.join(entries[:MAX_LISTED])}{more}"
 
     def _continued_rounds(self, statements: Iterable[Statement]) -> dict[str, int]:
-        """Return the members' rounds in the versions at whose last round this one has gone on."""
+        """Return each member's rounds in the earlier versions of the job that this run continues
+        without restarting its round count.
+        """
         local = self._local
-        if local.progress.position.earlier:  # it has only taken their model, and counts anew
+        # This run has only taken the earlier model, and counts its rounds from 0.
+        if local.progress.position.earlier:
             return {}
         parts = [part for statement in statements for part in statement.inherited]
         if (tally := local.contribution.tally) is not None:
@@ -265,13 +293,13 @@ class FinalModels:
 
     def _of_older_members(self) -> dict[str, Statement]:
         """Return the final statements of the members that have posted nothing on FINAL."""
-        posting = {
+        peers_with_notice = {
             notice.peer for notice in self._notices.of_all(FINAL.name, self._local.progress.run)
         }
         return {
             peer: statement
             for peer, statement in self._statements().items()
-            if statement.model_sha256 and peer not in posting
+            if statement.model_sha256 and peer not in peers_with_notice
         }
 
     def _statements(self) -> dict[str, Statement]:

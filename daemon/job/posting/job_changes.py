@@ -1,4 +1,9 @@
-"""Says how a job differs from the one that an owner has approved before."""
+"""Lists the differences between a job and the job that this peer's owner approved before.
+
+A *job* is the settings with which all peers train. The *owner*, who runs this peer, sees the list
+when asked to approve the new job. Settings are named by dotted keys, such as "training.rounds". A
+*study* is a job that lists the institutions that take part, its *sites*.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +14,8 @@ from learner.schema import as_table, flat, toml_value
 
 CODE_KEYS = ("model.code", "model.attached")  # not shown as settings: owners read the code
 MAX_SHOWN = 60  # a list of changes shows at most this many characters of a value
-BASE_KEY_PREFIX = "model.pinned."  # of the settings that identify the base's files
+# The prefix of the settings that identify the files of the pretrained model.
+BASE_KEY_PREFIX = "model.pinned."
 
 
 def changes_between(approved: Job, job: Job) -> dict[str, str]:
@@ -42,7 +48,7 @@ def _format_setting(value: Any) -> str:
 
 
 def _changed_sites(before: tuple[str, ...], now: tuple[str, ...]) -> str:
-    """Name all new and dropped sites, which a shortened list could hide."""
+    """Name every new and every dropped site. A list shortened to MAX_SHOWN could hide a change."""
     changes = [f"{site} is new" for site in now if site not in before]
     changes += [f"{site} is dropped" for site in before if site not in now]
     return f"study.sites: {', '.join(changes) or 'another order'}"

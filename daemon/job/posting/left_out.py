@@ -47,7 +47,9 @@ class LeftOut:
         return {} if self._local.progress.author else self._reasons_by_member(SLOW)
 
     def on_slow_lines(self) -> set[str]:
-        """Return those of the `slow` members whose connections are too slow for a round."""
+        """Return the members from `slow` whose reason is a connection that is too slow
+        for a round.
+        """
         codes = self._notices.read(SLOW, self._local.progress.run)
         return {peer for peer in self.slow() if reasons.SLOW_LINE in codes.get(peer, "").split("|")}
 
@@ -70,7 +72,8 @@ class LeftOut:
         progress = self._local.progress
         while True:
             if progress.run:
-                # While the others have an outdated reason, a short run may end without this peer.
+                # An empty reason means that this peer trains again. Send that at once: while the
+                # others have the outdated reason, a short run may end without this peer.
                 reason = self._own_reason()
                 self._notices.publish(REASON, reason, run=progress.run, at_once=not reason)
                 self._notices.publish(SLOW, progress.health.slow, run=progress.run)

@@ -4,6 +4,9 @@ There are two sources. Each member announces its release, such as "0.3.0", in a 
 topic PROGRAM. And a link shows the neighbour's protocol version, such as 19. A member's incarnation
 is a counter in the member table that rises when the member restarts.
 
+A *notice* is a member's signed message to all other members, on a named *topic*. A *study* is a job
+that lists the institutions that take part, its *sites*.
+
 Rules kept here:
 - a notice names the incarnation of its member. It is ignored once the member has a higher
   incarnation, because the member may have been downgraded to a release that does not send its
@@ -31,8 +34,8 @@ ANNOUNCED_SINCE = 18  # the first protocol version whose members announce their 
 EARLIER_RELEASES = "0.1.0"
 # The protocol version of each release that tells its version, the oldest first.
 PROTOCOLS = {"0.2.0": 18, "0.3.0": 19, "0.4.0": 20, "0.5.0": 21, "0.6.0": 22}
-# A member that has not told its version for so long is taken to run an earlier release. A guess at
-# how long a notice travels through a busy network.
+# A member that has not announced its version within this time is assumed to run an earlier release.
+# It is a guess at how long a notice travels through a busy network.
 SILENT_S = 30.0
 
 
@@ -81,7 +84,9 @@ class MemberVersions:
         return live - self.known().keys() - self._link_protocols().keys()
 
     def _link_protocols(self) -> dict[str, int]:
-        """Return the protocol versions of the neighbours, and of former ones that announce none."""
+        """Return the protocol versions of the neighbours, and of former neighbours that announce no
+        release.
+        """
         overlay = self._local.overlay
         announced = self._announced_releases() if self._linked else {}  # only to save work
         protocols = {}

@@ -1,9 +1,21 @@
-"""Keeps `LocalPeer.members` up to date: it reads the notices and the member table for `members_of`.
+"""Keeps `LocalPeer.members` up to date, which says what each member does in the current run:
+whether it is ready, has ended, does not train, and so on.
+
+This task collects the members' notices and the member table. The pure function
+`daemon.job.members.members_of` computes the result from them.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- a *study* is a job that lists the institutions that take part, its *sites*.
 
 Rules kept here:
 - it wakes on `LocalPeer.news`, so the messages of a round cost it nothing;
-- a member without a link and without a notice on READY is not ready. The exceptions are members
-  from which no such notice can be expected (`_silent`);
+- a member without a link and without a notice on the topic READY counts as not ready. The
+  exceptions are members from which no such notice can be expected (`_silent`);
 - a peer without a learner waits for no member, so it follows only their releases.
 """
 
@@ -68,7 +80,7 @@ class MemberWatch:
         job = posted.job
         run = posted.run
         notices = self._notices
-        # In a masked sum, members whose scripts have ended do not count anyway.
+        # With secure aggregation, members whose scripts have ended do not count anyway.
         remembers_ended = not job.privacy.secure_aggregation
         reports = Reports(
             reason_codes=notices.read(REASON, run),
@@ -90,9 +102,12 @@ class MemberWatch:
         return members
 
     def _silent(self, job: Job) -> frozenset[str]:
-        """Return the members from which no notice on READY can be expected: all members of a large
-        network, or else those of older releases. Those that should be neighbours are left out,
-        because they report over their links."""
+        """Return the members from which no notice on READY can be expected.
+
+        In a large network, that is all members. Otherwise it is the members that run older
+        releases. Members that should be this peer's neighbours are never included, because they
+        report over their links.
+        """
         overlay = self._local.overlay
         if not job.study.sites and job.peers_needed <= 1:
             return frozenset()  # the job waits for no member
@@ -105,10 +120,12 @@ class MemberWatch:
         return silent - overlay.graph.wanted if silent else silent
 
     def _ended_before(self, run: str) -> frozenset[str]:
-        """Return the stored members whose scripts have ended, unless they were heard since.
+        """Return the members whose scripts had ended before this daemon restarted, unless they were
+        heard since.
 
-        Their notices do not survive a restart here. If they have left, `min_peers` would wait for
-        them."""
+        They are stored, because their notices do not survive a restart of this daemon. If they have
+        left the network, the job would otherwise wait for them to reach `training.min_peers`.
+        """
         if run != self._stored_run or not self._stored_ended:
             return frozenset()
         authors = {notice.peer for notice in self._notices.of_all(REASON.name, run)}

@@ -1,9 +1,14 @@
-"""The notices that a peer holds for one job, in memory and in its store.
+"""Defines `NoticeTable`, which holds a job's notices in memory, and saves them in the daemon's
+database (the *store*).
+
+A *notice* is a member's signed message to all other members, on a named *topic*. The table has the
+newest notice for each member and topic. A notice carries its author's certificate *chain*.
+`daemon.job.posting.notices` decides which notices to add.
 
 Rules kept here:
 - adding a notice takes the same time, and writes the same bytes, however many there are;
 - a notice is stored whole, with its author's certificates, so it can be verified by itself;
-- what a failed write has left out is written with the next one.
+- changes that a failed write has left out are included in the next write.
 """
 
 from __future__ import annotations
@@ -24,17 +29,19 @@ from overlay.identity.certificates import Chain
 log = logging.getLogger("gossipd.train")
 
 # Overflow rule: further notices are ignored.
-MAX_BYTES = 16 << 20  # of all notices' texts
-MAX_TOPICS = 32  # of one member, with room for those of later releases
+MAX_BYTES = 16 << 20  # the limit for the texts of all notices together
+MAX_TOPICS = 32  # The limit for one member. It leaves room for the topics of later releases.
 
 Key = tuple[str, str]  # member and topic
 
 
 def notice_id(notice: Notice) -> bytes:
-    """Compute a notice's id, as `daemon.job.posting.notice_transfer` defines it."""
-    of_notice = hashlib.sha256(msgspec.msgpack.encode(notice)).digest()
-    of_chain = hashlib.sha256(msgspec.msgpack.encode(notice.proof.chain)).digest()
-    return of_notice[: NOTICE_ID_BYTES - CHAIN_ID_BYTES] + of_chain[:CHAIN_ID_BYTES]
+    """Compute a notice's id: the beginning of the notice's hash, followed by the beginning of its
+    certificate chain's hash.
+    """
+    notice_hash = hashlib.sha256(msgspec.msgpack.encode(notice)).digest()
+    chain_hash = hashlib.sha256(msgspec.msgpack.encode(notice.proof.chain)).digest()
+    return notice_hash[: NOTICE_ID_BYTES - CHAIN_ID_BYTES] + chain_hash[:CHAIN_ID_BYTES]
 
 
 def chain_id(identifier: bytes) -> bytes:
@@ -61,12 +68,13 @@ class NoticeTable:
         self._by_topic: dict[str, dict[str, Notice]] = {}
         self._by_id: dict[bytes, Notice] = {}
         self._ids: dict[Key, bytes] = {}
+        # The certificate chains by `chain_id`, and how many notices use each chain.
         self._chains: dict[bytes, Chain] = {}
         self._chain_uses = Counter[bytes]()
-        self._topic_counts = Counter[str]()  # by member
+        self._topic_counts = Counter[str]()  # the number of notices of each member
         self._text_bytes = 0
         self._unsaved: set[Key] = set()
-        self.changes = Counter[str]()  # by topic
+        self.changes = Counter[str]()  # how often each topic has changed
 
     def __iter__(self) -> Iterator[Notice]:
         return iter(self._by_id.values())
@@ -106,7 +114,7 @@ class NoticeTable:
         return self._text_bytes - freed + len(notice.text) <= MAX_BYTES
 
     def add(self, notice: Notice) -> None:
-        """Hold a notice in place of its member's last one on the topic."""
+        """Add a notice, in place of its member's previous notice on that topic."""
         if (replaced := self.get(notice.key)) is not None:
             self.remove(replaced)
         identifier = notice_id(notice)
@@ -132,6 +140,7 @@ class NoticeTable:
             del self._chains[chain_id(identifier)]
 
     def _count(self, notice: Notice, identifier: bytes, change: int) -> None:
+        """Update the counters after a notice was added (`change` is +1) or removed (−1)."""
         self._chain_uses[chain_id(identifier)] += change
         self._topic_counts[notice.peer] += change
         self._text_bytes += change * len(notice.text)

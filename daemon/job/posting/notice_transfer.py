@@ -1,4 +1,10 @@
-"""Passes other members' notices to neighbours: only those that they lack, and a page at a time.
+"""Forwards other members' notices to neighbours, so that each neighbour gets only the notices that
+it lacks.
+
+A *notice* is a member's signed message to all other members, on a named topic. It carries its
+author's certificate *chain*. A *page* is a batch of notices in one message. The *gate*
+(`daemon.job.state.gate`) decides which notices a neighbour may get. `daemon.job.posting.notices`
+calls this module.
 
 A notice's *id* has 20 bytes: the first 12 of the SHA-256 of the whole `Notice` message, then the
 first 8 of the SHA-256 of its certificate chain. Both are hashed as msgpack in its shortest form.
@@ -60,7 +66,8 @@ from overlay.wire.codec import WireError, size_of
 log = logging.getLogger("gossipd.train")
 
 PAGE_BYTES = 44 * 1024  # leaves room for the envelopes within MAX_NOTE_BYTES
-# Notices gather for so long. It limits a link to 30 of these messages and 0.45 MB a second.
+# The minimum time between two offers, in which notices collect. It limits a link to 30 of these
+# messages and 0.45 MB a second.
 PAUSE_S = 0.1
 PATIENCE_S = 1.0  # several round trips between continents; after it, a notice may arrive twice
 REPEAT_S = 5.0  # well above PATIENCE_S
@@ -72,7 +79,8 @@ class _Outgoing:
     """What is still to be sent to one neighbour."""
 
     queue: dict[Key, None] = field(default_factory=dict)  # an ordered set
-    offer: NoticeOffer | None = None  # that has no answer yet
+    offer: NoticeOffer | None = None  # the offer that has no answer yet
+    # The Trio time at which that offer is sent again.
     repeat_at: float = -math.inf
 
 
@@ -81,10 +89,14 @@ class _Incoming:
     """A neighbour's offer, until its page arrives."""
 
     offer: NoticeOffer
-    deadline: float  # for the request; after that is sent, for the page
+    # The Trio time by which the request must be sent; after that, by which the page is expected.
+    deadline: float
+    # This peer's answer to the offer, and the ids that it asks for; None and empty until it is
+    # sent.
     request: NoticeRequest | None = None
     wanted: set[bytes] = field(default_factory=set)
-    chains: dict[bytes, Chain] = field(default_factory=dict)  # that the page may leave out
+    # The chains that this peer already has, by chain id. The page may leave them out.
+    chains: dict[bytes, Chain] = field(default_factory=dict)
 
 
 class NoticeTransfer:
@@ -104,29 +116,34 @@ class NoticeTransfer:
         """Send the offers and requests that are due. Returns the Trio time for the next call."""
         links = self._local.overlay.links
         now = trio.current_time()
-        turns = self._local.notice_turns
-        for peer in [peer for peer in turns if turns[peer] <= now]:
-            del turns[peer]
-        due = math.inf
+        # By neighbour: the Trio time before which it gets no further offer.
+        next_offer_at = self._local.notice_turns
+        for peer in [peer for peer in next_offer_at if next_offer_at[peer] <= now]:
+            del next_offer_at[peer]
+        next_call_at = math.inf
         for peer, incoming in list(self._incoming.items()):
             if peer not in links:
                 del self._incoming[peer]
             elif incoming.request is None:
-                due = min(due, self._answer(peer, incoming, now))
+                next_call_at = min(next_call_at, self._answer(peer, incoming, now))
         for peer, outgoing in list(self._outgoing.items()):
             if peer not in links or not (outgoing.queue or outgoing.offer):
                 del self._outgoing[peer]
                 continue
-            if peer not in turns and outgoing.repeat_at <= now:
+            if peer not in next_offer_at and outgoing.repeat_at <= now:
                 is_congested = links[peer].waiting_bytes > PAGE_BYTES
-                turns[peer] = now + (PAUSE_S if is_congested else self._take_turn(peer, outgoing))
-            due = min(due, max(turns.get(peer, now), outgoing.repeat_at))
-        return due
+                next_offer_at[peer] = now + (
+                    PAUSE_S if is_congested else self._take_turn(peer, outgoing)
+                )
+            next_call_at = min(next_call_at, max(next_offer_at.get(peer, now), outgoing.repeat_at))
+        return next_call_at
 
     # The sender.
 
     def queue(self, peer: str, notice: Notice) -> None:
-        """Let a neighbour have a notice of the table, or the one that has replaced it by then."""
+        """Queue a notice for a neighbour. If a newer notice replaces it meanwhile, the newer notice
+        is sent.
+        """
         if peer not in self._outgoing:
             self._outgoing[peer] = _Outgoing()
         queue = self._outgoing[peer].queue
@@ -142,7 +159,8 @@ class NoticeTransfer:
         local = self._local
         limit = MAX_OFFERED
         if outgoing.offer is not None:
-            # Check it against the gate again, but add nothing, so that a late answer still fits.
+            # The last offer got no answer. Check its notices against the gate again, but add no
+            # notices, so that a late answer still matches.
             limit = len(outgoing.offer.split())
             for identifier in outgoing.offer.split():
                 if (unanswered := self._table.with_id(identifier)) is not None:
@@ -214,7 +232,11 @@ class NoticeTransfer:
             self._local.send(peer, incoming.request)
 
     def _answer(self, peer: str, incoming: _Incoming, now: float) -> float:
-        """Request what this peer lacks of an offer. Returns when to try again, if it must wait."""
+        """Request the offered notices that this peer lacks.
+
+        If one of them is already requested from another neighbour, the answer is delayed, and the
+        Trio time for the next try is returned. Otherwise the result is infinity.
+        """
         ids = incoming.offer.split()
         wanted = set()
         for identifier in ids:
@@ -268,6 +290,7 @@ class NoticeTransfer:
 
 
 def _name(offer: NoticeOffer) -> int:
+    """Return the checksum by which a request and a page refer to their offer."""
     return zlib.crc32(offer.ids)
 
 

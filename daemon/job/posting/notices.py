@@ -1,22 +1,24 @@
 """Notices: signed statements of a member to all other members, forwarded by its neighbours.
 
 A notice is a short text on a topic, such as "ready" on the topic READY, and usually belongs to one
-run of a job. Each peer keeps the newest notice for each (member, topic). An empty text withdraws a
-notice.
+*run* (one training of a job). Each peer keeps the newest notice for each (member, topic). An empty
+text withdraws a notice.
 
 A peer passes a new notice to its neighbours, and all notices to a new neighbour. It *offers* them
-(`notice_transfer`), so that each arrives once. That takes three trips in place of one, so these are
-sent unasked, as whole `Notice` messages:
-- a peer's own notices, which so arrive before its later messages;
+(`notice_transfer`), so that each arrives once. An offer takes three messages in place of one, so
+the following notices are sent without an offer, as whole `Notice` messages:
+- a peer's own notices, so that they arrive before its later messages;
 - all notices in a network of at most MAX_FLOODED members;
-- a new neighbour's own binding notices, from which it learns if it was set back;
+- a new neighbour's own *binding* notices (`Topic.is_binding`). If the neighbour no longer knows
+  them, it learns that it was restored from a snapshot;
 - new notices on an URGENT topic, in a network of at most MAX_PROGRAMS members.
 
 A *revoked* member has been removed from the whole network. A *blocked* one is ignored only here, by
 choice of this peer's owner.
 
-`publish` and the methods `read…` deal in a `Topic` and its values, and leave malformed notices out.
-The other methods deal in a topic's name and in signed notices. Four of them list these:
+`publish` and the methods `read…` take a `Topic`, work with decoded values, and leave malformed
+notices out. The other methods take a topic's name, and work with signed notices. Four of them
+return a selection of notices:
 
     method       runs   members                       withdrawn notices
     about        one    neither blocked nor revoked   left out
@@ -63,9 +65,10 @@ T = TypeVar("T")
 
 FIRST_VERSION = 13  # the first protocol version with notices
 PASS_S = 0.5  # the pause between two forwarded notices of one member on one topic
-# Up to so many members, most are each other's neighbours, and offers would save a few kB a notice.
+# In a network of up to this many members, most members are each other's neighbours. Offers would
+# save only a few kB for each notice.
 MAX_FLOODED = 8
-URGENT = (PACE.name, ORDER.name, MERGE.name)  # the next round depends on them
+URGENT = (PACE.name, ORDER.name, MERGE.name)  # the next round depends on these topics
 # Every member has a notice on the topics PROGRAM and FINAL, and renews it several times. In a
 # network with more members than this, only a member's neighbours get these notices.
 MAX_PROGRAMS = 200
@@ -81,8 +84,10 @@ class Notices:
         self._transfer = NoticeTransfer(local, self.table, self._may_send)
         # The notices to forward, with the neighbour that sent each; '' for this peer's own.
         self._to_forward: dict[Key, str] = {}
-        self._held: dict[Key, str] = {}  # the same, for those that wait for the end of a pause
-        self._paused_until = OrderedDict[Key, float]()  # the earliest first
+        # The same, for the notices that wait for the end of their pause.
+        self._held: dict[Key, str] = {}
+        # The Trio time at which each pause ends, the earliest first.
+        self._paused_until = OrderedDict[Key, float]()
         self._has_work = trio.Event()
         self._has_overflowed = False
 
@@ -96,8 +101,9 @@ class Notices:
     def publish(
         self, topic: Topic[T], value: T | None, *, run: str = "", at_once: bool = False
     ) -> None:
-        """Send a value to all members, unless they have it already; None withdraws the last one.
-        `at_once` as in `send`."""
+        """Send a value to all members, unless it is what this peer has sent last. None withdraws
+        the last value. With `at_once`, the notice is sent without the usual pause (PASS_S).
+        """
         if self.is_published(topic, value, run=run):
             return
         text = topic.text_of(value)
@@ -107,7 +113,7 @@ class Notices:
             self.post(topic.name, text, run=run)
 
     def is_published(self, topic: Topic[T], value: T | None, *, run: str = "") -> bool:
-        """Whether `value` is what this peer has last said about a run."""
+        """Whether `value` is what this peer has last published on a topic for a run."""
         last = self.own(topic.name)
         last_text = last.text if last is not None and last.run == run else ""
         return topic.text_of(value) == last_text
@@ -215,7 +221,8 @@ class Notices:
                 if known is not None and _rank(known) >= _rank(notice):
                     continue
                 self._verify(notice)
-                if not is_relay(notice.proof.chain):  # an honest older neighbour passes those on
+                # Drop a relay's notices. An honest neighbour of an older release forwards them.
+                if not is_relay(notice.proof.chain):
                     self._accept(notice, sender=sender)
         finally:
             self._save()
@@ -231,8 +238,10 @@ class Notices:
         self._has_work.set()
 
     def _is_lost(self, notice: Notice) -> bool:
-        """Whether a notice is a binding one in this peer's name, and unknown to its store."""
-        if not _binds(notice, self._local.overlay.my_id):
+        """Whether a notice is binding, carries this peer's id, and is unknown to this peer's store.
+        That is a sign of a restore from a snapshot.
+        """
+        if not _is_binding_notice_of(notice, self._local.overlay.my_id):
             return False
         is_forgotten = _is_superseded(notice.run, self._local.progress.run)
         return not is_forgotten and self.own_notices.is_unknown(notice)
@@ -257,11 +266,13 @@ class Notices:
         is_small = self._local.network_size <= MAX_FLOODED
         # The end of a queue goes first.
         for notice in sorted(self.table, key=lambda notice: notice.topic in URGENT):
-            self._pass_on(notice, [peer], unasked=is_small or _binds(notice, peer))
+            self._pass_on(notice, [peer], unasked=is_small or _is_binding_notice_of(notice, peer))
         self._has_work.set()
 
     def begin_run(self, run: str) -> None:
-        """Forget the notices about earlier runs, and pass on those that came before this one."""
+        """Forget the notices about earlier runs. Forward the notices about `run` that arrived
+        before its job did.
+        """
         for notice in list(self.table):
             if _is_superseded(notice.run, run):
                 self.table.remove(notice)
@@ -304,7 +315,9 @@ class Notices:
             self._to_forward.setdefault(key, self._held.pop(key))
 
     def _pass_on(self, notice: Notice, peers: Iterable[str], *, unasked: bool) -> None:
-        """Offer a notice to neighbours, or send it `unasked`, as this peer's own always is."""
+        """Offer a notice to neighbours. If `unasked` is true, or the notice is this peer's own,
+        send it without an offer.
+        """
         is_own = notice.peer == self._local.overlay.my_id
         for peer in peers:
             if not (unasked or is_own):
@@ -313,7 +326,9 @@ class Notices:
                 self._local.send(peer, notice)
 
     def _may_send(self, peer: str, notice: Notice) -> bool:
-        """Whether a neighbour gets a notice: by the gate, its protocol version and MAX_PROGRAMS."""
+        """Whether a neighbour may get a notice. That depends on the gate (`daemon.job.state.gate`),
+        the neighbour's protocol version, and MAX_PROGRAMS.
+        """
         overlay = self._local.overlay
         is_optional = notice.topic in (PROGRAM.name, FINAL.name) and notice.peer != overlay.my_id
         if is_optional and self.is_large_network:
@@ -357,7 +372,7 @@ def _with_values(topic: Topic[T], notices: Iterable[Notice]) -> Iterator[tuple[N
             yield notice, value
 
 
-def _binds(notice: Notice, peer: str) -> bool:
+def _is_binding_notice_of(notice: Notice, peer: str) -> bool:
     return notice.peer == peer and topic_named(notice.topic).is_binding
 
 

@@ -1,10 +1,16 @@
 """Finds the settings of a job that a peer with an older protocol version does not know.
 
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *base* is a pretrained model that a job builds on.
+
 Rules kept here:
 - such a peer refuses the whole job, so the job cannot be submitted while a neighbour is too old;
-- a job that uses no new setting has the same text as in earlier releases (`Job.to_json`), and
-  every peer can read it;
-- a peer that joins later and has no secure aggregation is told to upgrade, and gets no such job.
+- a job that uses no new setting has the same text as in earlier releases (`Job.to_json`), and every
+  peer can read it;
+- if a job uses secure aggregation, a peer that joins later with a release that lacks it does not
+  get the job, and is told to upgrade.
 """
 
 from __future__ import annotations
@@ -25,9 +31,12 @@ UPGRADE = "upgrade gossipd to take part, because this job has secure aggregation
 
 
 def offer_to(version: int, job: Job, offer: JobOffer) -> JobOffer:
-    """Return the offer of `job` for a peer of this protocol version. Earlier releases have no
-    message for "upgrade", but they log each unknown key of a job as a warning, so the advice is
-    such a key."""
+    """Return the message that sends `job` to a peer of this protocol version.
+
+    If the peer is too old for the job's secure aggregation, the message only advises an upgrade.
+    Earlier releases have no message for such advice, but they log each unknown key of a job as a
+    warning. So the advice is sent as such a key.
+    """
     if version >= SUMS_SINCE or not job.privacy.secure_aggregation:
         return offer
     return JobOffer(offer.version, json.dumps({UPGRADE: True}), offer.proof)
@@ -73,8 +82,9 @@ def _unknown_combinations(version: int, job: Job) -> list[str]:
     if version < 18 and job.training.delay and not job.trains_script:
         unknown.append("training.delay without a training script")
     if 16 <= version < 18 and job.training.best_by in METRICS and not job.trains_script:
-        unknown.append(f"training.best_by={job.training.best_by}")  # they do not compute it
-    # Both list the settings of the job that those versions refuse in combination.
+        # These versions do not compute that metric.
+        unknown.append(f"training.best_by={job.training.best_by}")
+    # These two functions list the job's combinations of settings that such old versions refuse.
     if version < 13:
         unknown += added_in_13(job)
     elif version <= 17:

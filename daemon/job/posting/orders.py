@@ -3,6 +3,13 @@
 An order travels as a signed notice (`notices`). Each peer copies the newest valid order into its
 `LocalPeer`, where the training tasks read it.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- `local` (`LocalPeer`) is the state that all tasks of one job share at this peer;
+- the *owner* is the person or organization that runs a peer.
+
 Rules kept here:
 - every member that may submit jobs may give orders, and the newest order counts;
 - an order is for one run. An owner's local pause or stop applies independently of it;
@@ -44,12 +51,12 @@ class Orders:
         self.obey()
 
     def merge(self) -> None:
-        """Tell all peers that the current run ends with one model."""
+        """Order all peers to end the current run with the merge."""
         self._notices.publish(MERGE, "end", run=self._local.progress.run, at_once=True)
         self.obey()
 
     def obey(self) -> None:
-        """Record the newest order, so that the training tasks follow it."""
+        """Copy the newest valid orders into `LocalPeer`, where the training tasks read them."""
         local = self._local
         newest = self._newest_valid()
         local.merges_for_all = self._newest_valid(MERGE) is not None
@@ -72,8 +79,9 @@ class Orders:
             local.report("job.ordered", {"order": order, "from": author})
 
     def was_removed_by_revoked(self) -> bool:
-        """Whether the newest order was to remove the job, and came from a member that is revoked
-        now and could give orders before."""
+        """Whether the newest order was to remove the job, and its sender had the right to give
+        orders but has been revoked since.
+        """
         valid_order = self._newest_valid()
         for notice in self._notices.of_revoked(ORDER.name):
             is_removal = notice.run == self._local.progress.run and notice.text == REMOVE

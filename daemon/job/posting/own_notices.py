@@ -1,12 +1,19 @@
-"""Remembers which binding notices this peer has signed, to recognise one that its store has lost.
+"""Remembers which binding notices this peer has signed, in order to detect that the peer was
+restored from a snapshot.
 
-The newest notice of a topic is not enough for that. A peer that was set back may sign a newer one
-before a neighbour returns the lost one.
+A *notice* is a member's signed message to all other members, on a named topic. It is *binding* if
+this peer must not forget it, as with a withdrawal from a job. Neighbours send a peer's binding
+notices back to it. If the peer's database (the *store*) does not know such a notice, the store has
+gone back in time.
+
+It is not enough to compare with the newest notice on the topic: a restored peer may sign a newer
+notice before a neighbour returns the lost notice. So this module keeps a list of `Entry` values for
+each topic.
 
 Rules kept here:
 - an entry is on the disk before its notice is sent, and survives a loss of power;
-- only notices from the oldest entry on are judged. Releases up to 0.5.0 made no entries, so the
-  first one is the notice that the store had before.
+- a notice that is older than the oldest entry never counts as lost. Releases up to 0.5.0 made no
+  entries, so the list begins with the notice that the store had before the first entry was made.
 """
 
 from __future__ import annotations
@@ -18,23 +25,28 @@ from daemon.job.posting.notice_table import NoticeTable
 from daemon.job.state.messages import Notice
 from daemon.storage.job_store import JobStore
 
-# Overflow rule: the oldest go. Neighbours keep only a topic's newest notice, so a few are enough.
+# Overflow rule: the oldest entries are dropped. Neighbours keep only a topic's newest notice, so a
+# few entries are enough.
 MAX_ENTRIES = 32
 
 Entry = tuple[int, int]  # when a notice was signed, and a checksum of what it says
+# The first entry on a topic on which this peer has not signed anything yet.
 BEFORE_ALL: Entry = (0, 0)
 
 
 class OwnNotices:
-    """Those of one job."""
+    """The lists of this peer's binding notices in one job."""
 
     def __init__(self, store: JobStore, table: NoticeTable) -> None:
         self._store = store
         self._table = table
-        self._unsaved: dict[str, list[Entry]] = {}  # by topic, while the disk is full
+        # By topic: the entries that could not be stored, because the disk is full.
+        self._unsaved: dict[str, list[Entry]] = {}
 
     def add(self, notice: Notice) -> None:
-        """Remember a notice that is not in the table yet. Raises StoreFailed."""
+        """Store an entry for a new notice. Call this before the notice is added to the table.
+        Raises StoreFailed.
+        """
         entries = [*self._entries(notice), _entry_of(notice)][-MAX_ENTRIES:]
         self._unsaved[notice.topic] = entries
         self._store.put({_key(notice.topic): json.dumps(entries)}, durable=True)

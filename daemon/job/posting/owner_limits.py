@@ -1,9 +1,17 @@
-"""The settings by which an owner refuses jobs, and the words for each refusal. Without I/O.
+"""Checks a job against the limits that this peer's owner has set, and words the reason if the job
+is refused. This module does no I/O.
 
 A refused job does not run here, but is sent on, because other owners may allow it. A job is
 *private* if it uses differential privacy. With secure aggregation, updates are *masked*, so that
 others see only their sum. A `Message` and its `Remedy` are worded for the terminal, and with
 `page=` for the web page.
+
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- the *owner* is the person or organization that runs a peer;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- a *base* is a pretrained model that a job builds on.
 """
 
 from __future__ import annotations
@@ -27,11 +35,11 @@ class OwnerLimits:
 
     allowed: frozenset[str]  # the code, files and downloads of this machine that jobs may use
     source: str  # this peer's own data source; if it has one, the job's is not checked
-    only_private: bool  # privacy.require
-    only_masked: bool  # privacy.secure_aggregation
+    only_private: bool  # refuse jobs without differential privacy (privacy.require)
+    only_masked: bool  # refuse jobs without secure aggregation (privacy.secure_aggregation)
     code: str  # whether to ask about a job that brings code, or refuse it (learner.code)
-    max_base_gb: float  # the size of the largest pretrained model (bases.max_gb)
-    file: str  # which has these settings
+    max_base_gb: float  # the size limit for a pretrained model, in GB (bases.max_gb)
+    file: str  # the name of the settings file, for the messages
 
     def not_allowed(self, names: Iterable[str]) -> list[str]:
         """Return the names in `names` that jobs from the network may not use."""
@@ -43,7 +51,9 @@ class OwnerLimits:
     def privacy_refusal(self, job: Job) -> Message:
         """Return a reason if the job has less privacy than the owner requires.
 
-        That includes totals without the study package, which guards them."""
+        A job that computes totals is also refused if the optional study package is not installed,
+        because that package protects the totals.
+        """
         if _lacks_study(job):
             return Message(f"the job has totals, and {NO_STUDY}")
         if self._lacks_required_masking(job):
@@ -99,6 +109,7 @@ class OwnerLimits:
                 Remedy("", page=page_remedy),
                 page=f"the study brings its own program ({file_name}), which your site refuses",
             )
+        # The job's code is also refused if it would have to run without a sandbox.
         if job.brings_code and (refusal := unconfined_refusal(self.code, self.file)):
             file_name = job.model.name.partition(":")[0]
             return refusal.prefixed(
@@ -129,4 +140,5 @@ class OwnerLimits:
 
 
 def _lacks_study(job: Job) -> bool:
+    """Whether the job computes totals, and the study package is not installed."""
     return has_totals(job) and not has_study()

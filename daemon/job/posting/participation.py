@@ -2,9 +2,10 @@
 
 A network can run several jobs at once, and each owner chooses which added jobs to join.
 
-Each member lists its added jobs in a signed notice, so that all members of a job compute the same
-mixing graph (who averages models with whom). In the first job every member with a learner (a
-training process) takes part, as its `Record` in the member table says.
+Each member lists its added jobs in a *notice* (a signed message to all members), so that all
+members of a job compute the same mixing graph (who averages models with whom). In the first job
+every member with a learner (a training process) takes part, as its `Record` in the member table
+says.
 """
 
 from __future__ import annotations
@@ -28,10 +29,12 @@ Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A member's entry for a job that it trains.
+    """A member's entry for an added job that it trains.
 
-    `number` is the index of its shard of a shared data set, −1 for none. `restarts` counts its
-    restarts in this job, so that sums over all peers restart too."""
+    | `number`: the index of its shard of a shared data set; −1 if it has no shard.
+    - `restarts`: how often the member has restarted in this job. It is counted so that sums over
+      all peers restart too.
+    """
 
     number: int = -1
     restarts: int = 0
@@ -99,7 +102,9 @@ class Participation:
 
 
 class JobMembers:
-    """The member table as one job sees it: the members that train it are the learners."""
+    """The member table as one added job sees it: an entry's flag `learner` is true only if that
+    member trains this job.
+    """
 
     def __init__(self, table: Participants, parts: Callable[[], Parts]) -> None:
         self._table = table

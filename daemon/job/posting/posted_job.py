@@ -22,8 +22,14 @@ from overlay.identity.certificates import read_chain
 
 @dataclass(frozen=True)
 class PostedJob:
-    """A job of the network. `text` is its JSON as its author signed it. `refused` says why this
-    peer does not run it, and is empty if it does."""
+    """A job of the network.
+
+    | `version`: a counter that rises with each submission.
+    - `job`: the parsed settings.
+    - `text`: the settings as JSON, exactly as the author signed them.
+    - `proof`: the author's signature and certificates.
+    - `refused`: why this peer does not run the job; empty if it does.
+    """
 
     version: int
     job: Job

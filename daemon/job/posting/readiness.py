@@ -10,6 +10,14 @@ sends a notice on the topic READY, from which `daemon.job.members` knows who is 
 A *run* is one submission of a job. A *ticket* invites a site to join. `overlay.graph.wanted` is the
 members that this peer should have links to.
 
+Terms:
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- the *owner* is the person or organization that runs a peer;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a network has a *first* job, and can have *added* jobs that run beside it;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+
 Rules kept here:
 - a study begins when one of its sites finds all expected sites ready, and has its links to them.
   That site stores this and tells the others, so a restart or a replacement does not wait again;
@@ -61,12 +69,16 @@ def _waits_for_members(job: Job) -> bool:
 
 
 class Readiness:
-    """Updates one job's `roster`, `others` and `has_begun` in `Progress.start`."""
+    """Publishes whether this peer is ready, and updates the fields `roster`, `others` and
+    `has_begun` of one job's `Progress.start`.
+    """
 
     def __init__(
         self, local: LocalPeer, notices: Notices, board: JobBoard, first: LocalPeer
     ) -> None:
-        """`first`: this peer in the network's first job."""
+        """`local` is this peer's state in this job, and `first` its state in the network's first
+        job.
+        """
         self._local = local
         self._notices = notices
         self._board = board
@@ -123,7 +135,8 @@ class Readiness:
         local = self._local
         # Right after a new version of the job has arrived, `progress` is still that of the old run.
         is_ready_for_run = local.progress.run == run and local.progress.is_ready
-        # Without a roster, the flag stands for `min_peers`.
+        # In a job that is no study, "ready" means that this peer counts towards
+        # `training.min_peers`, which needs a model that can be averaged.
         state = local.progress.state
         is_ready = state.is_ready if job.study.sites else state.can_mix
         if not is_ready_for_run or not is_ready or self._board.unapproved:
@@ -180,9 +193,12 @@ class Readiness:
     def _outside_roster(
         self, posted: PostedJob, flags: FlagsByPeer, reason_codes: dict[str, str]
     ) -> tuple[Site, ...]:
-        """Describe the members outside the roster that may train, have trained or have said no.
+        """Describe the members that are not sites of the study, but may train, have trained, or
+        have declined or withdrawn.
 
-        A closed study lets none of them train, and lists only those that were invited as sites."""
+        A closed study lets none of them train, and lists only the members that were invited as
+        sites.
+        """
         local = self._local
         study = posted.job.study
         trained = {notice.peer for notice in self._notices.of_all(STATEMENT.name, posted.run)}
@@ -191,7 +207,8 @@ class Readiness:
         peers |= trained | local.progress.withdrawals.keys()
         peers -= local.sites.members_of_all(study.sites)
         others = []
-        # The list is as long as a run's record at most, and those in the model come first.
+        # List at most as many members as a run's signed statements can name. Members that have
+        # trained the model come first.
         for peer in [*sorted(peers & trained), *sorted(peers - trained)][:MAX_SIGNED_SITES]:
             site = local.sites.ever_of(peer)
             if site in study.sites or (study.closed and not site):
@@ -257,8 +274,8 @@ class Readiness:
             return Standing.NOT_READY, Message(
                 "this peer's owner has blocked it", page="your site has blocked it"
             )
-        # That flag counts only when every expected site has a member, because the owner of
-        # `peer` is not asked before that (`ApprovalKeeper.needed`).
+        # `lacks_members` counts only when every expected site has a member, because the owner of
+        # `peer` is not asked to approve members before that (`ApprovalKeeper.needed`).
         if member_flags.lacks_members and all(
             map(local.sites.members_of, posted.job.study.expected)
         ):

@@ -1,8 +1,10 @@
-"""Keeps the record of a run: the signed evidence of which sites have trained its model.
+"""Keeps the *record* of a run: the signed evidence of which sites have trained its model. A *run*
+is one training of a job, and a *site* is a member that trains. (The plural `records` in a statement
+counts training examples.)
 
 Reports and signed exports name the sites behind a model. There is no server that knows them, so
-each site signs a statement about its own part, and sends it to all members as a notice. The types
-are:
+each site signs a statement about its own part, and sends it to all members as a *notice* (a signed
+broadcast). The types are:
 - `Tally`: this peer's running count of its own rounds and training records;
 - `Statement`: what a site publishes of its tally. `Signed` is a statement with its signature;
 - `Record`: the signed statements of all sites in a model. `Kept` is its mutable, stored form.
@@ -76,9 +78,10 @@ class RecordKeeper:
     # Following the run.
 
     def on_posted(self) -> None:
-        """Finish the record of the previous run, and switch to the board's current job.
+        """Finish the record of the previous run, and switch to the current job (`JobBoard.posted`).
 
-        Call this before the notices of the previous run are forgotten."""
+        Call this before the notices of the previous run are forgotten.
+        """
         self.update(at_once=True)
         self._posted = self._board.posted
         self._stored = {}
@@ -121,7 +124,7 @@ class RecordKeeper:
 
         With `at_once`, this peer's statement is renewed even if its rounds have not doubled."""
         local = self._local
-        local.run_table.put({})  # what a full disk has refused
+        local.run_table.put({})  # retry the writes that failed because the disk was full
         posted = self._posted
         tally = local.contribution.tally
         if posted is None or tally is None:

@@ -8,8 +8,8 @@ A *notice* is a signed text that reaches all members. A *run* is one submission 
 
 Rules kept here:
 - a site counts from its first notice to the end of the run, also while it is away and after a
-  restart of this peer. So what follows from the total does not jump when a site crashes;
-- blocked and revoked members do not count, nor does a claim that is no possible number;
+  restart of this peer. So the weights, which depend on the total, do not jump when a site crashes;
+- blocked and revoked members do not count, nor does a claim that is not a valid number of records;
 - a job with differential privacy shares no numbers.
 """
 
@@ -29,6 +29,7 @@ async def share_sizes(local: LocalPeer, notices: Notices, board: JobBoard) -> No
     while True:
         site_sizes = SiteSizes()
         posted = board.posted
+        # `posted` is the current job. `are_told` says whether its sites share their numbers.
         if posted is not None and sizes.are_told(posted.job):
             _announce_own_size(local, notices, posted)
             claims = notices.read(RECORDS, posted.run)
@@ -49,4 +50,5 @@ def _announce_own_size(local: LocalPeer, notices: Notices, posted: PostedJob) ->
     if tally is not None and tally.model_sha256 and tally.records:
         # The run has ended. Keep the number that it trained on, even if the data change.
         records = tally.records
+    # `told` rounds the number, if the job asks for that.
     notices.publish(RECORDS, sizes.told(posted.job, records), run=posted.run)

@@ -58,7 +58,8 @@ APPROVAL_KEYS = (
     "job_approved_growth",
 )
 PERMITTED = "permitted"  # the store's key for the names from `permit`
-LAST_SIGNED = "job_signed"  # and that for the time and version of this peer's last own job
+# The store's key for the time and version of the last job that this peer signed.
+LAST_SIGNED = "job_signed"
 # Before this protocol version, data augmentation broke the guarantee ε of differential privacy
 # (`daemon.job.training.failed_epsilon`).
 SECRET_AUGMENTATION_SINCE = 19
@@ -119,7 +120,8 @@ class JobSpreader:
         return size_bytes / min(speeds)
 
     async def submit(self, job: Job, *, is_repeat: bool = False) -> PostedJob:
-        """Make `job` the network's job. If it `is_repeat`, the owner orders it on today's records.
+        """Make `job` the network's job. `is_repeat` is true if the owner repeats the job on
+        purpose, with the data as they are today.
 
         Raises NotAnAuthor, JobRejected or StoreFailed; the current job then does not change.
         """
@@ -139,7 +141,7 @@ class JobSpreader:
         self.board.approval = approval
         self.board.own_run = posted.run
         self._local.report("job.submitted", {"run": posted.run, "name": posted.job.name})
-        self._on_posted()  # first, so that the record of what was sent has the new run
+        self._on_posted()  # before sending, so that the log of sent messages has the new run
         self._send_on(posted, but="")
         return posted
 
@@ -185,10 +187,14 @@ class JobSpreader:
     ) -> None:
         """Store the owner's approval of a job. Raises StoreFailed.
 
-        With `later`, it also covers later jobs with the same model, data and privacy. If it only
-        `stays_standing`, it covers no more than before. `members` are the peer ids of the approved
-        partners in secure sums. None leaves that list open, so that members are added as they
-        arrive. `lowers` approves the job's lower threshold too."""
+        The options:
+        - `later`: the approval also covers later jobs with the same model, data and privacy.
+        - `stays_standing`: an earlier approval of later jobs remains, and covers no more than
+          before.
+        - `members`: the peer ids of the approved partners in secure sums. None leaves that list
+          open, so that members are added as they arrive.
+        - `lowers`: also approve the job's request to share statistics of fewer records.
+        """
         covers_growth = later or (stays_standing and self.board.approval.covers_growth)
         later = later or stays_standing
         approval = Approval(
@@ -209,13 +215,14 @@ class JobSpreader:
         self._local.report("job.approved", {"run": posted.run, "later": later})
 
     def end_approval(self) -> None:
-        """Forget the owner's approval, also a standing one."""
+        """Forget the owner's approval, including an approval of later jobs."""
         self.board.approval = Approval()
         self._local.remember(_approval_entries(self.board.approval))
 
     def forget_decisions(self, *, waits: bool) -> None:
-        """Drop from memory what `stale_state` drops from the store. The job `waits` for a new
-        approval, whatever the settings."""
+        """Forget the owner's decisions after a restore from a snapshot, as `stale_state` does in
+        the store. If `waits` is true, the job needs a new approval, whatever the settings say.
+        """
         self.board.approval = Approval()
         self.board.is_restored = self.board.is_restored or waits
         self._allowed_by_command = set()
@@ -288,7 +295,7 @@ class JobSpreader:
         permitted = await self._store.in_thread(self._store.get, PERMITTED, "[]")
         self.board.approval = Approval(*approval_fields)
         self.board.is_restored = bool(is_restored)
-        if self.board.withdrawal:  # it may have been made while no daemon ran
+        if self.board.withdrawal:  # the owner may have withdrawn while no daemon ran
             self.end_approval()
         self._allowed_by_command = {*json.loads(permitted)}
         self.board.allow((*self._allowed_by_settings, *self._allowed_by_command))
@@ -394,9 +401,12 @@ class JobSpreader:
         self._send_on(posted, but=peer)
 
     def _is_lost(self, posted: PostedJob) -> bool:
-        """Whether this peer has signed a neighbour's job, and its store does not know that.
+        """Whether a job from a neighbour carries this peer's signature, but is newer than the last
+        job that the store knows to have signed. That is a sign of a restore from a snapshot.
 
-        A known one can return after a void job, or if a crash has interrupted `job.add`."""
+        A job that the store knows can also return: after a void job, or if a crash has interrupted
+        `job.add`.
+        """
         if posted.brief()["author"] != self._local.overlay.my_id or self.board.is_void:
             return False
         last_signed: list[int] = json.loads(self._store.get(LAST_SIGNED, "[]"))

@@ -1,16 +1,27 @@
-"""Keeps this owner's decision to decline a job or withdraw from it, and follows the other owners'.
+"""Stores the decision of this peer's owner to decline a job or to withdraw from it, tells the other
+members, and tracks the same decisions of other owners.
 
-Both decisions have the same effect, and differ in what the others read. Each is called a
-*withdrawal* here, and its *kind* is DECLINED or WITHDRAWN.
+Both decisions have the same effect, and differ only in the word that the other owners see. Each is
+called a *withdrawal* here, and its *kind* is DECLINED or WITHDRAWN.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
+  *stream*.
 
 Rules kept here:
 - a withdrawal holds for all versions of the job, whatever the settings, until the owner approves
-  the job expressly. Submitting a job is no such approval;
-- it is a file in the job's folder, so that it can be made while no daemon runs, and survives a
-  damaged database;
-- it takes effect before it is stored, so a full disk does not keep an owner from stopping;
-- its notice belongs to no run and is stored by all members, so they still know it when this peer
-  is offline, and in later versions. A peer whose backup or snapshot lacks it gets it back.
+  the job expressly. Submitting a job does not count as such an approval;
+- a withdrawal is a file in the job's folder, so that it can be made while no daemon runs, and
+  survives a damaged database;
+- a withdrawal takes effect before it is stored, so a full disk does not keep an owner from
+  stopping;
+- its notice belongs to no run and is stored by all members, so they still know it when this peer is
+  offline, and in later versions. A peer whose backup or snapshot lacks it gets it back from its
+  neighbours.
 """
 
 from __future__ import annotations
@@ -39,16 +50,22 @@ from overlay.transfer.data_link import FetchFailed
 log = logging.getLogger("gossipd")
 
 FILE = "withdrawal"
-RETRY_S = 60.0  # no event says that a wrong clock was set right, which takes a person minutes
+# How often an announcement that was not possible is tried again. A wrong clock prevents it, and no
+# event says when a person has corrected the clock.
+RETRY_S = 60.0
 
 
 class Withdrawals:
-    """Writes `JobBoard.withdrawal` and `Progress.withdrawals` of one job."""
+    """Maintains one job's `JobBoard.withdrawal` (this owner's decision) and `Progress.withdrawals`
+    (the decisions of all owners).
+    """
 
     def __init__(
         self, local: LocalPeer, notices: Notices, board: JobBoard, folder: Path, first: LocalPeer
     ) -> None:
-        """`folder` is the job's data directory, and `first` this peer in the first job."""
+        """`folder` is the job's data directory. `first` is this peer's state in the network's first
+        job.
+        """
         self._local = local
         self._notices = notices
         self._board = board
@@ -59,7 +76,9 @@ class Withdrawals:
         self._collect()
 
     def begin(self, kind: str) -> None:
-        """Stop serving the other members, tell them, and store the withdrawal. Raises OSError."""
+        """Withdraw from the job: stop serving the other members, tell them, and store the decision.
+        Raises OSError.
+        """
         self._board.withdrawal = kind
         self.cancel_requests()
         self._update()
@@ -67,7 +86,7 @@ class Withdrawals:
         write_secret(self._file, f"{kind}\n".encode())
 
     def cancel_requests(self) -> None:
-        """Refuse the members' requests that wait for a blob."""
+        """Cancel the other members' requests that are still waiting for a blob."""
         for request in self._requests:
             request.cancel()
 
@@ -80,9 +99,12 @@ class Withdrawals:
 
     @contextmanager
     def serving(self) -> Iterator[None]:
-        """Guard the answer to a member's request, which may wait long for its blob.
+        """Wrap the answer to a member's request, so that a withdrawal cancels it. A request may
+        wait long for its blob.
 
-        Raises FetchFailed if the owner has withdrawn, or may have, or does so meanwhile."""
+        Raises FetchFailed if the owner has withdrawn, or withdraws meanwhile. The same holds after
+        a restore from a backup, which may have lost a withdrawal.
+        """
         self._refuse_if_withdrawn()
         with trio.CancelScope() as request:
             self._requests.add(request)
@@ -105,7 +127,9 @@ class Withdrawals:
                 await self._local.news()
 
     def _recover(self) -> None:
-        """Take up a withdrawal that the owner made between a backup and its restore."""
+        """After a restore from a backup, reinstate a withdrawal that the owner made after that
+        backup. The neighbours have returned this peer's notice about it.
+        """
         board = self._board
         notice = self._notices.own(WITHDRAWAL.name)
         if board.withdrawal or notice is None or notice.text not in (DECLINED, WITHDRAWN):
@@ -120,7 +144,9 @@ class Withdrawals:
 
     @property
     def is_sent(self) -> bool:
-        """Whether a neighbour that is connected now was sent the owner's decision."""
+        """Whether the owner's decision has been announced, and a neighbour is connected to receive
+        it.
+        """
         return self._is_announced and bool(self._local.overlay.links)
 
     @property
@@ -129,11 +155,12 @@ class Withdrawals:
         return self._notices.is_published(WITHDRAWAL, self._board.withdrawal)
 
     def _update(self) -> None:
-        # Neighbours take a notice for a forgery if its certificate is not valid, or is from before
-        # this peer joined their network. A peer that has a job joins no other network.
+        # Announce only with a valid certificate and a job. Neighbours treat a notice as forged if
+        # its certificate is not valid, or dates from before this peer joined their network. A peer
+        # that has a job joins no other network.
         if not self._is_announced and self._board.posted is not None:
             overlay = self._first_job.overlay
-            me = overlay.members.me  # it has no address while no daemon runs
+            me = overlay.members.me  # this entry has no address while no daemon runs
             if me.addresses and overlay.signer.knows(me):
                 self._announce()
         self._collect()
@@ -167,7 +194,9 @@ class Withdrawals:
             local.touch()
 
     def _learn_sites(self) -> None:
-        """Read from the notices' certificates the sites of members that this peer never saw."""
+        """Learn the sites (institutions) of withdrawn members that this peer has never seen, from
+        the certificates in their notices.
+        """
         sites = self._local.sites
         if not self._local.overlay.members.me.chain:
             return
@@ -178,7 +207,9 @@ class Withdrawals:
 
 
 def _read_kind(file: Path) -> str:
-    """Return the stored kind, or ''. A file that cannot be read still is a withdrawal."""
+    """Return the kind of the stored withdrawal, or '' if there is no file. An unreadable file
+    counts as a withdrawal.
+    """
     try:
         return DECLINED if file.read_bytes().strip() == DECLINED.encode() else WITHDRAWN
     except (FileNotFoundError, NotADirectoryError):

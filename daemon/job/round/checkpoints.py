@@ -3,6 +3,11 @@ once a minute.
 
 If the disk is full, the checkpoint is skipped and training continues. A training script does not
 wait for its checkpoints: they are written while it does the steps of the next round.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *script* is a user's own PyTorch training program, which connects to the daemon.
 """
 
 from __future__ import annotations
@@ -17,8 +22,9 @@ from learner.job.settings import Job
 from learner.metadata.model_figures import Figures
 from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
 
-# If the learner crashes, at most this much training is lost, whatever the job says; or SAVE_FACTOR
-# times the duration of a save, so that saving a large model takes at most 5 % of the time.
+# A crash of the learner loses at most MAX_LOST_S of training, whatever the job's settings say. If a
+# save takes long, the interval is SAVE_FACTOR times its duration instead, so that saving a large
+# model takes at most 5 % of the time.
 MAX_LOST_S = 60.0
 SAVE_FACTOR = 20.0
 
@@ -31,9 +37,10 @@ class Checkpoints:
         self._learner = learner
         self._job = job
         self._due_at = trio.current_time() + MAX_LOST_S
-        self._is_postponed = False  # until the script has begun its next round
-        # The metrics of the newest checkpoint's model. An export writes that model once the learner
-        # has ended.
+        # True if a save waits until the script has begun its next round.
+        self._is_postponed = False
+        # The metrics of the model in the newest checkpoint. After the learner has ended, an export
+        # writes that model.
         self.metrics: Figures | None = None
 
     @staticmethod
@@ -42,14 +49,20 @@ class Checkpoints:
         progress.checkpoint.round = round
 
     def is_due(self, completed: int | None = None, *, span: int = 1) -> bool:
-        """Whether to save now: after `completed` rounds, of which the last `span` were one turn, or
-        (None) in the middle of a round."""
+        """Whether to save a checkpoint now.
+
+        `completed` is the number of completed rounds, or None in the middle of a round. `span` is
+        how many rounds were completed together since the last call at a round's end.
+        """
         is_wanted = completed is not None and completed % self._job.training.checkpoint_every < span
         return is_wanted or self._is_postponed or trio.current_time() > self._due_at
 
     async def end_round(self, completed: int | None, *, span: int = 1) -> None:
-        """Save if it is time for it, as in `is_due`. A training script begins its next round first;
-        only if that was too short for a checkpoint, it waits."""
+        """Save a checkpoint if that is due. The arguments are as in `is_due`.
+
+        For a script, the save is postponed into the next round. The script waits for the save only
+        if that round was too short for it.
+        """
         if self.is_due(completed, span=span):
             if self._job.trains_script and not self._is_postponed:
                 self._is_postponed = True
@@ -57,18 +70,21 @@ class Checkpoints:
                 await self.save()
 
     async def save(self, *, evaluates: bool = False) -> None:
-        """Save the learner's state, with the model's metrics if they are known or it `evaluates`. A
-        failure is reported, and training continues.
+        """Save the learner's state, with the model's metrics if they are known. If `evaluates` is
+        true, missing metrics are computed. A failure is reported, and training continues.
 
-        Before the first round, a training script's model is not saved: its owner may replace it by
-        another one."""
+        Before the first round, a training script's model is not saved: the user may still replace
+        the script by another script.
+        """
         progress = self._local.progress
         began = trio.current_time()
         self._due_at = began + MAX_LOST_S
         self._is_postponed = False
         if self._job.trains_script and not progress.position.round + progress.position.earlier:
             return
-        self._local.rounds.hurry()  # a run that resumes here does not repeat these rounds
+        # Store the metrics of the last rounds soon, because a run that resumes from this checkpoint
+        # does not repeat them.
+        self._local.rounds.hurry()
         try:
             saved, _ = await self._learner.call(SaveCheckpoint(evaluates), CheckpointSaved)
         except LearnerFailed as error:

@@ -1,8 +1,16 @@
-"""Counts a run's rounds. No other module writes the round's number.
+"""Keeps the number of rounds that a run has completed. No other module writes that number.
 
-A round counts, or has to be repeated because this peer is cut off from its partners
-(`daemon.job.state.network_splits` has the rules). A peer that was away jumps to the round of the
-others. Each model also has *earlier* rounds, in which other runs have trained it.
+A round normally *counts*: it advances the number. If this peer is cut off from its partners, the
+round has to be repeated instead (`daemon.job.state.network_splits` has the rules). A peer that was
+away jumps to the round of the others, which are then called its *leaders*. A model can also have
+*earlier* rounds, in which previous runs have trained it.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *joint model* is a model of which all peers hold an identical copy.
 """
 
 from __future__ import annotations
@@ -16,7 +24,7 @@ from daemon.job.state.network_splits import TOGETHER, repeats, size_after
 from daemon.job.state.progress import Position
 from daemon.job.state.round_result import RoundResult
 
-KEPT_RUNS = 20  # under TOGETHER
+KEPT_RUNS = 20  # how many runs are remembered under the store's key TOGETHER
 
 
 class RoundCounter:
@@ -25,8 +33,11 @@ class RoundCounter:
     def __init__(
         self, setup: Setup, exchange: Exchange, *, history: Sequence[RoundResult], was_joint: bool
     ) -> None:
-        """Begin at the round of the model that the learner has loaded. `history`: the run's last
-        stored rounds, oldest first. `was_joint`: this peer has trained the model with others."""
+        """Begin at the round of the model that the learner has loaded.
+
+        `history` has the run's last stored rounds, the oldest first. `was_joint` is true if this
+        peer has trained the model together with others.
+        """
         self._local = setup.local
         self._exchange = exchange
         self._rounds = setup.job.training.rounds
@@ -39,26 +50,35 @@ class RoundCounter:
             rounds=self._rounds,
         )
         position.was_joint = was_joint
-        # How often the current round has been repeated alone. The history of a joint model has a
-        # round twice only after a return to a checkpoint.
+        # How often the current round has been repeated without partners. With a joint model, the
+        # history has a round twice only after a return to a checkpoint, so these are not repeats.
         self.repeats = 0 if exchange.is_joint else repeats(history)
 
     @staticmethod
     def restore(position: Position, *, round: int, trained: int, rounds: int) -> None:
-        """Take the position of a saved model, which has `trained` rounds of all runs together, and
-        `round` of this run's `rounds`. That needs no learner."""
+        """Set `position` from a saved model, without a learner.
+
+        | `round`: the rounds that the model has completed in this run.
+        - `trained`: the rounds that trained it in all runs together.
+        - `rounds`: the total number of rounds of this run.
+        """
         position.round = round
         position.rounds = rounds
         position.earlier = trained - round
 
     @staticmethod
     def expect_model(position: Position, *, trained: int) -> None:
-        """A learner is about to load a model of `trained` rounds, and neighbours wait for it."""
+        """Record that a learner is about to load a model that has `trained` rounds, so that
+        neighbours wait for that model.
+        """
         position.earlier = trained
 
     def partners(self) -> tuple[str, ...]:
-        """Return the neighbours that train this run with this peer. In async mode, a peer that was
-        cut off leaves out those that are ahead, because it first has to jump to their round."""
+        """Return the neighbours that train this run with this peer.
+
+        In async mode, a peer that was cut off leaves out the neighbours that are ahead, because it
+        first has to jump to their round.
+        """
         local = self._local
         exchange = self._exchange
         own_state = local.train_state()
@@ -70,7 +90,7 @@ class RoundCounter:
         return local.view.partners(own_state, linked - ahead, lead=math.inf)
 
     def leaders(self) -> dict[str, int]:
-        """The neighbours to whose round this peer has to jump, with their rounds."""
+        """Return the neighbours to whose round this peer has to jump, with their rounds."""
         own_state = self._local.train_state()
         return self._local.view.leaders(own_state, lead=self._exchange.lead, rounds=self._rounds)
 
@@ -91,11 +111,12 @@ class RoundCounter:
         ) and not self.leaders()
 
     def end_round(self, number: int, *, counts: bool) -> None:
-        """Round `number` is mixed."""
+        """Advance to round `number` if it counts; otherwise count a repeat."""
         if counts:
             self._position.round = number
             self.repeats = 0
-        elif not self._exchange.is_joint:  # there it was discarded, and has trained nothing
+        # With a joint model, such a round is discarded, and has trained nothing.
+        elif not self._exchange.is_joint:
             self.repeats += 1
 
     def continue_at(self, number: int) -> None:
@@ -111,15 +132,18 @@ class RoundCounter:
         """Jump to the round of a neighbour, or to round `at_least` if that is later. Returns it."""
         view = self._local.view
         self.jump_to(max(at_least, view.round_of(leader)))
-        # This peer belongs to the leader's group now. If it kept its earlier group size, it could
-        # jump back and forth for ever.
+        # This peer belongs to the leader's group now, so it takes over that group's size
+        # (`company`). With its earlier group size, it could jump back and forth for ever.
         if (state := view.state(leader)) is not None and state.company:
-            known = len(self._local.overlay.members.members())  # also those that have gone
-            self._position.group_size = min(state.company, known)
+            # This includes members that have gone.
+            member_count = len(self._local.overlay.members.members())
+            self._position.group_size = min(state.company, member_count)
         return self._position.round
 
     def on_model_replaced(self, *, earlier: int) -> None:
-        """The learner has another model, with so many rounds of earlier runs."""
+        """Record that the learner has another model, which earlier runs trained for `earlier`
+        rounds.
+        """
         self._position.earlier = earlier
 
     def update_group_size(self, partners: Sequence[str], round_s: float) -> None:

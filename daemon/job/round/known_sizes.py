@@ -1,7 +1,11 @@
 """Lets the first round wait until this peer knows how many records the other sites have.
 
 Some jobs weight each site's model by its number of training records (its *size*). Each site
-announces its size in a notice (`posting.sizes`), and all peers should begin with the same numbers.
+announces its size in a *notice*, a signed message to all members (`posting.sizes`), and all peers
+should begin with the same numbers.
+
+A *site* is a member that trains. A *script* is a user's own training program, which has to tell
+gossipd its number of records.
 """
 
 from __future__ import annotations
@@ -14,12 +18,13 @@ from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.job.sizes import are_told, weighs_records
 
-# The first round waits so long for the sizes of members that are no neighbours. A notice passes
-# through the network in the first time; the second is for sites that the job needs (`min_peers`)
-# and that still read their data. A site that is later counts from the round after its notice.
+# How long the first round waits for missing sizes. NOTICE_SPREAD_S is the time that a notice needs
+# to pass through the network. NEEDED_S applies while fewer sites than `training.min_peers` have
+# announced a size, because sites may still be reading their data. A site that is later counts from
+# the round after its notice.
 NOTICE_SPREAD_S = 3.0
 NEEDED_S = 30.0
-UNCOUNTED = "samples"  # a kind of warning
+UNCOUNTED = "samples"  # the kind of the warning NO_SAMPLES
 NO_SAMPLES = (
     "each record counts the same in this job, and the training script does not say how many it has,"
     " so it counts as {}. Add samples=len(dataset) to gossipd.attach"
@@ -32,21 +37,27 @@ class KnownSizes:
     def __init__(self, local: LocalPeer, job: Job) -> None:
         self._local = local
         self._job = job
+        # True until the first round has waited, and only if the job's sites share their sizes.
         self._is_first = are_told(job)
 
     async def before_round(self, work: Work) -> None:
-        """Before the first round, wait for the sizes of the members that are about to train. Warn
-        the owner of a script that has none."""
+        """Before the first round, wait for the sizes of the members that are about to train.
+
+        In every round, warn the user if the job needs a size, and this peer's script has not given
+        its size.
+        """
         local = self._local
         job = self._job
         if weighs_records(job) and job.trains_script and local.progress.data.samples <= 1:
             has_median = job.algorithm.name == SCAFFOLD  # see `learner.job.sizes.counted`
-            weight = "the median of the peers that do" if has_median else "one"
-            await work.warn(UNCOUNTED, NO_SAMPLES.format(weight))
+            weight_in_words = "the median of the peers that do" if has_median else "one"
+            await work.warn(UNCOUNTED, NO_SAMPLES.format(weight_in_words))
         began = trio.current_time()
         while self._is_first and self._lacks_sizes():
-            is_needed = len(local.sizes.claims) < job.training.min_peers
-            with trio.move_on_at(began + (NEEDED_S if is_needed else NOTICE_SPREAD_S)) as waiting:
+            has_too_few_sizes = len(local.sizes.claims) < job.training.min_peers
+            with trio.move_on_at(
+                began + (NEEDED_S if has_too_few_sizes else NOTICE_SPREAD_S)
+            ) as waiting:
                 await local.changed()
             if waiting.cancelled_caught:
                 break

@@ -4,11 +4,18 @@ A site's *pace* is the number of steps that it takes in a round. Each site annou
 From all paces, each peer computes the *effective steps*: the common number of steps to which the
 sites scale their updates (`learner.job.pace`).
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
+- a *site* is a member that trains.
+
 Rules kept here:
-- blocked and revoked members do not count, nor does a claim that is no possible pace;
-- partners hear a new pace before the round's message. Members further away may hear it a round
-  later, and use the earlier pace until then;
-- a script's turn that was cut short is not announced;
+- blocked and revoked members do not count, nor does a notice with an invalid pace;
+- partners hear a new pace before they get the model of that round. Members further away may hear it
+  a round later, and use the earlier pace until then;
+- if a script's round was cut short, its number of steps is not announced;
 - a job with fixed steps announces nothing.
 """
 
@@ -23,13 +30,14 @@ from learner.job.sizes import weighs_records
 
 
 class Paces:
-    """The paces in one run."""
+    """Announces this site's pace, and reads the paces of all sites, in one run."""
 
     def __init__(self, local: LocalPeer, notices: Notices, job: Job, run: str) -> None:
         self._local = local
         self._notices = notices
         self._job = job
         self._run = run
+        # None in a job whose rounds have a fixed number of steps.
         self._own = OwnPace(job.training.round_s) if job.training.round_s else None
         self._turns = ScriptTurns()
 
@@ -40,6 +48,7 @@ class Paces:
         job = self._job
         sizes = self._local.sizes
         weighs = weighs_records(self._job)
+        # Each site's steps in this round, with the site's weight.
         paces = [
             (pace.at(number, job.training.round_s), sizes.of(peer) if weighs else 1)
             for peer, pace in self._notices.read(PACE, self._run).items()

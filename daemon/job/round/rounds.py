@@ -1,4 +1,6 @@
-"""One round of a run: local training, exchange with the neighbours, mixing, evaluation.
+"""Runs one round of training: local training steps, the *exchange* of models with the neighbours,
+*mixing* (averaging) these models, and evaluation. `daemon.job.training.loop` calls it for each
+round.
 
 The exchange owns the steps between training and mixing (`daemon.job.exchange.interface`). The
 unmixed model is evaluated meanwhile, so the neighbours do not wait for that. With
@@ -11,6 +13,10 @@ Terms:
   that does not count is *discarded*: its training is undone, and it has no result;
 - a round *rests* if it only mixes, without training, as when the privacy budget is used up;
 - a peer is *spent* if it will add no more updates: its script has ended, or its budget is used up.
+
+The *learner* is the child process that holds the model. This module sends it commands. A *turn* is
+the local training between two exchanges. With a *plan* for slow connections, one turn can span
+several rounds.
 """
 
 from __future__ import annotations
@@ -65,8 +71,9 @@ class Rounds:
         paces: Paces,
         lies: bool,
     ) -> None:
-        """`ledger` tracks the privacy budget, and so decides which rounds rest. `lies`: this peer
-        attacks its neighbours, for tests of robustness."""
+        """`ledger` tracks the privacy budget, and so decides which rounds rest. `lies` is true if
+        this peer sends forged models, for tests of robustness.
+        """
         local = setup.local
         learner = setup.learner
         job = setup.job
@@ -82,7 +89,7 @@ class Rounds:
         self._ledger = ledger
         self._paces = paces
         self._lies = lies
-        self._lie_to: tuple[str, ...] = ()  # in this round
+        self._lie_to: tuple[str, ...] = ()  # the neighbours that get a forged model in this round
         self._leaks = LeakMeter(local, learner, run=setup.run, job=job, configured=configured)
         self._evaluator = Evaluator(local, learner, job.training, configured)
         self._spectral_gap = SpectralGap(setup.nursery)
@@ -97,10 +104,11 @@ class Rounds:
         self, number: int, *, is_run_over: Callable[[], bool] = lambda: False
     ) -> RoundResult | None:
         """Run round `number`, and return its result; None if it was discarded. A plan may add the
-        next rounds to it; the result then has the last one's number.
+        next rounds to it; the result then has the number of the last of these rounds.
 
         An exchange that can wait without a limit gives up when `is_run_over()` is true. Raises
-        LearnerFailed or LearnerDied."""
+        LearnerFailed or LearnerDied.
+        """
         local = self._local
         work = self._work
         counter = self._counter
@@ -139,7 +147,8 @@ class Rounds:
             await self._ledger.on_steps()
         if planner is not None:
             vectors = await planner.encode(done)
-        # A cut-off peer repeats one number. With the repeats, evaluations still become due.
+        # A cut-off peer repeats the same round number. Add the repeats, so that evaluations still
+        # become due.
         self._evaluator.begin(number + counter.repeats, done, span=turn.span)
         partners = counter.partners()
         is_cut_off = not counter.counts(partners)
@@ -153,12 +162,12 @@ class Rounds:
         )
         measures_leaks = not rests and self._leaks.is_due(number)
         # Two scripts may by mistake train on the same data. Keep the message to compare them.
-        own = vectors if self._job.trains_script and done.steps else None
+        own_message = vectors if self._job.trains_script and done.steps else None
         runs_ahead = self._job.runs_ahead(number) and not (rests or trained.is_cut_off)
         averaged = await self._average(
-            trained, own, measures_leaks=measures_leaks, runs_ahead=runs_ahead
+            trained, own_message, measures_leaks=measures_leaks, runs_ahead=runs_ahead
         )
-        del vectors, trained, own  # a large message needs no memory during the evaluation
+        del vectors, trained, own_message  # a large message needs no memory during the evaluation
         if measures_leaks:
             await self._leaks.end(number)
         if self._exchange.is_joint and not averaged.counts:
@@ -177,7 +186,9 @@ class Rounds:
         return await self._exchange.finish_run()
 
     async def _with_completed(self, averaged: Averaged) -> Averaged:
-        """Add the exchanges that ended during a round, before its model is evaluated and saved."""
+        """Add the background exchanges that ended during a round, before its model is evaluated and
+        saved.
+        """
         if self._spanning is None or not (added := await self._spanning.add_completed()):
             return averaged
         gathered = replace(averaged.gathered, exchanged=averaged.gathered.exchanged + added)
@@ -194,9 +205,13 @@ class Rounds:
     async def _average(
         self, trained: Trained, own: Buffer | None, *, measures_leaks: bool, runs_ahead: bool
     ) -> Averaged:
-        """Run the exchange, and measure the unmixed model meanwhile. `own` is this peer's message,
-        if the neighbours' messages are to be compared with it (`twins`). `runs_ahead`: the next
-        round begins meanwhile."""
+        """Run the exchange, and measure the unmixed model meanwhile.
+
+        | `own`: this peer's message, if the neighbours' messages are to be compared with it
+        (`twins`); otherwise None.
+        - `measures_leaks`: whether to measure what the message reveals about the training data.
+        - `runs_ahead`: whether to take the first steps of the next round meanwhile.
+        """
         measured = trio.Event()
         arrived = trio.Event()
         is_busy = measures_leaks or runs_ahead or self._evaluator.is_due
@@ -251,10 +266,12 @@ class Rounds:
     async def _mix(self, number: int, gathered: Gathered, *, counts: bool) -> Averaged:
         """Let the learner mix the gathered messages into its model."""
         payload: list[Payload] = [message.vectors for message in gathered.received.values()]
-        payload += gathered.earlier  # own messages, which the learner subtracts from those
+        # This peer's own messages, which the learner subtracts from received messages.
+        payload += gathered.earlier
         command = Mix(
             number,
-            1.0 if gathered.summed else gathered.own_weight,  # the learner has weighed a sum
+            # A secure sum already has its weights.
+            1.0 if gathered.summed else gathered.own_weight,
             tuple(gathered.weights[peer] for peer in gathered.received),
             len(gathered.steps),
             senders=tuple(gathered.received),
@@ -265,7 +282,8 @@ class Rounds:
             own_place=gathered.own_place,
             bases=gathered.bases,
         )
-        payload += gathered.steps  # no training steps: vectors that are added without a weight
+        # These are not training steps, but vectors that are added to the model without a weight.
+        payload += gathered.steps
         mixed, vectors = await self._work.call(command, Mixed, payload)
         return Averaged(gathered.without_messages(), mixed, counts, self._outgoing(vectors))
 
@@ -276,8 +294,10 @@ class Rounds:
         """Warn the owner if a neighbour's message equals this peer's own (`twins`)."""
         own_messages = repeat(vectors) if self._exchange.lockstep else gathered.earlier
         pairs = [
-            (own, (peer, received.vectors))
-            for own, (peer, received) in zip(own_messages, gathered.received.items(), strict=False)
+            (own_message, (peer, received.vectors))
+            for own_message, (peer, received) in zip(
+                own_messages, gathered.received.items(), strict=False
+            )
             if not newest_lag(self._local, peer)  # an idle peer may return this peer's message
         ]
         if (twin := self._twins.compare(pairs)) is not None:
@@ -292,8 +312,11 @@ class Rounds:
         started: float,
         bytes_before: tuple[int, int],
     ) -> RoundResult:
-        """The metrics of a round's training, exchange, mixing and evaluations. `started` and
-        `bytes_before` are the time and the bytes sent and received at its beginning."""
+        """Collect the metrics of a round's training, exchange, mixing and evaluations.
+
+        `started` is the time at which the round began. `bytes_before` has the counters of sent and
+        received bytes at that time.
+        """
         local = self._local
         job = self._job
         gathered = averaged.gathered
@@ -342,8 +365,11 @@ class Rounds:
 
 
 def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, dict[str, float]]:
-    """This peer's own mixing weight and those of its partners. A robust rule or the algorithm (by
-    ages, by losses) may have changed those of `gathered`."""
+    """Return this peer's own mixing weight and its partners' weights, as the learner has used them.
+
+    A Byzantine-robust rule, or an algorithm that weights by age or by loss, may have changed the
+    weights in `gathered`.
+    """
     if mixed.weights is None or gathered.summed or job.traits.pushes:
         return gathered.own_weight, gathered.weights
     used = dict(zip(gathered.received, mixed.weights, strict=True))
@@ -351,8 +377,11 @@ def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, di
 
 
 def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed) -> int | None:
-    """Record in `trust` whose messages were refused or were rejected by a robust rule. Returns how
-    many the rule rejected, None if no rule rejects whole messages."""
+    """Record in `trust` which senders' messages were refused as not finite, or were rejected by a
+    Byzantine-robust rule.
+
+    Returns how many messages the rule rejected; None if no rule rejects whole messages.
+    """
     senders = tuple(gathered.received)
     refused = [senders[index] for index in mixed.rejected]
     for peer in refused:

@@ -1,5 +1,9 @@
 """Estimates the spectral gap of the mixing graph, for the metrics of a round. The larger the gap,
 the fewer rounds the peers' models need to approach their average.
+
+The *mixing graph* says which peers average their models in a round. It can change from round to
+round, and repeats after its *period*. The *learners* are the members that train, and a *row* is one
+learner's row of the mixing matrix.
 """
 
 from __future__ import annotations
@@ -24,8 +28,13 @@ class SpectralGap:
         self._gap: float | None = None
 
     def newest(self, graph: Graph, rule: str, key: object) -> float | None:
-        """The last estimate, None before the first one or for a graph that is too large. `key`
-        changes with the members."""
+        """Return the last estimate, and start a new estimate in the background if `key` has
+        changed.
+
+        `key` is any value that changes when the members change. `rule` names the rule for the
+        mixing weights. The result is None before the first estimate, and for a graph that is too
+        large.
+        """
         if key != self._key:
             self._key = key
             self._nursery.start_soon(self._estimate, graph, rule, key)
@@ -37,13 +46,14 @@ class SpectralGap:
         learners = graph.learners()
         period = graph.topology.period
         if graph.choice.name == "complete":
+            # One round on a complete graph gives the exact average.
             gap = 1.0
         elif len(learners) <= MAX_PEERS:
-            rounds = [rows_of(graph, number) for number in range(1, period + 1)]
-            if sum(len(row) for rows in rounds for row in rows.values()) <= MAX_ENTRIES:
+            rows_by_round = [rows_of(graph, number) for number in range(1, period + 1)]
+            if sum(len(row) for rows in rows_by_round for row in rows.values()) <= MAX_ENTRIES:
                 gap = await trio.to_thread.run_sync(
                     lambda: estimated_contraction_gap(
-                        [weighted_rows(rows, rule) for rows in rounds]
+                        [weighted_rows(rows, rule) for rows in rows_by_round]
                     )
                 )
         if key == self._key:

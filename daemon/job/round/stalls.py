@@ -1,18 +1,23 @@
 """Notices that this peer's training makes no progress (a *stall*), and tells the other members when
-to go on without it. `WatchedLearner` wraps the learner during a run, and times its commands.
+to go on without it. The *learner* is the daemon's child process that trains, or that serves a
+user's own training *script*. `WatchedLearner` wraps the connection to it, and times its commands. A
+*gap* is the time between two signs of progress.
 
 Theory of operation. A daemon stays responsive while its learner or its training script hangs, so
-each peer judges itself, and all members hear one verdict. Progress is a training step, or the end
-of a command. A stall has two stages:
-1. stalled: no progress for several times the usual gap. All owners read it; the others still wait;
-2. skipped: a round's time later, the peer reports the state `stalled`, and rounds go on without it.
+each peer judges itself, and all members hear the same verdict. Progress is a training step, or the
+end of a command. A stall has two stages:
+- *stalled*: there was no progress for several times the usual gap. The users of all peers see this,
+  but the other peers still wait;
+- *skipped*: one round's time later, the peer reports the state `stalled`, and rounds go on without
+  it.
+
 With its next step the peer takes part again, and catches up (`daemon.job.training.catch_up`).
 
 Rules kept here:
 - each kind of command has its own usual gap, so a slow step or a slow evaluation is no stall;
 - the others wait longer where skipping gains little: if the job lacks `min_peers` without this
   peer, and from the last round on;
-- while all peers are stalled, none is skipped. Scripts often validate after the same step;
+- while all peers are stalled, no peer is skipped. Scripts often validate after the same step;
 - `training.stall_s` replaces the time until a peer is skipped.
 """
 
@@ -38,8 +43,9 @@ from learner.protocol.shared_memory import Payload
 
 R = TypeVar("R", bound=Reply)
 
-# A command is stalled after GAP_FACTOR times the median of the longest gaps in its RECENT calls,
-# but not before MIN_STALL_S: a busy machine or a slow disk stops a process for a second or two.
+# A command counts as stalled after GAP_FACTOR times its usual gap. That is the median of the
+# longest gaps in its last RECENT calls. The limit is at least MIN_STALL_S, because a busy machine
+# or a slow disk stops a process for a second or two.
 GAP_FACTOR = 4.0
 RECENT = 5
 MIN_STALL_S = 5.0
@@ -53,14 +59,17 @@ CHECK_S = 1.0
 class _Call:
     """A command that the learner has not answered yet. Times are Trio's."""
 
+    # The gap from which this command counts as stalled.
     limit_s: float
+    # When it last made progress.
     moved_at: float
-    done: int = 0  # steps
+    done: int = 0  # the number of steps that it has completed
     longest_gap_s: float = 0.0
-    interrupted_at: float | None = None  # while the daemon keeps the learner between two batches
+    # Set while the daemon holds the learner between two batches; that time does not count.
+    interrupted_at: float | None = None
 
     def gap_s(self) -> float:
-        """Return how long the learner has worked on it without progress."""
+        """Return how long the learner has worked on this command without progress."""
         now = trio.current_time() if self.interrupted_at is None else self.interrupted_at
         return now - self.moved_at
 
@@ -74,7 +83,8 @@ class WatchedLearner:
         self._job = job
         self._calls: list[_Call] = []
         self._gaps_s: defaultdict[type, deque[float]] = defaultdict(lambda: deque(maxlen=RECENT))
-        self._all_stalled_at: float | None = None  # the last such time in the current stall
+        # The last time in the current stall at which all other peers were stalled too.
+        self._all_stalled_at: float | None = None
 
     @property
     def pid(self) -> int:
@@ -82,7 +92,7 @@ class WatchedLearner:
         return self._learner.pid
 
     async def died(self) -> LearnerDied:
-        """See `Learner.died`."""
+        """Wait until the learner has died, and return the error."""
         return await self._learner.died()
 
     async def call(
@@ -92,10 +102,11 @@ class WatchedLearner:
         payload: Sequence[Payload] = (),
         between: Between | None = None,
     ) -> tuple[R, Buffer]:
-        """See `Learner.call`."""
+        """Send the learner a command as `Learner.call` does, and track its progress."""
         gaps_s = self._gaps_s[type(command)]
         call = _Call(self._limit_s(gaps_s), trio.current_time())
-        # In an async job, a peer whose script has ended lets the time of a turn pass.
+        # In an async job, a peer whose script has ended waits for the duration of a round on
+        # purpose. That is not a stall.
         is_idle = isinstance(command, RunLocal) and self._local.progress.ending.has_script_ended
 
         async def between_batches(working: Working) -> None:
@@ -133,7 +144,9 @@ class WatchedLearner:
                     local.send_state()
 
     def _limit_s(self, gaps_s: Sequence[float]) -> float:
-        """Return the gap from which a command is stalled, given those of its last calls."""
+        """Return the gap from which a command counts as stalled. `gaps_s` has the longest gap of
+        each of its last calls.
+        """
         limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s)) if gaps_s else FIRST_STALL_S
         if stall_s := self._job.training.stall_s:
             return min(limit_s, max(stall_s, 2 * CHECK_S))
@@ -178,14 +191,15 @@ class WatchedLearner:
             self._all_stalled_at = now
         if self._all_stalled_at is not None:
             return now - self._all_stalled_at >= end_patience_s(job, progress)
-        # If the other scripts have ended, their peers wait by themselves (`training.ending`).
-        is_needed = (
+        # If the other scripts have ended, their peers already wait for this peer
+        # (`training.ending`).
+        is_needed_for_min_peers = (
             local.trainers.count_ready() <= job.peers_needed and not local.members.others_ended
         )
         is_at_end = (
             progress.position.round + 1 >= job.training.rounds
             or progress.results.merged is not None
         )
-        if job.training.stall_s or is_needed or is_at_end:
+        if job.training.stall_s or is_needed_for_min_peers or is_at_end:
             return call.gap_s() >= end_patience_s(job, progress)
         return call.gap_s() >= call.limit_s + progress.waits.usual_round_s + CHECK_S

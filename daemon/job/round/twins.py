@@ -1,7 +1,10 @@
-"""Notice neighbours that duplicate this peer's training: same data, same seed, same order.
+"""Detects neighbours that by mistake do exactly the same training as this peer: same data, same
+seed, same order. Such a neighbour is called a *twin*.
 
-Their weights are equal before they are mixed. Then a second peer adds nothing, and both owners
-believe that they train together.
+A twin's weights after local training are equal to this peer's, before they are averaged. The second
+peer then adds nothing, while both users believe that they train together. `daemon.job.round.rounds`
+calls `Twins.compare` in each round, and shows the warning TWINS. A *message* is the weights that a
+peer sends in a round.
 """
 
 from __future__ import annotations
@@ -10,8 +13,10 @@ from collections.abc import Iterable
 
 from learner.protocol.shared_memory import Payload
 
-FIRST_BYTES = 4096  # compared first, because they differ at nearly all peers
-# The weights are also equal while a learning rate begins at 0.
+# These bytes are compared first, because they already differ at nearly all peers.
+FIRST_BYTES = 4096
+# The weights must be equal in this many successive rounds. One round is not enough, because they
+# are also equal while a learning rate starts at 0.
 ROUNDS = 2
 TWINS = (
     "this peer and {} do the same training: their weights are equal before they are mixed. Give the"
@@ -26,14 +31,17 @@ class Twins:
         self._rounds: dict[str, int] = {}
 
     def compare(self, exchanged: Iterable[tuple[Payload, tuple[str, Payload]]]) -> str | None:
-        """Compare the messages of a round in which this peer has trained: for each exchange its
-        own, and a neighbour's. Returns a neighbour that does the same training, once."""
-        same = [
+        """Compare the messages of a round in which this peer has trained.
+
+        Each item of `exchanged` is (own message, (neighbour's id, neighbour's message)). Returns
+        the id of a neighbour that has just become a twin; otherwise None.
+        """
+        equal_peers = [
             peer
             for own_message, (peer, peer_message) in exchanged
             if _are_equal(own_message, peer_message)
         ]
-        self._rounds = {peer: self._rounds.get(peer, 0) + 1 for peer in same}
+        self._rounds = {peer: self._rounds.get(peer, 0) + 1 for peer in equal_peers}
         return next((peer for peer, rounds in self._rounds.items() if rounds == ROUNDS), None)
 
 

@@ -3,6 +3,12 @@ between their batches.
 
 In such a pause the owner can pause training, checkpoints are saved, and
 other commands are answered.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *owner* is the person or organization that runs a peer;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *run* is one training of a job, and each submission of a job starts a new run.
 """
 
 from __future__ import annotations
@@ -56,18 +62,21 @@ class Work:
         job: Job,
         samples: int,
     ) -> None:
-        """`samples`: the number of records that the learner has loaded."""
+        """`samples` is the number of training records that the learner has loaded."""
         self._local = local
         self._learner = learner
         self._job = job
         self._checkpoints = checkpoints
         self._monitors = monitors
-        self.ended = NO_MESSAGE  # in which round the training script has ended, if it has
+        # A message that says in which round the training script has ended; empty while it runs.
+        self.ended = NO_MESSAGE
         local.progress.data.samples = samples
         local.progress.ending.has_script_ended = False
 
     async def train(self, command: RunLocal) -> tuple[LocalDone, Buffer]:
-        """Do a round's local training. Raises LearnerFailed, LearnerDied."""
+        """Run a round's local training. Returns the learner's reply, and the model or update to
+        send. Raises LearnerFailed, LearnerDied.
+        """
         done, vectors = await self.call(command, LocalDone)
         if done.samples not in (0, self._local.progress.data.samples):
             self._local.progress.data.samples = done.samples
@@ -96,9 +105,13 @@ class Work:
         self._local.touch()
 
     async def run_ahead(self, gathered: trio.Event) -> None:
-        """Take the first steps of the next round during an exchange. A pause stops them at once.
-        But the neighbours hear of it only when the messages are `gathered`, or they would leave out
-        a peer that mixes theirs. Raises LearnerFailed, LearnerDied."""
+        """Take the first steps of the next round while the neighbours' models are still being
+        received.
+
+        If the owner pauses training, the steps stop at once. But the neighbours are told of the
+        pause only after the event `gathered`, when their models have arrived. Otherwise they would
+        leave out a peer that still averages with them. Raises LearnerFailed, LearnerDied.
+        """
 
         async def between(working: Working) -> None:
             if self._local.pause:
@@ -108,15 +121,20 @@ class Work:
         await self._learner.call(RunAhead(), RanAhead, between=between)
 
     async def finish(self, stage: Scope) -> bool:
-        """Give an algorithm from outside its call after the last round, and save the result at
-        once, so that a restart does not repeat it. Returns whether there was such a call. Raises
-        LearnerFailed, LearnerDied."""
+        """Call a user-defined algorithm once more after the last round, and save the result at
+        once, so that a restart does not repeat the call.
+
+        Returns whether the algorithm has such a final call. `stage` shows the activity in the job's
+        status. Raises LearnerFailed, LearnerDied.
+        """
         if not is_code_reference(self._job.algorithm.name):
             return False
 
         async def between(working: Working) -> None:
             await self._between_batches(working)
-            stage.change(self.activity)  # the call is long, and no round may have come before it
+            # Show that the job trains: the call is long, and it may come without any round before
+            # it.
+            stage.change(self.activity)
 
         done, _ = await self._learner.call(Finish(), Finished, between=between)
         if done.was_called:
@@ -130,7 +148,9 @@ class Work:
         return await self._learner.call(command, answer, payload, between=self._between_batches)
 
     async def warn(self, kind: str, reason: Message | str) -> None:
-        """Give the owner a warning that is new, also in the training script's terminal."""
+        """Show the owner a warning, unless it has been shown already. It is also printed in the
+        training script's terminal.
+        """
         if self._monitors.warn(kind, Message.of(reason)):
             await self._learner.call(TellScript("say", str(reason)), ScriptTold)
 
@@ -141,6 +161,7 @@ class Work:
         return Activity(State.TRAINING, self.ended)
 
     async def _between_batches(self, working: Working) -> None:
+        """Record the learner's progress, and handle a pause or a checkpoint that is due."""
         local = self._local
         local.progress.position.step = working.done
         local.progress.position.steps = working.steps

@@ -1,19 +1,29 @@
-"""Holds the members that this peer's owner has approved for secure aggregation. A secure sum needs
-a minimum number of them, which is called the *smallest group*.
+"""Holds the list of members that this peer's owner has approved as partners in secure aggregation.
 
-Issuers can invite any number of members, and one party may hold them all. So a sum hides an update
-only among the members that its owner has approved.
+With secure aggregation, a group of peers adds random *masks* to their model updates. The masks
+cancel in the sum, so only the sum is revealed. A peer takes part only if the group has a minimum
+number of members that its owner has approved. That number is called the *smallest group*.
+
+The list is needed because a member that may invite others can create any number of members, all
+controlled by one party. So a sum hides an update only among the members that its owner has
+approved.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *store* is the daemon's database on disk.
 
 Rules kept here:
-- each peer checks each group against its own approved members. Others may be in a sum, but do
-  not count for the smallest group;
+- each peer checks each group against its own approved members. Others may be in a sum, but do not
+  count for the smallest group;
 - an approval names its members. Only another approval changes them;
-- where the owner is not asked, the approval is *open* until this peer masks its first update: it
-  has the members that train the job at that moment;
+- where the owner is not asked, the approval is *open* until this peer masks its first update: the
+  members that train the job at that moment become the approved members;
 - an approval is stored for its run, before an update is masked for it;
-- if this peer's update repeats, two sums of other members would differ by a member's update. So the
-  members of its last sum stay the only ones that count, also those that have left and in a run that
-  continues the model, until the owner approves others.
+- an update *repeats* if training again gives the same values. Two sums over different groups would
+  then reveal a member's update by their difference. So only the members of the last sum count,
+  until the owner approves others. This holds even if some of them have left, and in a later run
+  that continues the model.
 """
 
 from __future__ import annotations
@@ -30,12 +40,17 @@ SUMS_SINCE = 18  # the protocol version that added secure aggregation
 APPROVED = "approved"
 UNASKED = "unasked"
 SUMMED = "summed_with"  # in the store: `MemberApprovals.summed`, separated by spaces
-Stored = tuple[frozenset[str], str]  # the members of an approval, and how it came about
+# The approved members, and the approval's origin (APPROVED or UNASKED).
+Stored = tuple[frozenset[str], str]
 
 
 @dataclass(frozen=True, slots=True)
 class ApprovedMembers:
-    """The ids of the `members` that count, this peer included, and how many of them a sum needs."""
+    """The members that count for a secure sum at this peer.
+
+    | `members`: the ids of the approved members, including this peer.
+    - `smallest`: the minimum number of approved members in a sum.
+    """
 
     members: frozenset[str] = frozenset()
     smallest: int = 0
@@ -47,9 +62,12 @@ class ApprovedMembers:
     def admits(
         self, group: Collection[str], counting: Collection[str], *, repeats: bool = False
     ) -> bool:
-        """Whether this peer may mask its update for `group`. `counting`: those of the group that
-        add an update, not zeros. If training anew `repeats` this peer's update, only the group of
-        all approved members will do, so that no two sums differ by a member."""
+        """Whether this peer may mask its update for a sum over `group`.
+
+        `counting` lists the members that add a real update, and not only zeros. `repeats` is true
+        if training again would give this peer the same update. In that case the group must consist
+        of exactly the approved members, so that no two sums differ by one member.
+        """
         counted = self.counted(counting).intersection(group)
         if repeats and not set(group) == counted == self.members:
             return False
@@ -57,19 +75,24 @@ class ApprovedMembers:
 
 
 class MemberApprovals:
-    """The approved members of this peer's current run, and of its earlier runs.
-    `daemon.job.posting.approval_keeper` decides which members are `named`."""
+    """Keeps the approved members of the current run, and reads stored approvals of earlier runs.
+
+    `daemon.job.posting.approval_keeper` decides which members are approved.
+    """
 
     def __init__(self, store: JobStore, present: Callable[[], frozenset[str]]) -> None:
-        """`present`: the live members that can train the job now, this peer included."""
+        """`present` returns the live members that can train the job now, including this peer."""
         self._store = store
         self._present = present
         self._run = ""
         self._smallest = 0
-        self.named: frozenset[str] | None = None  # None while the approval is open
-        self.aside = frozenset[str]()  # members that do not train the job, or are not its sites
+        # The ids of the approved members; None while the approval is open.
+        self.named: frozenset[str] | None = None
+        # Members that do not count, because they do not train the job or are not among its sites.
+        self.aside = frozenset[str]()
         self.origin = UNASKED
-        self.summed = frozenset[str]()  # the group of this peer's last update, if that repeats
+        # The group of this peer's last sum if its update repeats; otherwise empty.
+        self.summed = frozenset[str]()
 
     @property
     def current(self) -> ApprovedMembers:
@@ -84,8 +107,9 @@ class MemberApprovals:
         return self.named is None
 
     def begin_run(self, run: str, smallest: int, *, otherwise: Stored | None = None) -> None:
-        """Take the stored approval of a run; if it has none, that in `otherwise`, or an open
-        one."""
+        """Load the stored approval of a run. If the run has no stored approval, use `otherwise`. If
+        that is None too, the approval is open.
+        """
         self._run = run
         self._smallest = smallest
         self.aside = frozenset()
@@ -109,7 +133,9 @@ class MemberApprovals:
         return self.current
 
     def keep_group(self, group: Iterable[str]) -> None:
-        """Set `summed`, before an update is masked. Raises StoreFailed."""
+        """Store `group` as the group of the last sum. Call this before an update is masked. Raises
+        StoreFailed.
+        """
         if (members := frozenset(group)) != self.summed:
             self._store.put(group_of(members))
             self.summed = members

@@ -1,7 +1,12 @@
 """Defines the messages that members send each other during a call of `gossipd.average`, which
 computes a mean of tensors without a job (`daemon.averaging`).
 
-`key` is a digest of the caller's key. `number` counts the means that this key has had before.
+The caller names each series of means by a *key*. Members that call with the same key first agree on
+a group, and then add up their tensors. These fields occur in several messages:
+- `key`: a digest of the caller's key.
+- `number`: how many means have been computed for this key before.
+- `layout`: a digest of the sender's description of its tensors (names, types and shapes).
+- `peers`: the only members that the sender's call admits; None admits all members.
 """
 
 from __future__ import annotations
@@ -13,8 +18,9 @@ import msgspec
 from daemon.job.state.sum_notes import GroupTerms, Ready, SumState
 from overlay.wire.codec import Packed, since
 
-AVERAGES_SINCE = 20  # the protocol version
-KEPT_SINCE = 21  # the one that added kept groups and kept means
+AVERAGES_SINCE = 20  # the protocol version that added these messages
+# The protocol version that added reuse of the last group, and fetching of the last mean.
+KEPT_SINCE = 21
 MAX_NAMED = 64
 
 Digest = Annotated[str, msgspec.Meta(max_length=32)]
@@ -25,8 +31,9 @@ Named = Annotated[tuple[PeerId, ...], msgspec.Meta(max_length=MAX_NAMED)] | None
 
 
 class AverageStep(Packed, frozen=True, tag="average"):
-    """A note for the agreement on the group. `layout` is a digest of the sender's description.
-    `peers` counts only beside `GroupTerms`."""
+    """One step of the agreement on a group. `note` is the message of the agreement protocol
+    (`daemon.job.state.sum_notes`). `peers` is read only if `note` is a `GroupTerms`.
+    """
 
     key: Digest
     number: Number
@@ -46,9 +53,15 @@ class AverageStep(Packed, frozen=True, tag="average"):
 
 
 class AverageAgain(Packed, frozen=True, tag="average again"):
-    """An offer to sum with the members of the key's last mean, of whose ids `group` is a digest. It
-    stands for the `GroupTerms` and the `SumState` of a member that hears just these and is `ready`,
-    but only if all of them make it. A later `SumState` withdraws it."""
+    """A shortcut: an offer to sum with the same members as in the key's last mean.
+
+    If all these members make the offer, it replaces their `GroupTerms` and `SumState` messages. A
+    later `SumState` withdraws the offer.
+
+    | `group`: a digest of the ids of these members.
+    - `session`, `smallest`: the same as in `GroupTerms`.
+    - `ready`: the sender's public key, weight and value range for the sum.
+    """
 
     key: Digest
     number: Number
@@ -65,13 +78,16 @@ class AverageAgain(Packed, frozen=True, tag="average again"):
 
     @property
     def is_calling(self) -> bool:
-        """See `AverageStep`."""
+        """Always true: the sender has a call in progress, and needs an answer."""
         return True
 
 
 class AverageDiffers(Packed, frozen=True, tag="average differs"):
-    """The sender's layout is not the receiver's. `description` has the first entries of its own:
-    its masking, and the type and shape of each tensor, each after its name."""
+    """Says that the sender's tensors do not match the receiver's.
+
+    `description` has the first (name, value) entries of the sender's description: whether it masks
+    its values, and the type and shape of each tensor.
+    """
 
     key: Digest
     number: Number
@@ -79,22 +95,31 @@ class AverageDiffers(Packed, frozen=True, tag="average differs"):
 
 
 class AverageOver(Packed, frozen=True, tag="average over"):
-    """The receiver is late. `number` is that of the key's next mean."""
+    """Says that the receiver is too late for a mean. `number` is the number of the key's
+    next mean.
+    """
 
     key: Digest
     number: Number
 
 
 class AverageQuestion(Packed, frozen=True, tag="average?"):
-    """The sender wants to fetch the key's last mean. `question` is random."""
+    """Asks whether the receiver can give the key's last mean. `question` is a random number that
+    the answer repeats.
+    """
 
     key: Digest
     question: Number
 
 
 class AverageAnswer(Packed, frozen=True, tag="average!"):
-    """The sender knows of `number` means, and would give the `kept` one; 0 is none. A member that
-    it does not admit gets the answer for an unknown key."""
+    """The answer to an `AverageQuestion`.
+
+    | `number`: how many means of this key the sender knows of.
+    - `kept`: the number of the mean that the sender can give; 0 if it has no mean to give.
+
+    A member that the sender does not admit gets the same answer as for an unknown key.
+    """
 
     key: Digest
     question: Number

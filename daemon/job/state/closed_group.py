@@ -1,14 +1,20 @@
-"""Limits a job's `Group` (its view of the overlay) to the sites of a closed study (`study.closed`),
-so that no other member trains it or learns anything about its runs.
+"""Hides the members that are not sites of a closed study from that study's job.
 
-Other members stay in the network: they relay links, and pass on the job and its orders. But for
-this job they have no learner, so no mixing graph has them and no round waits for them. The gate
-asks `admits` before anything about a run leaves this peer.
+A *study* is a job that lists the institutions that take part, its *sites*. If it is *closed*
+(`study.closed`), no other member may train it or learn anything about its runs (its trainings). A
+job sees the network through a `Group`, which has the members, the links and the mixing graph (who
+averages with whom). `ClosedGroup` wraps that `Group`.
+
+Other members stay in the network: they relay links, and pass on the job and the orders to pause or
+stop it. But in the wrapped member table, their flag `learner` ("this member trains") is false. So
+they are in no mixing graph, and no round waits for them. `daemon.job.state.gate` checks `admits`
+before any message about a run leaves this peer.
 
 Rules kept here:
-- the sites are those that the current job names, and so those that its approval names;
+- the sites are those that the current job names, so the owner approves them together with the job;
 - a member belongs to a site by its certificate (`daemon.job.state.sites`);
-- the sites keep links among themselves, because other members do not get their notices to pass on.
+- the sites keep links among themselves, because other members do not get the sites' notices (signed
+  broadcasts), and cannot forward them.
 """
 
 from __future__ import annotations
@@ -35,34 +41,38 @@ OUTSIDE = Message(
 
 
 class ClosedGroup:
-    """A `Group` that differs from the `whole` one only while its job is a closed study."""
+    """A `Group` that behaves like the wrapped group `whole`, except while the job is a closed
+    study.
+    """
 
     def __init__(self, whole: Group, members_of: Callable[[Iterable[str]], frozenset[str]]) -> None:
         """`members_of` returns the ids of the members that stand for some sites."""
         self.whole = whole
         self._members_of = members_of
-        self._sites: tuple[str, ...] = ()  # empty while the job is open
+        self._sites: tuple[str, ...] = ()  # empty if the job is not a closed study
         self._admitted = frozenset[str]()
-        self._table_version = -1  # from which `_admitted` was computed
+        # The version of the member table from which `_admitted` was computed.
+        self._table_version = -1
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.whole, name)
 
-    # A round reads these dozens of times, and `__getattr__` is slow.
+    # `__getattr__` would forward the next three properties too. But it is slow, and a round reads
+    # them dozens of times.
 
     @property
     def my_id(self) -> str:
-        """See `Group`."""
+        """This peer's id."""
         return self.whole.my_id
 
     @property
     def links(self) -> Mapping[str, Link]:
-        """See `Group`."""
+        """The open links to neighbours, by peer id."""
         return self.whole.links
 
     @property
     def graph(self) -> Graph:
-        """See `Group`."""
+        """The mixing graph."""
         return self.whole.graph
 
     @property
@@ -72,7 +82,7 @@ class ClosedGroup:
 
     @property
     def members(self) -> MemberTable:
-        """The member table, in which only admitted members have learners."""
+        """The member table, in which only admitted members are marked as training."""
         if not self._sites:
             return self.whole.members
         return _AdmittedLearners(self.whole.members, self.admits)
@@ -88,7 +98,9 @@ class ClosedGroup:
         return not self._sites or peer in self._site_members()
 
     def is_too_old(self, peer: str) -> bool:
-        """Whether the study is closed, and a neighbour's release would pass its notices to all."""
+        """Whether the study is closed, and a neighbour runs a release so old that it would forward
+        the study's notices to all members.
+        """
         is_older = peer in self.whole.links and self.whole.version_of(peer) < CLOSED_SINCE
         return self.is_closed and is_older
 
@@ -105,7 +117,9 @@ class ClosedGroup:
 
 
 class _AdmittedLearners:
-    """Implements `MemberTable`. Its `me` is unchanged: it has the owner's own choice."""
+    """A `MemberTable` in which members outside the study do not train. The entry `me` is not
+    changed, because it shows what this peer's owner has chosen.
+    """
 
     def __init__(self, table: MemberTable, admits: Callable[[str], bool]) -> None:
         self._table = table
@@ -125,6 +139,7 @@ class _AdmittedLearners:
         return [Member(self._in_study(row.record), row.state) for row in self._table.members()]
 
     def _in_study(self, record: Record) -> Record:
+        """Return a member's entry, marked as not training if the member is outside the study."""
         if self._admits(record.peer_id):
             return record
         return msgspec.structs.replace(record, learner=False, part=-1)

@@ -1,16 +1,26 @@
-"""Counts what this peer has contributed to the model of its current run: rounds, records and time.
-`posting.record_keeper` turns this `Tally` into the signed statement that reports and exports show
-(`record.statements`).
+"""Counts how much this peer has contributed to the model of the current run: rounds, training
+records and time.
+
+The count is a `Tally`. `daemon.job.posting.record_keeper` turns it into a *statement*, which this
+peer signs and sends to all members. The statements of all sites together are the run's `Record`:
+the evidence of who trained the model, which reports and exports show.
+
+Terms:
+- a *run* is one training of a job. A run can *continue* the model of an earlier run;
+- a `Part` is one site's contribution. A run *inherits* the parts of the run that it continues;
+- a *gap* is a reason why the statements may not name every contributor: OLDER (an older release
+  took part), IMPORTED (the model came from a file) or MANY (too many sites to list);
+- the *learner* is the child process that trains, and the *store* is the daemon's database.
 
 Rules kept here:
-- a round counts once, also if it is repeated alone or after a crash;
-- a round is *unmixed* until it has exchanged messages with a partner. An exchange goes both ways,
-  so this peer takes a partner's message as the sign that its own was used;
-- steps and inherited parts that no other member has got are forgotten when another model replaces
-  this peer's;
-- the numbers of records are those of the last round with steps, so data that change after the end
-  change nothing;
-- a run that an earlier release began here has the gap OLDER.
+- a round counts once, even if it is repeated without partners or after a crash;
+- a round is *unmixed* until this peer has exchanged models with a partner. An exchange goes both
+  ways, so a partner's message is taken as the sign that this peer's message was used too;
+- when another model replaces this peer's model, the steps and inherited parts that no other member
+  has received are forgotten;
+- the numbers of training records come from the last round with steps, so data that change after the
+  run's end do not change the tally;
+- a run that an earlier release began at this peer has the gap OLDER.
 """
 
 from __future__ import annotations
@@ -35,42 +45,53 @@ from daemon.job.record.statements import (
 from daemon.storage.job_store import JobStore
 
 FORMAT = 1
-# Of a statement's inherited parts: 64 take about 11,000, and the whole must fit into a notice.
+# The maximum JSON size of a statement's inherited parts. 64 parts take about 11,000 bytes, and the
+# whole statement must fit into one message.
 MAX_INHERITED_BYTES = 20_000
 DATA_KEY = "record key"  # in the store: the secret of this site's data digests
 
 
 class Tally(msgspec.Struct, kw_only=True):
-    """This peer's running count for one run. Most fields are as in `Statement`, with exact
-    numbers."""
+    """This peer's running count for one run. Unlike in the published `Statement`, no number is
+    rounded.
+    """
 
     format: int = FORMAT
+    # The number of rounds in which this peer took steps.
     rounds: int = 0
     last_round: int = 0  # the last round with steps
-    unmixed_rounds: int = 0  # among `rounds`
-    open_rounds: int = 0  # the newest of these, which the next exchange still mixes
-    earlier_unmixed_rounds: int = 0  # in the runs that this one continues
+    unmixed_rounds: int = 0  # how many of `rounds` were not exchanged with a partner
+    open_rounds: int = 0  # the newest unmixed rounds; the next exchange still counts for them
+    earlier_unmixed_rounds: int = 0  # the unmixed rounds of the runs that this run continues
+    # The total duration of the rounds, and the Unix times at which training began and ended.
     seconds: float = 0.0
     began_at: float = 0.0
     ended_at: float = 0.0
+    # The numbers of training and held-out records, and a keyed hash of the data (`data_digest`).
     records: int = 0
     held_out: int = 0
     data_digest: str = ""
-    loaded_digest: str = ""  # of the data that a learner has loaded last
+    loaded_digest: str = ""  # the hash of the data that a learner has loaded last
+    # The ε of differential privacy; None without it.
     epsilon: float | None = None
+    # The run whose model this run continues, or ''.
     continues: str = ""
     inherited: tuple[Part, ...] = ()
     gaps: tuple[str, ...] = ()
+    # Whether another member has received this peer's trained model.
     is_shared: bool = False
     has_received: bool = False  # other members' models are mixed into this peer's
     is_taken: bool = False  # their models have replaced this peer's since its last step
-    is_left_out: bool = False  # and none of this peer's steps had reached those models
+    is_left_out: bool = False  # `is_taken`, and none of this peer's steps had reached those models
     is_replaced: bool = False  # the owner has imported another model after the end
+    # The hash of the final model; '' until the run has ended here.
     model_sha256: str = ""
 
 
 class Kept(msgspec.Struct, kw_only=True):
-    """A run's record as it is stored: the statements by member, for the model with this hash."""
+    """The stored form of a run's `Record`: the final model's hash, and each member's signed
+    statement by peer id.
+    """
 
     format: int = FORMAT
     model_sha256: str = ""
@@ -84,17 +105,17 @@ class Kept(msgspec.Struct, kw_only=True):
 
 
 def tally_key(run: str) -> str:
-    """Where the store has a run's Tally."""
+    """Return the store's key for a run's `Tally`."""
     return f"record tally {run}"
 
 
 def kept_key(run: str) -> str:
-    """Where the store has a run's Kept."""
+    """Return the store's key for a run's `Kept`."""
     return f"record statements {run}"
 
 
 def events_key(run: str) -> str:
-    """Where the store has what `daemon.results.run_record` notes of a run."""
+    """Return the store's key for the events of a run (`daemon.results.run_record`)."""
     return f"record {run}"
 
 
@@ -120,11 +141,14 @@ def data_digest(store: JobStore, fingerprint: str) -> str:
 
 
 class Contribution:
-    """Follows the training of one job. `daemon.job.posting.record_keeper` stores and publishes the
-    result."""
+    """Updates the tally as one job trains. `daemon.job.posting.record_keeper` stores and publishes
+    the tally.
+    """
 
     def __init__(self, store: JobStore, sees_older: Callable[[], bool]) -> None:
-        """`sees_older`: whether a neighbour trains the run with a release without statements."""
+        """`sees_older` returns whether a neighbour trains the run with a release that signs no
+        statements.
+        """
         self._store = store
         self._sees_older = sees_older
         self.run = ""
@@ -132,14 +156,21 @@ class Contribution:
         self._held_out = 0
 
     def begin_run(self, run: str) -> None:
-        """Another run is the current one, or the daemon has started."""
+        """Load the stored tally of `run`. Called at the daemon's start, and when the run
+        changes.
+        """
         if run != self.run:
             self.run = run
             self.tally = read_tally(self._store, run)
 
     def on_loaded(self, *, is_trained: bool, continues: str, held_out: int, digest: str) -> None:
-        """A learner is ready, with a model that `is_trained`: in this run, or in the one that it
-        `continues`."""
+        """Start or update the tally after a learner has loaded its model and data.
+
+        | `is_trained`: whether the model has been trained, in this run or in an earlier run.
+        - `continues`: the earlier run whose model was loaded, or ''.
+        - `held_out`: the number of held-out records.
+        - `digest`: the `data_digest` of the loaded data.
+        """
         if self.tally is None:
             self.tally = Tally(gaps=(OLDER,) if is_trained and not continues else ())
         self._held_out = held_out
@@ -150,11 +181,11 @@ class Contribution:
         record = read_kept(self._store, continues).record(continues)
         is_imported = earlier is not None and earlier.is_replaced
         parts = [] if is_imported else record.parts
-        kept = parts[:MAX_SIGNED_SITES]
-        while len(msgspec.json.encode(kept)) > MAX_INHERITED_BYTES:
-            kept.pop()
+        inherited_parts = parts[:MAX_SIGNED_SITES]
+        while len(msgspec.json.encode(inherited_parts)) > MAX_INHERITED_BYTES:
+            inherited_parts.pop()
         self.tally.continues = continues
-        self.tally.inherited = tuple(kept)
+        self.tally.inherited = tuple(inherited_parts)
         if earlier is not None:
             unmixed_rounds = earlier.unmixed_rounds + earlier.earlier_unmixed_rounds
             self.tally.earlier_unmixed_rounds = unmixed_rounds
@@ -163,22 +194,24 @@ class Contribution:
             new_gaps.append(OLDER)
         if is_imported:
             new_gaps.append(IMPORTED)
-        if kept != parts:
+        if inherited_parts != parts:
             new_gaps.append(MANY)
         self.add_gaps(*record.gaps, *new_gaps)
 
     def add_gaps(self, *gaps: str) -> None:
-        """The model has parts that no statement names."""
+        """Note reasons why the model has contributions that no statement names."""
         if self.tally is not None and not self.tally.model_sha256:
             self.tally.gaps = tuple(sorted({*self.tally.gaps, *gaps}))[:8]
 
     def on_planned(self, epsilon: float | None) -> None:
-        """See `Statement.epsilon`."""
+        """Note the ε that the statement reports, unless the run has ended."""
         if self.tally is not None and not self.tally.model_sha256:
             self.tally.epsilon = epsilon
 
     def on_steps(self, number: int, records: int, *, span: int = 1) -> None:
-        """This peer has taken steps on so many records, in `span` rounds up to `number`."""
+        """Count local training on `records` records, in `span` rounds that end with round
+        `number`.
+        """
         if (tally := self.tally) is None:
             return
         tally.records = records
@@ -197,7 +230,9 @@ class Contribution:
             tally.last_round = number
 
     def on_round(self, seconds: float, *, has_mixed: bool) -> None:
-        """A round or the merge has ended."""
+        """Count the duration of a round, or of the final averaging. `has_mixed` is true if a
+        partner's model was averaged in.
+        """
         if (tally := self.tally) is None:
             return
         if has_mixed:
@@ -210,7 +245,7 @@ class Contribution:
             tally.began_at = min(tally.began_at, tally.ended_at - tally.seconds)
 
     def on_replaced(self) -> None:
-        """Other members' models have replaced this peer's."""
+        """Note that other members' models have replaced this peer's model."""
         if (tally := self.tally) is None:
             return
         if not tally.is_shared:
@@ -233,12 +268,12 @@ class Contribution:
             self.add_gaps(OLDER)
 
     def on_imported(self) -> None:
-        """The owner has replaced the model by that of a file."""
+        """Note that the owner has replaced the model by a model from a file."""
         if self.tally is not None:
             self.tally.is_replaced = bool(self.tally.model_sha256)
             self.add_gaps(IMPORTED)
 
     def on_end(self, model_sha256: str) -> None:
-        """The run has ended here with this model."""
+        """Note the hash of the model with which the run has ended here."""
         if self.tally is not None and not self.tally.is_replaced:
             self.tally.model_sha256 = model_sha256

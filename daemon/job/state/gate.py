@@ -1,18 +1,32 @@
-"""Decides what may leave this peer in a job: blobs (large payloads) by their stream, notes (small
-messages) by their kind, and this peer's own notices (signed notes to all members) by their topic.
+"""Decides which messages of a job may leave this peer. The `Gate` is an allowlist that protects the
+owner's data.
+
+There are three kinds of message:
+- a *blob* is a large payload that a neighbour fetches. It is allowed by the name of its *stream*;
+- a *note* is a small message to one neighbour. It is allowed by its class;
+- a *notice* is a signed note that is forwarded to all members. This peer's own notices are allowed
+  by their *topic*. A `NoticePage` is a batch of forwarded notices.
 
 Every note passes `LocalPeer.send`, and every blob of a run `LocalJob.provide`. Both ask the gate.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- a run's *exchange* is the way in which its peers average their models, for example in the clear or
+  with secure aggregation.
+
 Rules kept here:
-- a stream, note or topic is closed unless it is in ANY_JOB, or the exchange of the current run
+- a stream, note or topic is forbidden unless it is in ANY_JOB, or the exchange of the current run
   declares it. So a new stream, note or topic reaches no peer until a developer has decided what it
   reveals;
-- what an exchange declares is open for its own run only, not for an earlier one that is ending;
+- what an exchange declares is allowed only in its own run, and not in an earlier run that is still
+  ending;
 - other members' notices are passed on whatever their topic: they have left their authors already;
-- a page of notices passes if each of them does. It has none of this peer's own, which the record of
-  what was sent would miss. `notice_transfer` asks the gate for each notice before it offers its id;
-- in a closed study, all that is about a run goes only from site to site. Other members get the job
-  itself, and its author's orders.
+- a `NoticePage` passes if each of its notices does. It must not contain this peer's own notices,
+  because the owner's log of sent messages would miss them. `notice_transfer` asks the gate for each
+  notice before it offers its id;
+- in a closed study, messages about a run go only from site to site. Other members get only the job
+  itself, and the orders of the member that submitted it (pause, stop, …).
 """
 
 from __future__ import annotations
@@ -41,7 +55,7 @@ class AllowedMessages:
 
     streams: tuple[str, ...] = ()
     notes: tuple[type[Note], ...] = ()
-    topics: tuple[str, ...] = ()  # their names; see `daemon.job.state.topics`
+    topics: tuple[str, ...] = ()  # the names of topics; see `daemon.job.state.topics`
 
     def __add__(self, other: AllowedMessages) -> AllowedMessages:
         return AllowedMessages(
@@ -49,8 +63,8 @@ class AllowedMessages:
         )
 
 
-# None of these has values of a peer's own model or update. `Shared` and some topics have metrics of
-# its model or records, within its owner's limits.
+# The messages that every job may send. None of them contains values of a peer's model or update.
+# `Shared` and some topics contain metrics of its model or data, as far as its owner allows.
 ANY_JOB = AllowedMessages(
     # The job's columns, its pretrained base, and the names and shapes of tensors.
     streams=("columns", "base", "tensors"),
@@ -70,14 +84,14 @@ class Gate:
     """Checks each outgoing message of one job."""
 
     def __init__(self, is_recipient: Callable[[str], bool] = lambda peer: True) -> None:
-        """`is_recipient` says whether a member may get what is about the current run."""
+        """`is_recipient` returns whether a member may get messages about the current run."""
         self._is_recipient = is_recipient
         self._kept_out: set[str] = set()
         self._run = ""
         self._allowed = ANY_JOB
 
     def begin_run(self, run: str, allowed: AllowedMessages) -> None:
-        """Allow the messages of this run's exchange, in place of those of the run before."""
+        """Allow the messages of this run's exchange, in place of the previous run's messages."""
         self._run = run
         self._allowed = ANY_JOB + allowed
 
@@ -95,17 +109,21 @@ class Gate:
         return type(note) in allowed.notes
 
     def may_fetch(self, peer: str, stream: str) -> bool:
-        """Whether this member is a recipient of a stream. The columns are a part of the job."""
+        """Whether a member may fetch from a stream. Every member may fetch "columns", the
+        description of the data's columns, because it is a part of the job.
+        """
         return stream == "columns" or self._is_recipient(peer)
 
     def may_receive(self, peer: str, note: Note) -> bool:
-        """Whether this member is a recipient of a message."""
+        """Whether a member may get a message. Refused members are remembered for
+        `newly_admitted`.
+        """
         if isinstance(note, NoticePage):
             return all(self.may_receive(peer, notice) for notice in note.notices if notice)
         if is_for_all_members(note):
             return True
         if isinstance(note, Notice) and note.run != self._run:
-            return False  # it has overtaken its job, which may be a closed study
+            return False  # the notice has arrived before its job, which may be a closed study
         if self._is_recipient(peer):
             return True
         self._kept_out.add(peer)
@@ -119,7 +137,9 @@ class Gate:
         return admitted
 
     def is_outdated(self, note: Note) -> bool:
-        """Whether a message belongs to an earlier run. One that is ending still has a few."""
+        """Whether a message belongs to another run than the current run. An earlier run still sends
+        a few messages while it ends.
+        """
         return getattr(note, "run", "") not in ("", self._run)
 
     def _allowed_in(self, run: str) -> AllowedMessages:

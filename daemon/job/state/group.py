@@ -1,7 +1,11 @@
-"""Defines the interface through which a job uses the overlay: its members, links and mixing graph.
+"""Defines `Group`, the interface through which a job uses the peer-to-peer network (the *overlay*).
 
-`overlay.runtime.Overlay` is the group of the network's first job, and `daemon.job.added_group` has
-that of every other one. In a group, the members that train its job are the learners.
+A group gives a job the member table, the links to neighbours, and the *mixing graph*, which says
+who averages models with whom. A `Record` is a member's entry in the member table. The members that
+train the group's job are called its *learners*.
+
+A network can run several jobs. The first job uses `overlay.runtime.Overlay` directly as its group.
+Each further job has a group from `daemon.job.added_group`.
 """
 
 from __future__ import annotations
@@ -55,7 +59,9 @@ class Graph(Protocol):
 
 
 class Group(Protocol):
-    """The members, links and graph of a job; see `overlay.runtime.Overlay`."""
+    """The members, links and mixing graph of a job. `overlay.runtime.Overlay` documents each
+    method.
+    """
 
     @property
     def my_id(self) -> str: ...

@@ -7,6 +7,16 @@ waits in a loop on `changed` or `news`, and then reads the state again.
 `LocalPeer` itself wakes these tasks, reports events, and sends messages to neighbours. Its parts
 have their own modules: `trainers` counts the members that train, `shared_metrics` decides which
 metrics neighbours get, and `outgoing` builds the state message.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *note* is a small message to one neighbour;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- a network has a *first* job, and can have *added* jobs that run beside it;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations
@@ -58,15 +68,18 @@ from overlay.transfer.data_link import Blob
 log = logging.getLogger("gossipd.train")
 
 MAX_NAMED = 3  # members in a sentence
-# A task in the background reads all members, or their notices, when it wakes. In a larger network
-# than the largest secure sum, it lets news gather first, so that its share of the CPU stays level.
+# A background task reads all members, or all their notices, each time it wakes. In a network that
+# is larger than the largest secure sum, the task first sleeps to collect more changes, so that its
+# CPU use does not grow with the network.
 MAX_PROMPT_MEMBERS = 16
-GATHER_PER_MEMBER_S = 0.002  # a guess, far above what these tasks take for a member
-MAX_GATHER_S = 1.0  # an owner's commands wait as long
+GATHER_PER_MEMBER_S = 0.002  # a guess, far above the CPU time that these tasks need for one member
+MAX_GATHER_S = 1.0  # the upper limit of that sleep; it also delays an owner's commands
 
 
 class PlannedSteps(dict[str, PrivateSteps]):
-    """The private steps that running jobs will still take, by run. One job plans at a time."""
+    """The steps with differential privacy that running jobs will still take, by run. `lock` lets
+    one job at a time plan its steps.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -87,7 +100,7 @@ class LocalPeer:
         planned_steps: PlannedSteps,
         timeline: Timeline = NOT_WATCHED,
     ) -> None:
-        """The last three are the owner's, and the same in all jobs of a peer."""
+        """`sent`, `planned_steps` and `timeline` are shared by all jobs of this peer."""
         self.closed_group = ClosedGroup(overlay, lambda names: self.sites.members_of_all(names))
         self.overlay: Group = self.closed_group
         self.store = store
@@ -118,22 +131,27 @@ class LocalPeer:
         self.timeline = timeline
         # The neighbours that have returned this peer's own notices since their link came up.
         self.greeted_by: set[str] = set()
-        self.added_name = ""  # of an added job, which the commands in its advice need as --job
+        # The name of an added job, or ''. Commands that are suggested to the owner need it as
+        # --job.
+        self.added_name = ""
         self.paused = False  # the owner has paused training
         # Who has paused or stopped the job at all peers, or '' (`daemon.job.posting.orders`).
         self.paused_for_all = ""
         self.stopped_for_all = ""
         self.merges_for_all = False  # whether the author wants one model at the end
-        self.members = Members()  # what they do in this run (`daemon.job.posting.member_watch`)
-        # By member: the experiment in which a first round has waited for its script in vain.
+        # What the members do in this run (`daemon.job.posting.member_watch`).
+        self.members = Members()
+        # By member: the number of the experiment in which a first round has waited in vain for that
+        # member's training script.
         self.waited_in_vain: dict[str, int] = {}
         self.sites = Sites(overlay, store, self.remember)
         self.sizes = SiteSizes()
-        self.notice_authors = 0  # the members of which this job has notices
+        self.notice_authors = 0  # how many members have notices in this job
         # By neighbour: the Trio time before which no job offers it more notices.
         self.notice_turns: dict[str, float] = {}
-        # Of this job's blobs. One counts as a whole when it is handed to a link, and a received
-        # message in the round that it is for, whenever it has travelled.
+        # The bytes of this job's large payloads (blobs). A sent blob counts in full when it is
+        # handed to a link. A received message counts in the round that it belongs to, whenever it
+        # has arrived.
         self.bytes_sent = 0
         self.bytes_received = 0
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
@@ -160,11 +178,11 @@ class LocalPeer:
 
     @property
     def min_records(self) -> int:
-        """The owner's threshold: a shared figure must rest on so many records."""
+        """The minimum number of data records behind a metric that is shared; the owner sets it."""
         return self.sharing.min_records
 
     def is_recipient(self, peer: str) -> bool:
-        """Whether a neighbour may get what is about the current run."""
+        """Whether a neighbour may get messages about the current run."""
         group = self.closed_group
         if not group.is_closed:
             return True
@@ -207,9 +225,12 @@ class LocalPeer:
         self._changed.unpark_all()
 
     def name_of(self, peer: str) -> str:
-        """A member's name for people and their commands: its site, or else the name that it has
-        chosen. The beginning of its id if it has none, or if another live member has the same, as
-        machines from one image do."""
+        """Return the name by which a member is shown to users and named in commands.
+
+        That is its site, or else the name that it has chosen. If it has no name, or another live
+        member has the same name (as machines cloned from one image do), it is the beginning of its
+        id.
+        """
         return self.sites.name_of(peer)
 
     def names_of(self, peers: Iterable[str]) -> str:
@@ -219,7 +240,9 @@ class LocalPeer:
         return f"{text} and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else text
 
     def ends_with_merge(self, job: Job) -> bool:
-        """Whether the job or an order of its author asks for the merge."""
+        """Whether the run ends with the *merge*, a last averaging that gives all peers the same
+        model. The job's settings or an order of its author can ask for it.
+        """
         if job.training.mode == "async":  # releases that gave no order have ignored the setting
             return job.merges and self.merges_for_all
         is_ordered = self.merges_for_all and not job.training.merge
@@ -264,8 +287,11 @@ class LocalPeer:
         self.overlay.send_note(peer, body)
 
     def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
-        """Enter what a member has fetched into the record of what was sent. A model is the weights
-        at that moment, so it may have steps of the round after its version."""
+        """Enter a payload that a member has fetched into the owner's log of sent messages.
+
+        A fetched model has the weights of that moment, so it may include steps of the round after
+        `blob.version`.
+        """
         what = stream.partition(" ")[0]
         progress = self.progress
         until = min(blob.version + 1, progress.position.rounds) if what == "model" else 0
@@ -274,8 +300,9 @@ class LocalPeer:
         self.sent.add(peer, run, what, round=blob.version, size=size, until=until)
 
     def _record_note(self, peer: str, note: Note, size: int) -> None:
-        """Enter a message into the record of what was sent, if it reveals something about the
-        model or the data."""
+        """Enter a message into the owner's log of sent messages, if it reveals something about the
+        model or the data.
+        """
         progress = self.progress
         what = revealed_by(note, self.overlay.my_id, is_author=not progress.author)
         if what is not None:

@@ -1,7 +1,22 @@
-"""Messages about jobs and training between two neighbours, sent over the control link.
+"""Defines the messages about jobs and training that two neighbours send each other.
 
-The overlay transports them as opaque notes. Jobs spread from peer to peer; training states and
-round announcements are only for neighbours.
+The overlay transports them over the control link as opaque *notes*. Jobs and notices are forwarded
+from peer to peer. All other messages are only for direct neighbours. Models are too large for a
+note: a note only says that a model "can be fetched", and the receiver then downloads it.
+
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- a *plan* is the compression and the overlap of training with transfers that the peers choose for
+  slow connections;
+- a model's *layout* is the names, shapes and dtypes of its tensors;
+- the *joint model* is a model of which all peers hold an identical copy.
 """
 
 from __future__ import annotations
@@ -88,35 +103,46 @@ class JobOffer(Packed, frozen=True, tag="job!"):
         _check_job(self.version, "")
 
 
-# Two states that agree in these fit each other.
+# Two states that are equal in these fields are compatible (`TrainState.fits`).
 _COMPARED = attrgetter("layout", "facts", "meaning", "preparation", "frozen")
 
 
 class TrainState(Packed, frozen=True, tag="train"):
-    """The sender's state of training. `run` is the job's version and digest ('3-1f…').
+    """The sender's state of training.
 
-    Progress: `round` is the number of completed rounds. `trained` is the number of rounds that
-    trained the model, earlier runs included; in the state `starting` it is that of the model that
-    is being loaded. `company` is the recent mean size of the sender's group, itself included
-    (`network_splits`), or 0 if the sender does not send it. Where all members have one model
-    (`Exchange.is_joint`), a sender that `is_spent` adds no more updates: its script has ended, or
-    its privacy budget is used up.
+    Progress:
+    - `run`: the job's version and digest, such as '3-1f…'.
+    - `state`: the value of a `daemon.job.life.State`, or STALLED.
+    - `round`: the number of completed rounds.
+    - `trained`: the number of rounds that trained the model, including earlier runs. In the state
+      `starting`, it refers to the model that is being loaded.
+    - `company`: the recent mean number of peers that train together with the sender, including
+      itself (`network_splits`); 0 if it is not sent.
+    - `is_spent`: in a job with a joint model, true if the sender adds no more updates, because its
+      script has ended or its privacy budget is used up.
 
-    The model: `layout` is the digest of its layout, and `layout_text` describes that for display.
-    `frozen` is the digest of its frozen weights (`gossipd.script.frozen`), or ''. `freezing` is the
-    run's version of `model.freezing`, 0 where that makes no difference.
+    The model:
+    - `layout`: the digest of the model's layout. `layout_text` describes the layout for display.
+    - `frozen`: the digest of the frozen weights (`gossipd.script.frozen`), or ''.
+    - `freezing`: the run's version of `model.freezing`; 0 where that makes no difference.
 
-    The inputs: `facts` is a digest of what must be equal at all peers and is not in the job, such
-    as the meaning of the inputs; '' if there is nothing. It begins with LENIENT in runs that
-    started before peers compared this digest. `meaning` has a script's entries one by one
-    (`learner.protocol.tensors`), or is ''. `preparation` is the version of the sender's data
-    preprocessing, 0 while it is not known. `depends_on_preparation` says whether another version
-    would give other inputs; None if the sender does not send it. `changes_in_version_3` says that
-    versions 2 and 3 give other pixels.
+    The inputs:
+    - `samples`: the rounded number of training records; 0 if it is not disclosed.
+    - `facts`: a digest of what must be equal at all peers and is not in the job, such as the
+      meaning of the inputs; '' if there is nothing to compare. It begins with LENIENT in runs that
+      started before peers compared this digest.
+    - `meaning`: a script's entries of that kind, one by one (`learner.protocol.tensors`), or ''.
+    - `preparation`: the version of the sender's data preprocessing; 0 while it is not known.
+    - `depends_on_preparation`: whether another version would give other inputs; None if it is not
+      sent.
+    - `changes_in_version_3`: whether preprocessing versions 2 and 3 give different pixels.
 
-    The start: a sender that is `bootstrapping` has `fetched_bytes` of the model so far. Before the
-    first round is complete, `first_sha256` is the hash of the weights that the sender gives to
-    neighbours, or '' (`first_weights`)."""
+    The start:
+    - `fetched_bytes`: in the state `bootstrapping`, how much of the model the sender has
+      downloaded.
+    - `first_sha256`: before the first round is complete, the hash of the initial weights that the
+      sender gives to neighbours (`first_weights`); otherwise ''.
+    """
 
     run: str
     state: str
@@ -154,7 +180,7 @@ class TrainState(Packed, frozen=True, tag="train"):
 
     @property
     def life(self) -> State:
-        """The sender's `state` with its properties. One that is STALLED counts as stopped."""
+        """The sender's `state` as a `State`. STALLED counts as stopped."""
         return _STATE_BY_NAME[self.state]
 
     def fits(self, other: TrainState) -> bool:
@@ -175,7 +201,8 @@ class TrainState(Packed, frozen=True, tag="train"):
         """Whether both peers preprocess their data alike: the versions are equal, or no difference
         in the inputs is known."""
         named = {self.preparation, other.preparation} - {0}
-        if len(named) > 1 and max(named) >= WHOLE:  # a state does not say whether there is a base
+        # A state does not say whether the job has a pretrained base.
+        if len(named) > 1 and max(named) >= WHOLE:
             return False
         has_other_pixels = self.changes_in_version_3 or other.changes_in_version_3
         if has_other_pixels and len(named) > 1 and BY_RECORD in named:
@@ -187,8 +214,10 @@ class TrainState(Packed, frozen=True, tag="train"):
         return not (differ and (self.depends_on_preparation or other.depends_on_preparation))
 
     def from_version(self, version: int) -> TrainState:
-        """This state with `preparation` and `freezing` filled in, if the sender's protocol
-        `version` is too old to send them. Each such version knows only one of each."""
+        """Return this state with `preparation` and `freezing` filled in, if the sender's protocol
+        `version` is too old to send them. Such an old version has only one possible value for each
+        field.
+        """
         if version >= PREPARATION_SINCE:
             return self
         preparation = _only_preparation(version)
@@ -222,16 +251,20 @@ NOTHING = ""
 
 
 class Announce(Packed, frozen=True, tag="round"):
-    """The sender's message of round `round` can be fetched.
+    """Announces that the sender's message (its model or update) of round `round` can be fetched.
 
-    `pair` is MIX if the receiver is to mix it; SLOW if their connection is too slow for a round, so
-    that they do not wait for each other; NOTHING if the receiver is no partner in this round.
-    `degree` is the sender's number of partners, and `epoch` a digest of the participating peers.
-    `around`: in a job that weighs records, those of the sender and its partners
-    (`learner.job.sizes`). `line_s`: how long a message takes over the sender's line, 0 if unknown
-    (`exchange.line_speeds`). `lag`: how many of the last rounds have no step in the message; 0
-    unless the sender is idle (`exchange.idle_peers`). `form`: of the message, in a job with a plan
-    (`exchange.group_plan`).
+    | `pair`: MIX if the receiver is to mix the message. SLOW if their connection is too slow for a
+    round, so that they do not wait for each other. NOTHING if the receiver is not a partner in this
+    round.
+    - `degree`: the sender's number of partners.
+    - `epoch`: a digest of the set of participating peers.
+    - `around`: in a job that weights peers by their training records, the records of the sender and
+      its partners (`learner.job.sizes`).
+    - `line_s`: the seconds that a message takes over the sender's internet connection; 0 if unknown
+      (`exchange.line_speeds`).
+    - `lag`: how many of the last rounds added no training step to the message; 0 unless the sender
+      is idle (`exchange.idle_peers`).
+    - `form`: how the message is encoded, in a job with a plan (`exchange.group_plan`).
     """
 
     run: str
@@ -281,16 +314,25 @@ class Receipt(Packed, frozen=True, tag="receipt"):
 
 
 class Conditions(Packed, frozen=True, tag="conditions"):
-    """What the sender brings to exchange number `round` of a job with a plan (`exchange.planned`).
-    Since PLANS_SINCE.
+    """The sender's measurements and state, from which the peers compute the plan for exchange
+    number `round` (`exchange.planned`). Since PLANS_SINCE.
 
-    Its turn has `span` rounds, and `overlap` steps will follow during the exchange. `base` is the
-    digest of its joint model, or ''. `group` is a digest of it and its partners. `steps_s`: the
-    time of a round's steps, 0 without any. `work_s`: of encoding and mixing changes, and
-    `whole_work_s` whole messages. `rates`: the bytes a second at which each partner's messages
-    arrive, by the beginning of its id. `follows_plan`: whether its turns can have a span and an
-    overlap. Among neighbours without a joint model, `copies` has the names of those that it keeps,
-    its own too, and `wants_copies` is true if it would send changes."""
+    A *turn* is the local training between two exchanges.
+
+    | `span`: how many rounds the sender's turn covers.
+    - `overlap`: how many steps the sender will take during the exchange.
+    - `base`: the digest of the sender's joint model, or ''.
+    - `group`: a digest of the sender and its partners.
+    - `steps_s`: the seconds that the steps of one round take; 0 without steps.
+    - `work_s`: the seconds for encoding and mixing a message that holds only the model's changes.
+    - `whole_work_s`: the same for a message that holds the full model.
+    - `rates`: the bytes per second at which each partner's messages arrive, by the beginning of the
+      partner's id.
+    - `follows_plan`: whether the sender's turns can have a span and an overlap.
+    - `copies`: without a joint model, the names of the model copies that the sender keeps,
+      including the copy of its own model.
+    - `wants_copies`: whether the sender would send changes to such copies.
+    """
 
     run: str
     round: int
@@ -348,10 +390,15 @@ class Paired(Packed, frozen=True, tag="paired"):
 
 
 class MergeStep(Packed, frozen=True, tag="merge"):
-    """The sender's model for exchange number `step` of the merge (`daemon.job.merging`) can be
-    fetched; `sketch` lets the receiver check whether its own model differs. Since MERGES_SINCE.
-    `records`: in a job that weighs them, the sender's mass in this step, or with a robust rule as
-    `Announce.around`. `digest`: of the model's bits, or ''."""
+    """Announces that the sender's model for exchange number `step` of the merge
+    (`daemon.job.merging`) can be fetched. Since MERGES_SINCE.
+
+    | `sketch`: a few numbers computed from the model, by which the receiver checks whether its own
+    model differs.
+    - `records`: in a job that weights peers by their records, the sender's weight in this step.
+      With a robust rule, it has the meaning of `Announce.around`.
+    - `digest`: a hash of the model's exact bits, or ''.
+    """
 
     run: str
     step: int
@@ -437,7 +484,9 @@ class NoticeOffer(Packed, frozen=True, tag="notices"):
 
 
 class NoticeRequest(Packed, frozen=True, tag="notices?"):
-    """The answer to the offer whose ids have the CRC-32 `offer`, with a wish for each id."""
+    """The answer to a `NoticeOffer`. `offer` is the CRC-32 of the offered ids. `wishes` has one
+    byte for each id: SKIP, or whether to send the notice with or without its certificate chain.
+    """
 
     offer: int
     wishes: Annotated[bytes, msgspec.Meta(max_length=MAX_OFFERED)]

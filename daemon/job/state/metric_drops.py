@@ -2,6 +2,11 @@
 for the worse in one metric. This module stores drops, and words the warning for the owner.
 
 Drops are stored, because a collapse may be older than the rounds that are read after a restart.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- *held-out* records are used for evaluation, and not for training;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations
@@ -28,7 +33,13 @@ START_ANEW = Remedy(
 
 @dataclass(frozen=True, slots=True)
 class MetricDrop:
-    """A metric that went from `before` to `after` by a round. It has recovered at `limit`."""
+    """A sudden change for the worse in one metric.
+
+    | `name`: the metric's name, as it is shown to the owner.
+    - `round`: the round by which the metric had dropped.
+    - `before`, `after`: its values before and after the drop.
+    - `limit`: the value at which the metric counts as recovered.
+    """
 
     name: str
     round: int
@@ -42,7 +53,9 @@ class MetricDrop:
 
 
 def metrics_of(row: Mapping[str, Any]) -> dict[str, float]:
-    """Return the measured metrics in a round's row (`RoundResult.to_json`), the clearest first."""
+    """Return the measured metrics in a round's stored result (`RoundResult.to_json`). The metric
+    that is easiest to interpret comes first.
+    """
     metrics = {
         ACCURACY: row.get("accuracy_after"),
         **(row.get("reported") or {}),
@@ -53,17 +66,22 @@ def metrics_of(row: Mapping[str, Any]) -> dict[str, float]:
 
 
 def collapse_warning(drops: Sequence[MetricDrop]) -> Message:
-    """Tell the owner of the clearest drop. The message is empty if there is none."""
+    """Build the warning about the drop that is easiest to interpret. The message is empty if there
+    are no drops.
+    """
     if not drops:
         return NO_MESSAGE
+    # Prefer the accuracy, and use the training loss only if no other metric has dropped.
     drop = min(drops, key=lambda drop: (drop.name == TRAINING_LOSS, drop.name != ACCURACY))
     verb = "fell" if drop.after < drop.before else "rose"
     change = f"from {drop.before:.3g} to {drop.after:.3g}"
     if drop.name == ACCURACY and drop.before <= 1:
         change = f"from {100 * drop.before:.1f} % to {100 * drop.after:.1f} %"
     # A script may also have changed what its loss means.
-    has = "seems to have" if drop.name == TRAINING_LOSS else "has"
-    text = f"the model {has} collapsed: by round {drop.round}, its {drop.name} {verb} {change}"
+    verb_phrase = "seems to have" if drop.name == TRAINING_LOSS else "has"
+    text = (
+        f"the model {verb_phrase} collapsed: by round {drop.round}, its {drop.name} {verb} {change}"
+    )
     return Message(text, FIND_CAUSE, START_ANEW)
 
 

@@ -1,6 +1,14 @@
-"""Keeps what the neighbours have reported about their training, as `LocalPeer.view`. From these
-reports it finds a round's *partners* (whose models are mixed), the *leaders* (to whose round this
-peer has to jump) and the *donors* (that can give it a model).
+"""Keeps what the neighbours have reported about their training, in the class `View`
+(`LocalPeer.view`).
+
+From these reports it finds three kinds of neighbour:
+- *partners*, with whose models this peer averages (*mixes*) its own model in a round;
+- *leaders*, which are in such a different round that this peer has to jump to their round;
+- *donors*, which can give this peer a trained model.
+
+A neighbour reports its `TrainState`, and *announces* each round: it says that its message (its
+model or update) of that round can be fetched. A *run* is one training of a job. The *merge* is the
+averaging after the last round. The *learner* is the process that trains.
 
 No tasks; the clock is an argument. Rules kept here:
 - each peer chooses its partners once per round and tells them. A message is mixed only if its
@@ -44,23 +52,32 @@ class DuplicateAnnouncement(Exception):
 
 @dataclass(slots=True)
 class Neighbour:
-    """What a neighbour last reported about its training."""
+    """What a neighbour last reported about its training. Times are those of the `View`'s clock, in
+    seconds.
+    """
 
     state: TrainState | None = None
     heard_at: float = 0.0
-    announced_at: float = 0.0  # its last round; before the first one, when it was first heard
-    work_s: float = 0.0  # between its last two announcements
+    # When it announced its last round; before its first round, when it was first heard.
+    announced_at: float = 0.0
+    work_s: float = 0.0  # the time between its last two announcements
+    # Its last announcements, by round.
     announced: dict[int, Announce] = field(default_factory=dict)
     passed: set[int] = field(default_factory=set)  # rounds that it continued without this peer
     left_out: int = -1  # the last round in which this peer chose it, and was not chosen by it
     slow: bool = False  # it finds the connection to this peer too slow for a round
+    # When these reports expire; infinity while the link is up.
     valid_until: float = math.inf
+    # Its accuracy and loss, if it shares them.
     shared: Shared | None = None
     merging: MergeStep | None = None  # its last step in the merge
-    may_repeat: bool = False  # its last announcement, because the link is new
+    # Whether it may repeat its last announcement, because the link is new.
+    may_repeat: bool = False
 
     def progress(self, run: str) -> int:
-        """The number of rounds that it has completed at least, −1 if it is in another run."""
+        """Return a lower bound of the rounds that the neighbour has completed; −1 if it is in
+        another run.
+        """
         if self.state is None or self.state.run != run:
             return -1
         return max(self.state.round, max(self.announced, default=0) - 1)
@@ -80,7 +97,9 @@ class View:
         is_blocked: Callable[[str], bool] = lambda peer: False,
         clock: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """Reports of blocked peers are recorded, because a block can be removed, but not shown."""
+        """Reports of peers that the owner has blocked are kept, because a block can be removed. But
+        no method returns them.
+        """
         self.is_blocked = is_blocked
         self._clock = clock
         self._reports: dict[str, Neighbour] = {}
@@ -105,8 +124,9 @@ class View:
         return report.valid_until == math.inf or self._clock() < report.valid_until
 
     def on_state(self, peer: str, state: TrainState, now: float = 0.0) -> bool:
-        """A neighbour reports its state at `now`. Returns whether its learner has started again, so
-        that its earlier reports are void."""
+        """Record a neighbour's state. Returns whether its learner has restarted, which makes its
+        earlier reports invalid.
+        """
         neighbour = self._reports.setdefault(peer, Neighbour())
         if not self._is_valid(neighbour):
             neighbour = Neighbour()
@@ -122,8 +142,9 @@ class View:
         return has_restarted
 
     def on_announce(self, peer: str, note: Announce, now: float = 0.0) -> bool:
-        """A neighbour announces a round at `now`. Returns False if it belongs to another run.
-        Raises DuplicateAnnouncement."""
+        """Record a neighbour's announcement of a round. Returns False if it belongs to another run.
+        Raises DuplicateAnnouncement.
+        """
         neighbour = self._reports.setdefault(peer, Neighbour())
         if neighbour.state is None or neighbour.state.run != note.run:
             return False
@@ -142,7 +163,7 @@ class View:
         return True
 
     def on_passed(self, peer: str, note: Passed) -> None:
-        """A neighbour continued without this peer's message of a round."""
+        """Record that a neighbour continued without this peer's message of a round."""
         neighbour = self._reports.get(peer)
         if neighbour is not None and neighbour.progress(note.run) >= 0:
             neighbour.passed.add(note.round)
@@ -150,14 +171,14 @@ class View:
             neighbour.slow = neighbour.slow or note.slow
 
     def on_missing(self, peer: str, number: int) -> None:
-        """This peer completes round `number` without the message of a partner."""
+        """Record that this peer completes round `number` without a partner's message."""
         note = self.announced(peer, number)
         neighbour = self._valid_report(peer)
         if neighbour is not None and (note is None or note.pair == NOTHING):
             neighbour.left_out = number
 
     def on_merging(self, peer: str, note: MergeStep) -> None:
-        """A neighbour offers its model in the merge."""
+        """Record that a neighbour offers its model in the merge."""
         neighbour = self._reports.get(peer)
         if neighbour is not None and neighbour.progress(note.run) >= 0:
             neighbour.merging = note
@@ -168,7 +189,7 @@ class View:
         return None if neighbour is None else neighbour.merging
 
     def on_shared(self, peer: str, note: Shared) -> None:
-        """A neighbour tells its accuracy and loss."""
+        """Record a neighbour's accuracy and loss."""
         neighbour = self._reports.get(peer)
         if (
             neighbour is not None
@@ -199,12 +220,12 @@ class View:
         return neighbour.heard_at if neighbour is not None else 0.0
 
     def on_linked(self, peer: str) -> None:
-        """A new link to a neighbour, which repeats its last announcement."""
+        """Record a new link to a neighbour. The neighbour will repeat its last announcement."""
         if peer in self._reports:
             self._reports[peer].may_repeat = True
 
     def on_lost(self, peer: str) -> None:
-        """The link to a neighbour was lost, but the neighbour is alive."""
+        """Let the reports of a live neighbour expire after RETURN_S, because its link was lost."""
         if peer in self._reports:
             self._reports[peer].valid_until = self._clock() + RETURN_S
 
@@ -256,7 +277,9 @@ class View:
         )
 
     def epoch(self, peer: str, number: int) -> int | None:
-        """A neighbour's epoch in a round, None if it has not announced the round."""
+        """Return the digest of the participating peers that a neighbour announced for a round; None
+        if it has not announced the round.
+        """
         note = self.announced(peer, number)
         return note.epoch if note is not None else None
 
@@ -318,9 +341,12 @@ class View:
         lead: float,
         left_out: Container[str] = (),
     ) -> tuple[str, ...]:
-        """The partners in the round after `own_state.round`: the `linked` peers that train the same
-        run with the same layout and are at most `lead` rounds away (see `tolerated_lead`; infinity
-        in async mode). `left_out`: those that this peer did not choose in its last round."""
+        """Return the partners for the round after `own_state.round`.
+
+        They are the `linked` peers that train the same run with a compatible model, and are at most
+        `lead` rounds away (see `tolerated_lead`; infinity in async mode). `left_out` lists the
+        neighbours that this peer did not choose in its last round.
+        """
         return tuple(
             peer
             for peer in sorted(linked)
@@ -342,8 +368,9 @@ class View:
         )
 
     def prepare_otherwise(self, own_state: TrainState) -> dict[str, int]:
-        """The neighbours of this run whose models are not mixed because they prepare their data by
-        another version, with that version."""
+        """Return the neighbours of this run that use an incompatible version of data preprocessing,
+        with that version. Their models are not mixed.
+        """
         return {
             peer: state.preparation
             for peer, state in self.states().items()
@@ -364,8 +391,8 @@ class View:
         behind = own_state.round - neighbour.progress(own_state.run)
         last = neighbour.announced.get(max(neighbour.announced, default=0))
         if was_left_out and behind == lead + 1 and last is not None and last.pair == MIX:
-            # It still chooses this peer, so it does not see that it is behind, and will not jump.
-            # A common partner can keep the two at this distance for the rest of the run.
+            # The neighbour still chooses this peer, so it does not see that it is behind, and will
+            # not jump. A common partner can keep the two at this distance for the rest of the run.
             return True
         return abs(behind) <= lead
 
@@ -379,8 +406,9 @@ class View:
         return is_active and neighbour.merging is None and neighbour.progress(run) < number
 
     def leaders(self, own_state: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
-        """The rounds of the neighbours to whose round this peer jumps (`network_splits`).
-        `rounds`: those of the job."""
+        """Return the leaders, each with its round (see `network_splits`). `rounds` is the job's
+        total number of rounds.
+        """
         leaders = {}
         for peer, neighbour in sorted(self._neighbours.items()):
             state = neighbour.state
@@ -392,7 +420,7 @@ class View:
             if neighbour.valid_until < math.inf or not round + neighbour.earlier:
                 continue  # its link was lost, or it has no model
             if not state.company and state.life is State.FINISHED_ALONE:
-                continue  # version 12 runs ahead alone
+                continue  # a peer of protocol version 12 runs ahead when it is alone
             # A neighbour that does not wait for this peer will complete its announced round. Count
             # that round too, or an equally fast peer would never catch up with it.
             will_complete_round = neighbour.left_out == own_state.round < round
@@ -411,8 +439,10 @@ class View:
     def donors(
         self, own_state: TrainState, min_round: int, *, trained: bool = True
     ) -> tuple[str, ...]:
-        """The neighbours that have completed `min_round` rounds and can give a model that fits this
-        peer's; a `trained` one may come from an earlier run."""
+        """Return the neighbours that have completed `min_round` rounds, and can give a model that
+        is compatible with this peer's. If `trained` is true, the model must have been trained, in
+        this run or in an earlier run.
+        """
         min_trained = 1 if trained else 0
         return tuple(
             peer
@@ -431,5 +461,7 @@ def tolerated_lead(period: int) -> int:
     Neighbours that mix in every round are at most one round apart. If the mixing graph changes,
     peers that are not neighbours in this round do not wait for each other. A lead below the number
     of announcements that are kept does no harm.
+
+    `period` is the number of rounds after which the mixing graph repeats.
     """
     return min(period, KEPT_ANNOUNCEMENTS - 1)

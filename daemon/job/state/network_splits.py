@@ -1,13 +1,17 @@
 """Decides with which round a peer continues after a network split. The groups on both sides have
 trained on, so they may be in different rounds. Without I/O.
 
+In a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of some
+other peers, its *partners*. A *run* is one training of a job, and each submission of a job starts a
+new run.
+
 Rules kept here and in `daemon.job.round.counter`:
-- a round counts only if this peer has partners in it, skips a stalled one, or a neighbour has
-  completed it. A peer that is cut off repeats its round, so it neither runs ahead of the others nor
-  ends their job;
+- a round counts as completed only if this peer had partners in it, or skipped a stalled partner, or
+  a neighbour has completed that round. A peer that is cut off repeats its round, so it neither runs
+  ahead of the others nor ends their job;
 - a peer that has never trained this job with others does not wait for them: all its rounds count;
-- when two groups meet, the one that is behind jumps to the higher round. One exception: a small
-  group that is far ahead returns to the round of the large one, whose model has seen more data.
+- when two groups meet, the group that is behind jumps to the higher round. One exception: a small
+  group that is far ahead returns to the round of the large group, whose model has seen more data.
 """
 
 from __future__ import annotations
@@ -17,16 +21,16 @@ from itertools import takewhile
 
 from daemon.job.state.round_result import RoundResult
 
-# In the store: the last runs that this peer has trained with others.
+# The store's key for the last runs that this peer has trained with others.
 TOGETHER = "together"
-# A group is small if the other one is SIZE_FACTOR times as large. It is far ahead if its lead is
-# more than the share FAR_SHARE of the job's rounds.
+# A group is small if the other group is SIZE_FACTOR times as large. A group is far ahead if its
+# lead is more than the fraction FAR_SHARE of the job's rounds.
 SIZE_FACTOR = 1.3
 FAR_SHARE = 0.05
 # On a sparse graph, fast and slow peers of one group are a few rounds apart. That is never far.
 MAX_NEAR_ROUNDS = 4
-# The size of a group is a mean over about this time, or over some rounds if they are longer: when
-# groups meet, each still knows how large it was.
+# The size of a group is a moving average over about MEAN_S, or over several rounds if rounds are
+# long. So when two groups meet, each still knows how large it was during the split.
 MEAN_S = 60.0
 MAX_ROUND_WEIGHT = 0.3
 
@@ -50,7 +54,9 @@ def leads(
 
 
 def size_after(size: float, members: int, round_s: float) -> float:
-    """The mean size of a peer's group after a round, with so many training `members`."""
+    """Update the moving average `size` of a peer's group, after a round of `round_s` seconds in
+    which `members` peers trained. A `size` of 0 means that there is no average yet.
+    """
     if not size:
         return members
     weight = min(MAX_ROUND_WEIGHT, round_s / MEAN_S)
@@ -58,7 +64,9 @@ def size_after(size: float, members: int, round_s: float) -> float:
 
 
 def repeats(history: Sequence[RoundResult]) -> int:
-    """How often a peer that is cut off has repeated its round. `history`: oldest first."""
-    numbers = [result.round for result in history if result.merged is None]
-    same = takewhile(lambda number: number == numbers[-1], reversed(numbers))
-    return max(0, sum(1 for _ in same) - 1)
+    """Count how often a peer that is cut off has repeated its last round. `history` has the oldest
+    round first.
+    """
+    round_numbers = [result.round for result in history if result.merged is None]
+    last_repeats = takewhile(lambda number: number == round_numbers[-1], reversed(round_numbers))
+    return max(0, sum(1 for _ in last_repeats) - 1)

@@ -1,4 +1,8 @@
-"""The values that notices carry, each with the codec for its text on the wire.
+"""Defines the values that notices carry, each with a codec that converts it to and from text.
+
+A *notice* is a member's signed message to all other members. Its content is a text.
+`daemon.job.state.topics` says which topic of notices uses which codec. A *run* is one training of a
+job, and a *site* is an institution that takes part in a study.
 
 The texts are released formats, so they must not change. A notice comes from another member, which
 may be Byzantine or run a later release, so every `decode` checks its text.
@@ -32,8 +36,10 @@ class Codec(Generic[T]):
 MALFORMED = (ValueError, msgspec.DecodeError, RecursionError)
 TEXT: Codec[str] = Codec(str, str)
 YES: Codec[bool] = Codec(lambda is_true: "yes" if is_true else "", bool)
+# Statistics of a table's numeric columns.
 SCALES: Codec[scales.Figures] = Codec(json.dumps, scales.read)
-# By site: when its ticket expires, or a mark that it has joined (`daemon.site_tickets`).
+# By site: when its ticket (its invitation to the network) expires, or a mark that the site has
+# joined (`daemon.site_tickets`).
 TICKETS: Codec[dict[str, int]] = Codec(
     lambda tickets: json.dumps(tickets, sort_keys=True, ensure_ascii=False),
     lambda text: msgspec.json.decode(text, type=dict[str, int]),
@@ -81,6 +87,7 @@ def _decode_share(text: str) -> float:
     return float(text)
 
 
+# A fraction from 0 to 1, with three decimals.
 SHARE: Codec[float] = Codec("{:.3f}".format, _decode_share)
 MAX_SCORES = 24
 MAX_NAME_LENGTH = 60  # of a metric
@@ -88,7 +95,12 @@ MetricName = Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
 
 
 class Scores(msgspec.Struct, frozen=True):
-    """What the model with this hash scores on so many held-out `records`, 0 if not known."""
+    """A member's evaluation of a model.
+
+    | `shared_sha256`: the hash of the model's tensors that peers exchange.
+    - `records`: the number of held-out records in the evaluation; 0 if it is not known.
+    - `metrics`: the values by the name of the metric.
+    """
 
     shared_sha256: Annotated[str, msgspec.Meta(max_length=64)]
     records: Annotated[int, msgspec.Meta(ge=0, le=sizes.MAX_RECORDS)]
@@ -130,7 +142,9 @@ READY_FLAGS = Codec(ReadyFlags.encode, ReadyFlags.decode)
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """The release of gossipd that a member runs in one of its incarnations."""
+    """The release of gossipd that a member runs, with the member's SWIM incarnation number at that
+    time.
+    """
 
     release: str
     incarnation: int
@@ -140,7 +154,8 @@ class Program:
         return f"{self.release} {self.incarnation}"
 
     @staticmethod
-    @functools.lru_cache(maxsize=256)  # each change of a member makes a peer read all of them again
+    # Cached, because a peer decodes the texts of all members whenever one member changes.
+    @functools.lru_cache(maxsize=256)
     def decode(text: str) -> Program:
         """Read a text. Raises ValueError."""
         match = re.fullmatch(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})", text)
@@ -154,14 +169,18 @@ RELEASE = Codec(Program.encode, Program.decode)
 
 @dataclass(frozen=True, slots=True)
 class FinalHashes:
-    """The model with which a member ends a run."""
+    """Identifies the model with which a member ends a run."""
 
+    # The hash of the tensors that peers exchange.
     shared_sha256: str
-    sha256: str  # of all tensors, as in an export
-    rounds: int  # in which the member took steps, also alone; 0 if it has imported the model
+    sha256: str  # the hash of all tensors, as in an exported model
+    # The number of rounds in which the member took steps, with or without partners; 0 if it has
+    # imported the model.
+    rounds: int
 
 
-MERGING = "merging"  # in place of the hashes: the member has done its rounds
+# Sent in place of the hashes: the member has done its rounds, but has no final model yet.
+MERGING = "merging"
 
 
 def _encode_end(end: FinalHashes | str) -> str:

@@ -3,6 +3,9 @@ message reveals about this peer's model or data.
 
 A *note* is a small message to one neighbour. The functions have no I/O: `LocalPeer.send` sends the
 notes, and enters those that reveal something into the owner's log of what was sent (`SentLog`).
+
+The *learner* is the daemon's child process that holds the model and runs PyTorch. A *notice* is a
+member's signed message to all other members, on a named *topic*.
 """
 
 from __future__ import annotations
@@ -38,7 +41,8 @@ def train_state_of(progress: Progress) -> TrainState:
         )
     stall = progress.health.stall
     group_size = position.group_size
-    if position.has_dropped_out:  # or the others would return to its round
+    # Report a group of one. Otherwise the others might jump back to this peer's round.
+    if position.has_dropped_out:
         group_size = min(group_size, 1.0)
     trained = position.round + position.earlier
     return TrainState(
@@ -47,6 +51,7 @@ def train_state_of(progress: Progress) -> TrainState:
         round=position.round,
         layout=progress.model.layout,
         layout_text=progress.model.layout_text,
+        # `about` rounds the number. With differential privacy, it is not sent at all.
         samples=0 if progress.is_private else about(progress.data.samples),
         trained=trained,
         company=group_size,
@@ -80,7 +85,8 @@ def revealed_by(note: Note, me: str, *, is_author: bool) -> str | None:
             return "sketch"
         case Notice() if has_own_metrics(note, me):
             return note.topic
-        case JobOffer() if is_author:  # its columns may have figures of this peer's data
+        # A job's description of the columns may contain statistics of this peer's data.
+        case JobOffer() if is_author:
             return "job"
         case _:
             return None

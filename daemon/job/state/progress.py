@@ -1,6 +1,22 @@
-"""This peer's progress in training, for the control API, the metrics and the neighbours.
+"""Defines `Progress`: how far one job has got at this peer, and what is wrong with it.
 
-Each field has one writing module, which its class names. `Progress.begin_run` replaces the parts.
+The control API, the exported metrics and the state messages to neighbours all read it. `Progress`
+consists of small dataclasses. Each field is written by only one module, which the docstring of its
+class names. `Progress.begin_run` replaces these dataclasses when a new run begins.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- a *base* is a pretrained model that a job builds on;
+- the *constant answer* is a baseline that ignores the inputs: it predicts the class frequencies, or
+  the mean;
+- in a *secure sum*, peers add random *masks* that cancel in the sum, so that no peer sees another's
+  update;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- *held-out* records are used for evaluation, and not for training;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations
@@ -19,7 +35,8 @@ from gossipd.api.training import FeatureProgress, MergeState, OwnProgress
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from gossipd.quantities import duration
 
-# Of the model against the constant answer (`monitors.constant_answer`); '' if it is not compared.
+# How the model compares with the constant answer (`monitors.constant_answer`); '' if it is not
+# compared.
 Standing = Literal["", "not yet", "ahead", "unclear", "behind"]
 
 SEE_STUDY = Message(
@@ -34,8 +51,9 @@ SEE_STUDY = Message(
 
 @dataclass(frozen=True, slots=True)
 class Features:
-    """The progress of a pretrained base that computes the features of pictures or different
-    texts."""
+    """How far a pretrained base has got with computing features. `done` and `total` count pictures,
+    or distinct texts.
+    """
 
     done: int
     total: int
@@ -56,13 +74,16 @@ class Features:
 class Sums:
     """What a peer knows of the masked sums of a run (`daemon.job.sums`). Members are ids."""
 
-    group: tuple[str, ...] = ()  # of the last complete sum, this peer included
-    counting: int = 0  # how many of them counted for this owner's smallest group
-    awaited: dict[str, str] = field(default_factory=dict)  # for whom this peer waits now, and why
-    slow: tuple[str, ...] = ()  # whose connections were much slower than others in the last sum
+    group: tuple[str, ...] = ()  # the members of the last complete sum, including this peer
+    # How many members of `group` counted towards the minimum of approved members.
+    counting: int = 0
+    # The members for which this peer waits now, each with the reason.
+    awaited: dict[str, str] = field(default_factory=dict)
+    # The members whose connections were much slower than the others in the last sum.
+    slow: tuple[str, ...] = ()
     discarded: int = 0  # rounds whose work this peer has lost, also before a restart
-    last_failure: str = ""  # why it lost the last of them
-    repeats: str = ""  # why training anew would repeat this peer's update, if it would
+    last_failure: str = ""  # why this peer lost the last of these rounds
+    repeats: str = ""  # why training again would give the same update; '' if it would not
 
 
 @dataclass(slots=True)
@@ -70,14 +91,15 @@ class Start:
     """What the first round waits for. Written by `readiness`, `features`, `bootstrap` and
     `first_weights`."""
 
-    features: Features | None = None  # while the learner computes them
-    awaited: tuple[str, ...] = ()  # the names of members that still compute theirs
+    features: Features | None = None  # set while the learner computes features
+    awaited: tuple[str, ...] = ()  # the names of members that still compute their features
     roster: tuple[Site, ...] = ()  # the sites of a study
-    others: tuple[Site, ...] = ()  # its members outside that roster
-    has_begun: bool = False  # whether the study waits for them no more
+    others: tuple[Site, ...] = ()  # the members that are not sites of the study
+    has_begun: bool = False  # whether the study has stopped waiting for its sites
     first_weights: str = ""  # whose weights a training script has started from
-    first_sha256: str = ""  # their hash, if neighbours may get it
-    fetched_bytes: int = 0  # of the model that this peer fetches, or has fetched last
+    first_sha256: str = ""  # the hash of these weights, if neighbours may get it
+    # The downloaded bytes of the model that this peer fetches, or has fetched last.
+    fetched_bytes: int = 0
 
 
 @dataclass(slots=True)
@@ -85,9 +107,11 @@ class LoadedModel:
     """The model that the learner has loaded; see messages.TrainState. Written by `configuration`
     and `run`."""
 
+    # A digest of the tensors' names and shapes, and a description of them for display.
     layout: str = ""
     layout_text: str = ""
     size_bytes: int = 0  # 0 if it is not known yet
+    # A digest of the frozen weights, and the run's version of `model.freezing`.
     frozen: str = ""
     freezing: int = 0
 
@@ -96,11 +120,12 @@ class LoadedModel:
 class LoadedData:
     """The data that the learner has loaded. Written by `configuration`, and `samples` by `work`."""
 
-    samples: int = 0  # a training script can change it in any round
-    held_out: int = 0  # groups of held-out records, 0 if that is not known
+    samples: int = 0  # The number of training records. A script can change it in any round.
+    # The number of held-out groups (a group is one person's records); 0 if it is not known.
+    held_out: int = 0
     notes: tuple[str, ...] = ()
-    fingerprint: str = ""  # of this peer's records; it is never sent
-    since: int = 0  # the rounds up to this one were evaluated on other data
+    fingerprint: str = ""  # a hash of this peer's records; it is never sent
+    since: int = 0  # the rounds up to this round number were evaluated on other data
     changed: str = ""  # how the data have changed during the run, '' if they have not
     # The neighbours compare these with their own; see messages.TrainState.
     inputs_digest: str = ""  # sent as `TrainState.facts`
@@ -114,6 +139,7 @@ class LoadedData:
 class Position:
     """How far the run is. Written by `counter`; the steps by `work`, and `is_spent` by `rounds`."""
 
+    # The number of completed rounds, and the job's total number of rounds.
     round: int = 0
     rounds: int = 0
     earlier: int = 0  # rounds in which earlier runs trained the model
@@ -121,15 +147,16 @@ class Position:
     steps: int = 0
     group_size: float = 0.0  # how many peers have trained together lately (`network_splits`)
     was_joint: bool = False  # whether this peer has trained this run with others
-    has_dropped_out: bool = False  # by a stall, a pause or a lost script, until it catches up
-    is_spent: bool = False  # see messages.TrainState
+    # True after a stall, a pause or a lost script, until this peer has caught up.
+    has_dropped_out: bool = False
+    is_spent: bool = False  # whether this peer adds no more updates; see messages.TrainState
 
     def drop_out(self) -> None:
-        """The others go on, and this peer takes no steps."""
+        """Note that the others go on while this peer takes no steps."""
         self.has_dropped_out = True
 
     def rejoin(self) -> None:
-        """This peer has caught up with the others, or need not any more."""
+        """Note that this peer has caught up with the others, or no longer needs to."""
         self.has_dropped_out = False
 
 
@@ -140,13 +167,15 @@ class Results:
 
     metrics: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
     pace_s: float = 0.0  # duration of a round, smoothed
-    counted: int = 0  # the newest accuracy, if it is a script's own, rests on at least so many
-    not_shared: dict[str, Message] = field(default_factory=dict)  # why, by a metric's name
+    # If a script reported the newest accuracy: a lower bound of the records behind it.
+    counted: int = 0
+    # Why a metric is withheld from the neighbours, by the metric's name.
+    not_shared: dict[str, Message] = field(default_factory=dict)
     best: BestFigures | None = None  # round and metrics of the best model (`best_model`)
     last: ModelFigures | None = None  # round and metrics of the last model (`status_metrics`)
     not_chosen: str = ""  # why no best model is chosen at this peer, '' if one is
-    # From the end of the last round on: how many models this peer has exchanged to merge them, and
-    # whether all peers had the same then. The status compares them anew.
+    # Set after the last round: how many models this peer has exchanged in the merge, and whether
+    # all peers then had the same model. The status compares the models again.
     merged: MergeState | None = None
 
 
@@ -154,7 +183,7 @@ class Results:
 class Stall:
     """This peer's training makes no progress (`daemon.job.round.stalls`)."""
 
-    since: float  # Trio's time
+    since: float  # when the stall began, in Trio's time
     is_skipped: bool = False  # whether the others go on without it
 
 
@@ -163,19 +192,20 @@ class Health:
     """What is wrong with the run. Written by `monitors`, `stalls`, `work` and `failures`."""
 
     stall: Stall | None = None
-    outlier: Message = NO_MESSAGE  # about the last update that the guard has held back
+    outlier: Message = NO_MESSAGE  # describes the last update that was held back as harmful
     slow: str = ""  # why this peer is slow, as other peers get it (`learner.job.reasons`)
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     worse: Message = NO_MESSAGE  # how much the model has got worse
     drops: tuple[MetricDrop, ...] | None = (
-        None  # that show a collapse; None before a model is loaded
+        None  # the sudden drops of metrics that show a collapse; None before a model is loaded
     )
-    # By this site's own records. `Progress` has them without `own_`, after the study's verdict.
+    # The next three fields are judged by this site's own records. The properties of `Progress`
+    # without `own_` also consider the study's evaluation on all sites.
     own_warnings: list[Message] = field(default_factory=list)
     own_standing: Standing = ""
     own_shortfall: Message = NO_MESSAGE
     is_harmed: bool = False  # whether dead units or mixing explain the shortfall
-    failing: Message = NO_MESSAGE  # while the learner fails repeatedly
+    failing: Message = NO_MESSAGE  # set while the learner fails repeatedly
 
 
 @dataclass(slots=True)
@@ -212,8 +242,9 @@ class Progress:
     # Each new learner sets these.
     learner_pid: int | None = None
     is_ready: bool = False  # whether it has loaded its data and model
-    part: int | None = None  # of a partitioned data set
-    is_private: bool = False  # the job is: no peer gets the number of samples, not even roughly
+    part: int | None = None  # the index of this peer's shard of a partitioned data set
+    # Whether the job uses differential privacy. Then no peer gets even a rounded number of samples.
+    is_private: bool = False
 
     # Each new run replaces these.
     start: Start = field(default_factory=Start)
@@ -258,8 +289,12 @@ class Progress:
 
     @property
     def _is_overruled_by_study(self) -> bool:
-        """One site's held-out records must not advise against a model that the study finds good.
-        Cross-validation judges other models, so signs of harm to this one stay."""
+        """Whether the study's evaluation on all sites overrules this site's own bad result.
+
+        One site's held-out records must not advise against a model that the study finds good. But
+        the study's cross-validation evaluates other models than this model, so signs of harm to
+        this model are not overruled.
+        """
         health = self.health
         if not health.own_shortfall or self.ahead_in != self.run:
             return False

@@ -1,5 +1,9 @@
-"""Describes the roster of a study: its sites, each with its standing (ready, away, not approved,
-…). `daemon.job.posting.readiness` builds the roster, and the status and the page show it.
+"""Defines the roster of a study: the list of its sites, each with its standing (ready, away, not
+approved, …).
+
+A *study* is a training job that names the institutions that take part, its *sites*. Each site runs
+one member of the network. `daemon.job.posting.readiness` builds the roster. The job's status and
+the peer's web page show it.
 """
 
 from __future__ import annotations
@@ -12,7 +16,7 @@ from gossipd.api.training import RosterSite
 from gossipd.messages import NO_MESSAGE, Message
 from learner.job.settings import Job
 
-MAX_NAMED = 6  # sites in a sentence
+MAX_NAMED = 6  # a sentence names at most this many sites
 
 
 class Standing(enum.StrEnum):
@@ -31,14 +35,18 @@ class Standing(enum.StrEnum):
     MISFIT = "data do not fit"
     NOT_LINKED = "not linked"
     NOT_READY = "not ready"
-    NOT_SHOWN = "not shown"  # to a member outside a closed study
+    NOT_SHOWN = "not shown"  # a member outside a closed study does not see the sites' states
 
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """One site of a roster. `detail` says more about its `state`, if known. `peer` is the id of its
-    member, None while none is known. If it is `expected`, this version of the job does not begin
-    without it."""
+    """One site of a roster.
+
+    | `state`: whether the site is ready, or why not.
+    - `detail`: more about that state; empty if nothing more is known.
+    - `peer`: the id of the site's member; None while no member is known.
+    - `expected`: true if this version of the job does not begin without the site.
+    """
 
     name: str
     state: Standing
@@ -58,21 +66,22 @@ class Site:
 
 
 def missing(roster: Iterable[Site]) -> list[Site]:
-    """The sites that are known to keep a study from beginning."""
+    """Return the expected sites that are known not to be ready. The study waits for them."""
     not_missing = (Standing.READY, Standing.NOT_SHOWN)
     return [site for site in roster if site.expected and site.state not in not_missing]
 
 
 def min_sites(job: Job) -> int:
     """Return the minimum number of sites that must remain if a study leaves some out."""
+    # Ignore `min_peers`, to get the number of peers that the job's other settings need.
     return max(2, replace(job, training=replace(job.training, min_peers=1)).peers_needed)
 
 
 def in_words(sites: list[Site], *, with_states: bool = True) -> str:
     """List sites for a sentence, such as 'Zurich (not invited) and Budapest (away)'."""
-    named = [
+    labels = [
         f"{site.name} ({site.state})" if with_states else site.name for site in sites[:MAX_NAMED]
     ]
     if len(sites) > MAX_NAMED:
-        named.append(f"{len(sites) - MAX_NAMED} more")
-    return " and ".join(filter(None, (", ".join(named[:-1]), *named[-1:])))
+        labels.append(f"{len(sites) - MAX_NAMED} more")
+    return " and ".join(filter(None, (", ".join(labels[:-1]), *labels[-1:])))

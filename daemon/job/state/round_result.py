@@ -1,6 +1,17 @@
-"""The result of a round: what the monitors take, the store keeps and the API reports.
+"""Defines `RoundResult`, the metrics of one round of training. The monitors (`daemon.job.monitors`)
+check them, the database keeps them, and the control API reports them.
 
 A field's name is its key in stored rows and in the event `train.round`, so no field may be renamed.
+
+Terms:
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *plan* is the compression and the overlap of training with transfers that the peers choose for
+  slow connections;
+- a *robust rule* is a way of averaging that limits the influence of Byzantine peers;
+- *held-out* records are used for evaluation, and not for training.
 """
 
 from __future__ import annotations
@@ -16,61 +27,73 @@ from learner.protocol.messages import Evaluated, Scores
 
 @dataclass(frozen=True, slots=True)
 class RoundResult:
-    """None means that a metric was not measured, or that an earlier release did not store it.
-    Accuracies are fractions."""
+    """The metrics of one round.
+
+    None means that a metric was not measured, or that an earlier release did not store it.
+    Accuracies are fractions, and fields that end in `_s` are seconds.
+    """
 
     round: int = 0
 
-    neighbours: int | None = None  # the partners of the round
+    neighbours: int | None = None  # the number of partners in the round
     mixed: int | None = None  # how many models of other peers were mixed in
     missing: int | None = None  # partners whose messages did not arrive in time
     slow: int | None = None  # partners whose connections are too slow for a round
+    # The time spent waiting for the partners' messages.
     wait_s: float | None = None
+    # The mixing weight of this peer's own model.
     own_weight: float | None = None
-    weights: Mapping[str, float] | None = None  # by peer
+    # The mixing weights of the other models, by peer id.
+    weights: Mapping[str, float] | None = None
     staleness: float | None = None  # async: the mean age of the mixed messages, in rounds
-    loss: float | None = None  # of the training steps
+    loss: float | None = None  # the loss of the training steps
     accuracy_before: float | None = None  # on held-out samples, before the mixing
     accuracy_after: float | None = None
     test_loss: float | None = None
     reported: Mapping[str, float] | None = None  # the task's other metrics, or a script's
-    # Accuracy, loss and the metric of `training.best_by` on the half of the held-out records that
-    # chooses models, and on the other half, with the number of `groups`. If records are too few to
-    # choose, `choosing` is empty and `reporting` is of all. None if a script gives only numbers.
+    # The held-out records are split into two halves. `choosing` has the metrics on the half that
+    # selects the best model, and `reporting` the metrics on the other half. Each has the accuracy,
+    # the loss, the metric `training.best_by`, and the number of `groups` (persons). With too few
+    # records to split, `choosing` is empty and `reporting` covers all records. Both are None if a
+    # script reports only numbers.
     choosing: Mapping[str, float | None] | None = None
     reporting: Mapping[str, float | None] | None = None
     consensus_distance: float | None = None
-    change: float | None = None  # of the model, relative
+    change: float | None = None  # the relative change of the model
     dropped: int | None = None  # how many models the robust rule rejected
     exchanged: list[str] | None = None  # the peers of completed exchanges over several rounds
     # In the result of the merge, how many models were exchanged. Other rounds store it as null,
     # because the key tells which release trained a run (`daemon.job.training.preparation`).
     merged: int | None = None
     spectral_gap: float | None = None
+    # The durations of local training, of mixing, and of the whole round.
     local_s: float | None = None
     mix_s: float | None = None
     round_s: float | None = None
-    # By the clock (`training.round_s`): the steps taken, as how many they count, and the factor by
-    # which their change was scaled for that.
+    # For rounds of fixed duration (`training.round_s`): the steps taken, the number of steps that
+    # they count as, and the factor by which their update was scaled for that.
     steps: int | None = None
     effective_steps: int | None = None
     step_scale: float | None = None
     bytes_sent: int | None = None  # of this job's messages and models
     bytes_received: int | None = None
     steps_s: float | None = None  # a script's time in its steps, as it has measured that
-    plan: ExchangePlan | None = None  # of the exchange, if it differs from one without a plan
+    # The plan of the exchange; None if the exchange was as without a plan.
+    plan: ExchangePlan | None = None
 
     # Only for the monitors; these are not stored.
     early_s: float = 0.0  # how much earlier half of the partners finished their local training
     exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
-    slow_peers: tuple[str, ...] = ()  # the ids of those that `slow` counts
+    slow_peers: tuple[str, ...] = ()  # the ids of the partners that `slow` counts
     has_others: bool = False  # whether the network has other peers that train
     is_restored: bool = False  # read from the store after a restart
     evaluation: Evaluated | None = None  # the evaluation after the mixing
 
     @property
     def scores(self) -> Scores | None:
-        """What follows from the model's outputs, if they were looked at in this round."""
+        """The metrics computed from the model's outputs; None if the round has no such
+        evaluation.
+        """
         return None if self.evaluation is None else self.evaluation.scores
 
     @property
@@ -114,9 +137,11 @@ class RoundResult:
 
         def kept(part: str) -> dict[str, float | None]:
             metrics: Mapping[str, float] = getattr(scores, part)
-            groups, *of_classes = scores.counts[part]
-            if len(of_classes) == 1:  # those with an event, on which all metrics rest
-                groups = of_classes[0]
+            groups, *class_counts = scores.counts[part]
+            # A single class count means survival data: all metrics rest on the groups with an
+            # event.
+            if len(class_counts) == 1:
+                groups = class_counts[0]
             return {name: metrics.get(name) for name in names} | {"groups": groups}
 
         if not scores.choosing:
@@ -124,12 +149,15 @@ class RoundResult:
         return replace(self, choosing=kept("choosing"), reporting=kept("reporting"))
 
     def after(self, last: RoundResult) -> RoundResult:
-        """The result of the merge, completed with the other metrics of the `last` round."""
+        """Return this result of the merge, with the metrics that a merge does not measure copied
+        from the `last` round.
+        """
         kept = {key: getattr(last, key) for key in STORED if key not in OF_MERGE}
-        kept |= {"plan": None, "steps_s": None}  # a merge has whole models, and no steps
+        # A merge sends uncompressed models, and has no steps.
+        kept |= {"plan": None, "steps_s": None}
         kept["reported"] = {**(last.reported or {}), **(self.reported or {})} or None
-        own = {key: getattr(self, key) for key in OF_MERGE}
-        return RoundResult(self.round, **kept, **own, evaluation=self.evaluation)
+        merge_metrics = {key: getattr(self, key) for key in OF_MERGE}
+        return RoundResult(self.round, **kept, **merge_metrics, evaluation=self.evaluation)
 
 
 _NOT_STORED = (
@@ -142,7 +170,7 @@ _NOT_STORED = (
     "evaluation",
 )
 STORED = tuple(field.name for field in fields(RoundResult) if field.name not in _NOT_STORED)
-# Rows have these only if they were measured.
+# A stored row has these keys only if they were measured.
 SPARSE = (
     "dropped",
     "choosing",

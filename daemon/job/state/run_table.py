@@ -1,11 +1,17 @@
-"""The stored table of the runs that a job's training scripts have trained at this peer.
+"""Stores the table of the runs that training scripts have trained at this peer in one job.
+
+A *script* is a user's own PyTorch program that trains through gossipd. A *run* is one training by
+that script, such as one fold. Each submission of the job is a *version*. A run usually has one
+version, but an unfinished run can go on under a later version. Parameters called `run` hold the id
+of a version. An *owner* is the person who runs a peer, and the *store* is the daemon's database.
 
 Rules kept here:
 - a run gets the next row when it first trains here. No row is ever deleted, so its number stays;
 - an unfinished run that goes on as a later version of the job stays in its row;
-- a run has one record: its job, and once it has ended its `Outcome`. Every command, method and page
-  reads that. It is in the store, so it outlives the checkpoints;
-- what a full disk has refused is kept in memory, and written as soon as there is room.
+- each run is stored once: its job, and after its end its `Outcome`. All commands, API methods and
+  web pages read these entries. They outlive the run's checkpoints;
+- values that could not be written because the disk was full are kept in memory, and written as soon
+  as there is room.
 """
 
 from __future__ import annotations
@@ -26,9 +32,10 @@ from learner.metadata.model_figures import Figures
 from learner.metadata.totals import has_totals
 
 MAX_NAMED = 3  # owners in a sentence
-# In the store.
+# Keys in the store.
 TABLE = "script runs"
-SHOWS_SCORES = "shows scores"  # the owner's consent (`daemon.job.scripts.scores`)
+# The owner's consent to show scores to other members (`daemon.job.scripts.scores`).
+SHOWS_SCORES = "shows scores"
 
 
 class Readable(Protocol):
@@ -50,11 +57,12 @@ class Owner(msgspec.Struct, kw_only=True):
 
     peer: str
     name: str
-    rounds: int = 0  # in which it took part
-    missing: str = ""  # why these are too few, if they are
-    is_pending: bool = False  # it has not told all its rounds yet
-    steps_share: float | None = None  # of its time
-    # The scores that another owner shows, and its held-out records; 0 if these are not known.
+    rounds: int = 0  # the number of rounds in which the owner's peer took part
+    missing: str = ""  # why the owner missed rounds; '' if it does not count as missing
+    is_pending: bool = False  # the owner has not reported all its rounds yet
+    steps_share: float | None = None  # the fraction of its time that it spent in training steps
+    # The scores that another owner shows, and the number of its held-out records (0 if that is not
+    # known).
     metrics: dict[str, float] = {}
     records: int = 0
 
@@ -68,22 +76,26 @@ class Outcome(msgspec.Struct, kw_only=True):
     metrics: dict[str, float]
     last: Figures  # the final model's evaluation; {} without one
     is_of_earlier_model: bool = False  # the script's evaluation has not seen the final model
-    model_sha256: str = ""  # of the model with which it has ended first
-    # The final model, which may have replaced that one: the hash of all its tensors, and that of
-    # the shared ranges of its vector.
+    model_sha256: str = ""  # the hash of the model with which the run first ended
+    # The final model, which may have replaced that first model: the hash of all its tensors, the
+    # hash of the values that peers exchange, and the index ranges of these values in the flat
+    # parameter vector.
     final_sha256: str = ""
     shared_sha256: str = ""
     shared_ranges: tuple[tuple[int, int], ...] = ()
     is_saved: bool = True  # whether its checkpoint was written
-    counts: tuple[int, ...] = ()  # the held-out groups behind `last`, and those of each class
-    reported: tuple[str, ...] = ()  # the `metrics` that the script has reported after the end
-    earlier_metrics: dict[str, int] = {}  # the rounds of those that are older than the last one
+    # The number of held-out groups (persons) behind `last`, followed by the number in each class.
+    counts: tuple[int, ...] = ()
+    # The names of the `metrics` that the script reported after the end.
+    reported: tuple[str, ...] = ()
+    # For each metric that is older than the last round, the round in which it was measured.
+    earlier_metrics: dict[str, int] = {}
     owners: list[Owner] = []
     last_complete_round: int | None = None  # see `daemon.job.scripts.last_complete`
 
     @property
     def scores(self) -> dict[str, float]:
-        """The `metrics` that are of the final model."""
+        """The entries of `metrics` that were measured on the final model."""
         names = () if self.is_of_earlier_model else {*self.last.get("figures", ()), *self.reported}
         return {name: value for name, value in self.metrics.items() if name in names}
 
@@ -110,14 +122,14 @@ class Outcome(msgspec.Struct, kw_only=True):
 
 
 class RunTable:
-    """Reads and writes the records of one job's runs."""
+    """Reads and writes the table, and keeps values in memory while they cannot be written."""
 
     def __init__(self, store: JobStore) -> None:
         self._store = store
         self._unwritten: dict[str, str] = {}
 
     def get(self, key: str, default: str = "") -> str:
-        """See `Readable`."""
+        """Return the value of a key, even if it has not been written to the store yet."""
         text = self._unwritten.get(key)
         return self._store.get(key, default) if text is None else text
 
@@ -130,11 +142,13 @@ class RunTable:
                 self._unwritten = {}
 
     def outcome_of(self, run: str) -> Outcome | None:
-        """See the function `outcome_of`."""
+        """Read how a version has ended; None if it has not ended, or has no row."""
         return outcome_of(self, run)
 
     def final_outcome_of(self, run: str) -> Outcome | None:
-        """Return a version's outcome if its stored model must have that one's hash."""
+        """Return a version's outcome, but only if its hashes still describe the stored model. They
+        do not after the owner has imported another model.
+        """
         outcome = self.outcome_of(run)
         if outcome is None or not outcome.shared_sha256:
             return None
@@ -151,7 +165,9 @@ class RunTable:
 
 
 def is_in_table(job: Job) -> bool:
-    """Whether the job's runs get rows. Those of a study have answers instead."""
+    """Whether the job's runs are listed in the table. The runs of a study that computes statistics
+    over all sites are not: their results are stored elsewhere.
+    """
     return job.trains_script and job.trains and not has_totals(job)
 
 
@@ -164,12 +180,14 @@ def identity_of(experiment: Experiment) -> str:
 
 
 def job_key(run: str) -> str:
-    """Where the store has the job of a run that may have no checkpoint to hold it."""
+    """Return the store's key for a run's job. The job is stored because the run may have no
+    checkpoint that holds it.
+    """
     return f"record job {run}"
 
 
 def outcome_key(run: str) -> str:
-    """Where the store has the Outcome of the run whose first version is `run`."""
+    """Return the store's key for the `Outcome` of the run whose first version is `run`."""
     return f"record outcome {run}"
 
 

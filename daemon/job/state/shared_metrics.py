@@ -1,7 +1,9 @@
 """Sends this peer's accuracy and training loss to its neighbours, within the owner's limits.
 
-A metric that rests on few records can reveal them. So a metric is withheld unless it rests on at
-least `min_records` groups of records. A *group* is the records of one person.
+A metric that is computed from few data records can reveal these records. So a metric is withheld
+unless it is computed from at least `min_records` groups of records. A *group* is all records of one
+person. The *owner* is the person who runs this peer, and a *script* is a user's own training
+program.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from daemon.job.state.progress import Progress
 from gossipd.messages import NO_MESSAGE
 from gossipd.tasks.withholding import MIN_RECORDS, TRAINING_LOSS, why_withheld
 
-SHARE_S = 2.0  # between two messages with metrics
+SHARE_S = 2.0  # the minimum time between two messages with metrics
 
 
 class MetricSharing:
@@ -44,14 +46,19 @@ class MetricSharing:
         self._progress.results.not_shared.clear()
 
     def share(self, held_out: int, trained_on: int) -> None:
-        """Tell the neighbours this peer's accuracy on `held_out` groups, and its loss on the
-        `trained_on` records of the last round (0: not known), as far as its owner allows it."""
+        """Send this peer's latest accuracy and training loss to the neighbours, as far as the owner
+        allows it.
+
+        `held_out` is the number of held-out groups behind the accuracy. `trained_on` is the number
+        of records that the last round trained on. For both, 0 means that the number is not known.
+        """
         now = trio.current_time()
         if not self._is_allowed or now - self._shared_at < SHARE_S:
             return
         self._shared_at = now
         results = self._progress.results
-        # A script's count is a lower bound: below the limit, it says nothing.
+        # The count that a script reports is only a lower bound, so it is used only if it reaches
+        # the threshold.
         if not held_out and results.counted >= self.min_records:
             held_out = results.counted
         # The groups of the training records are not counted. If the held-out groups are few, the
@@ -62,14 +69,17 @@ class MetricSharing:
         self._send_to_neighbours(Shared(self._progress.run, accuracy, loss))
 
     def _shareable(self, name: str, value: float | None, groups: int) -> float | None:
-        """Return a metric if it is finite and rests on enough `groups`; otherwise None. The owner
-        is told once why it is withheld."""
-        why = NO_MESSAGE if value is None else why_withheld(name, self.min_records, groups)
+        """Return `value` if it is finite and was computed from enough groups; otherwise None. The
+        owner is told once why the metric is withheld.
+        """
+        withheld_reason = (
+            NO_MESSAGE if value is None else why_withheld(name, self.min_records, groups)
+        )
         not_shared = self._progress.results.not_shared
-        if not why:
+        if not withheld_reason:
             not_shared.pop(name, None)
             return value if value is not None and math.isfinite(value) else None
-        reason = why.prefixed(f"neighbours do not get your {name}: ")
+        reason = withheld_reason.prefixed(f"neighbours do not get your {name}: ")
         if reason != not_shared.get(name):
             not_shared[name] = reason
             self._report("share.withheld", {"what": "metrics", "reason": str(reason)})

@@ -1,5 +1,9 @@
 """Holds the number of training records of each site, and computes mixing weights from them.
 `daemon.job.posting.sizes` collects the numbers, in jobs that need them.
+
+A *site* is a member that trains, and a *record* is one training example. *Mixing weights* are the
+weights with which a peer averages its own model and the models of its partners. A `Row` is this
+peer's row of the mixing matrix, before the numbers of records are considered.
 """
 
 from __future__ import annotations
@@ -13,9 +17,15 @@ from overlay.topology.mixing_graph import Row
 
 @dataclass(frozen=True, slots=True)
 class SiteSizes:
-    """`claims` has the number that each site has announced, by id, including this peer (`me`).
-    `counted` has how much of each claim counts (`learner.job.sizes`). Both are empty if the job
-    shares no numbers. A partner without a valid claim counts as one record."""
+    """The numbers of training records of all sites.
+
+    | `me`: this peer's id.
+    - `claims`: the number that each site has announced, by peer id, including this peer.
+    - `counted`: how many of these records count for the weights (`learner.job.sizes`).
+
+    Both mappings are empty if the job shares no numbers. A partner without a valid claim counts as
+    one record.
+    """
 
     me: str = ""
     claims: Mapping[str, int] = field(default_factory=dict)
@@ -23,7 +33,7 @@ class SiteSizes:
 
     @property
     def total(self) -> int:
-        """The records that count, of all sites."""
+        """The sum of the counted records of all sites."""
         return sum(self.counted.values())
 
     @property
@@ -36,18 +46,22 @@ class SiteSizes:
         return self.counted.get(peer, 1)
 
     def ratio(self, peer: str) -> float:
-        """How many times as much as this peer a member counts."""
+        """Return a member's counted records divided by this peer's."""
         return self.of(peer) / self.own
 
     def around(self, partners: Iterable[str], row: Row) -> float:
-        """The records at this peer and its partners (`records_around`)."""
+        """Return the number of records in this peer's neighbourhood: at this peer and its partners
+        (`records_around`).
+        """
         return records_around(self.own, {peer: self.of(peer) for peer in partners}, row)
 
     def weights(
         self, partners: Iterable[str], row: Row, around: Mapping[str, float]
     ) -> tuple[float, dict[str, float]]:
-        """This peer's own weight, and those of the partners whose messages arrived. `around` has
-        what each of these announced."""
+        """Return this peer's own mixing weight, and the weight of each partner whose message
+        arrived. `around` has the result of the method `around` that each of these partners
+        announced.
+        """
         sizes = {peer: self.of(peer) for peer in partners}
         weights = weights_by_records(self.own, sizes, row, around)
         return max(0.0, 1.0 - sum(weights.values())), weights

@@ -1,6 +1,12 @@
 """Tracks which member stands for which site. A *site* is an institution in a study. Its member (a
 daemon with a key) may be replaced over time, and the site stays the same.
 
+Terms:
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- an *issuer* is a member that may invite others and sign their certificates;
+- a *ticket* is a secret text with which a new peer joins the network;
+- the *store* is the daemon's database on disk.
+
 Rules kept here:
 - a member's site is in its certificate, so only an issuer can give it. A network without
   certificates trusts every peer, and there a member stands for the site that has its name;
@@ -22,8 +28,9 @@ from overlay.identity.certificates import site_of
 from overlay.identity.ids import short
 from overlay.wire.records import Member, Record, State
 
-STORED = "sites"  # in the store: the ids of each site's members
-FORMER = "former_sites"  # in the store: the site of each member that was revoked or has a new key
+STORED = "sites"  # the store's key for the ids of each site's members
+# The store's key for the site of each member that was revoked or has a new key.
+FORMER = "former_sites"
 MAX_KNOWN = 1024  # overflow rule: the sites that were seen first are forgotten
 
 
@@ -36,14 +43,16 @@ class Sites:
         self._overlay = overlay
         self._store = store
         self._remember = remember
-        # A site without members has had one, which was revoked.
+        # The ids of each site's members. An empty list means that the site's member was revoked.
         self._members: dict[str, list[str]] = {}
         self._sites: dict[str, str] = {}  # the site of each member
         self._former: dict[str, str] = {}
-        self._names = Counter[str]()  # of the live members
+        self._names = Counter[str]()  # how many live members have each name
         self._known_at = -1  # the version of the member table at the last `follow`
-        self.listed: set[str] = set()  # the names on all rosters so far, in lower case
-        # What issuers tell: until when a site's ticket is valid (Unix time), and who has used one.
+        # The names of all sites that studies have listed so far, in lower case.
+        self.listed: set[str] = set()
+        # Reported by the issuers: until when each site's ticket is valid (Unix time), and which
+        # sites have used their tickets.
         self.invited: dict[str, int] = {}
         self.enrolled = frozenset[str]()
 
@@ -59,7 +68,7 @@ class Sites:
         return self.of(peer) or self._former.get(peer, "")
 
     def held(self) -> list[str]:
-        """The sites for which a member is certified."""
+        """Return the sites that have a certified member."""
         self.follow()
         return [site for site, members in self._members.items() if members]
 
@@ -69,8 +78,8 @@ class Sites:
         table = self._overlay.members
         if table.me.chain:
             return list(self._members.get(site, ()))
-        named = [row.record.peer_id for row in table.members() if row.record.name == site]
-        return [*filter(table.is_live, named)] or named[:1]
+        ids_with_name = [row.record.peer_id for row in table.members() if row.record.name == site]
+        return [*filter(table.is_live, ids_with_name)] or ids_with_name[:1]
 
     def members_of_all(self, sites: Iterable[str]) -> frozenset[str]:
         """Return the ids of the members of several sites."""
@@ -82,14 +91,18 @@ class Sites:
         return self._members.get(site) == []
 
     def name_in(self, record: Record) -> str:
-        """A member's site, or else the name that it has chosen, unless that is a site's."""
+        """Return a member's site, or else the name that it has chosen. If the chosen name belongs
+        to a site, return the short id, so that the member cannot pose as that site.
+        """
         if site := self.of(record.peer_id):
             return site
         is_taken = record.chain and record.name.casefold() in self.listed
         return short(record.peer_id) if is_taken else record.name
 
     def name_of(self, peer: str) -> str:
-        """See `LocalPeer.name_of`."""
+        """Return the name to show for a member: `name_in`, or its short id if that name is empty or
+        ambiguous.
+        """
         table = self._overlay.members
         site = self.of(peer)
         name = site if (record := table.get(peer)) is None else self.name_in(record)
@@ -123,12 +136,16 @@ class Sites:
         return MemberNames(known, (*self.listed, *self.enrolled, *invited))
 
     def add(self, peer: str, site: str) -> None:
-        """This peer has certified a member, whose record has yet to arrive."""
+        """Record the site of a member that this peer has just certified, and that is not in the
+        member table yet.
+        """
         self.follow()
         self._keep(self._sites | {peer: site})
 
     def follow(self) -> None:
-        """Take over what has changed in the member table."""
+        """Update the sites from the member table, if that has changed. The first call loads the
+        stored sites.
+        """
         table = self._overlay.members
         if self._known_at == table.version:
             return
@@ -150,20 +167,22 @@ class Sites:
         )
 
     def _keep(self, claims: dict[str, str]) -> None:
-        """Store the sites of these members, after all changes of keys and revocations."""
+        """Store the site of each member in `claims`, after replacing changed keys by the new ids,
+        and dropping revoked members.
+        """
         by_site: dict[str, list[str]] = {site: [] for site, ids in self._members.items() if not ids}
         for peer, site in claims.items():
             current_id = self._overlay.members.revocations.successor(peer)
             members = by_site.get(site, [])
-            stays = current_id and claims.get(current_id, site) == site
-            by_site[site] = sorted({*members, current_id}) if stays else members
+            keeps_site = current_id and claims.get(current_id, site) == site
+            by_site[site] = sorted({*members, current_id}) if keeps_site else members
         by_site = dict([*by_site.items()][-MAX_KNOWN:])
         self.listed.update(site.casefold() for site in by_site)
         if by_site != self._members:
             self._members = by_site
             self._sites = self._by_member()
-            gone = {peer: site for peer, site in claims.items() if peer not in self._sites}
-            self._former = dict([*(self._former | gone).items()][-MAX_KNOWN:])
+            former_sites = {peer: site for peer, site in claims.items() if peer not in self._sites}
+            self._former = dict([*(self._former | former_sites).items()][-MAX_KNOWN:])
             self._remember({STORED: json.dumps(by_site), FORMER: json.dumps(self._former)})
 
     def _by_member(self) -> dict[str, str]:

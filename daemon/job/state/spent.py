@@ -1,5 +1,10 @@
 """Reads from the store how much privacy budget (ε) has been spent. The privacy ledger needs this,
 and so does the check whether an approval may move to a new run.
+
+ε is the budget of differential privacy. A *run* is one training of a job, and the *store* is the
+daemon's database. The *ledger* (`daemon.job.privacy.ledger`) adds up the ε of all runs. The
+*owner*, who runs this peer, approves a private job for one run. The approval moves to a new run
+only if no ε was spent.
 """
 
 from __future__ import annotations
@@ -22,6 +27,8 @@ def declared(store: JobStore) -> dict[str, float]:
 
 
 def has_spent(store: JobStore, runs: Collection[str]) -> bool:
-    """Whether one of these runs has spent any ε here, or may have since a backup."""
-    spent = {steps.run for steps in store.private_steps()} | declared(store).keys()
-    return bool(store.get(EPSILON_UNKNOWN)) or not spent.isdisjoint(runs)
+    """Whether one of `runs` has spent any ε at this peer. Also true if that is unknown, because the
+    store was restored from a backup.
+    """
+    runs_that_spent = {steps.run for steps in store.private_steps()} | declared(store).keys()
+    return bool(store.get(EPSILON_UNKNOWN)) or not runs_that_spent.isdisjoint(runs)

@@ -1,6 +1,14 @@
-"""Holds the inputs of a job's status (`daemon.job.life`), and publishes each change.
+"""Computes a job's status whenever one of its inputs changes, and publishes the change.
 
-The supervisor gives the obstacle and the failure. The training opens scopes:
+The status is a state, such as "training", with a reason for the owner. `daemon.job.life.status_of`
+computes it from four inputs:
+- the *obstacle*: why no learner (the process that trains) is started;
+- the *failure*: the error with which the last learner ended;
+- the *pause*: who has paused the training;
+- the *activity*: what the training task is doing now.
+
+`daemon.job.training.supervisor` sets the obstacle and the failure. The training task sets its
+activity by opening nested *scopes*:
 
     with local.doing(BOOTSTRAPPING):      # its end restores the outer activity
         await fetch_models()
@@ -16,7 +24,8 @@ Rules kept here:
 - a scope that ends by an error or a cancellation publishes nothing. The learner is about to end,
   and clients must not see the outer activities pass by;
 - a failure is forgotten once another status has replaced it;
-- a new run forgets all inputs, so the tasks of the old run cannot show their activities any more.
+- a new run (a new submission of the job) clears all inputs, so the tasks of the old run cannot show
+  their activities any more.
 """
 
 from __future__ import annotations
@@ -33,7 +42,9 @@ NEW_JOB = Status(State.IDLE, Message("a new job has arrived"))
 
 
 class Scope:
-    """The activity of one block of code; None lets that of the outer scope show."""
+    """The activity of one block of code. If `activity` is None, the activity of the outer scope is
+    shown.
+    """
 
     def __init__(self, activity: Activity | None, on_change: Callable[[], None]) -> None:
         self.activity = activity
@@ -48,7 +59,9 @@ class Scope:
             self._on_change()
 
     def hold(self, pause: str) -> None:
-        """Stand still for a pause ("by …"), until the next `change` or the end of the scope."""
+        """Show the state as paused, until the next `change` or the end of the scope. `pause` says
+        who has paused ("by …").
+        """
         self.pause = pause
         self._on_change()
 
@@ -73,13 +86,15 @@ class StatusKeeper:
         self._is_final = False
 
     def never_runs(self, status: Status) -> None:
-        """This process starts no learner, so `status` holds for all runs. That is no event."""
+        """Set `status` for all runs, because this process starts no learner. No event is
+        reported.
+        """
         self._is_final = True
         self._obstacle = status
         self._progress.status = status
 
     def begin_run(self) -> None:
-        """Another run begins. That is no event, but the run's first state is one."""
+        """Clear all inputs for a new run. This reports no event; the run's first state does."""
         if not self._is_final:
             self._obstacle = None
             self._failure = None
@@ -87,18 +102,18 @@ class StatusKeeper:
             self._progress.status = NEW_JOB
 
     def on_obstacle(self, obstacle: Status | None) -> None:
-        """Take the reason why no learner is started; None when one is."""
+        """Set the reason why no learner is started, or None when a learner is started."""
         self._obstacle = obstacle
         self._update()
 
     def on_failure(self, failure: Failure) -> None:
-        """A learner has ended with an error."""
+        """Record that a learner has ended with an error."""
         self._failure = failure
         self._update()
 
     @contextmanager
     def doing(self, activity: Activity | None) -> Iterator[Scope]:
-        """Open a scope."""
+        """Show `activity` for the duration of a `with` block."""
         scope = Scope(activity, self._update)
         self._scopes.append(scope)
         try:
@@ -110,6 +125,7 @@ class StatusKeeper:
         self._update()
 
     def _update(self) -> None:
+        """Compute the status from the inputs, and publish it if it has changed."""
         pause, activity = self._innermost()
         status = status_of(self._obstacle, self._failure, pause, activity)
         if status is None:

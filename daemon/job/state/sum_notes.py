@@ -1,5 +1,10 @@
-"""Defines the messages with which members agree on a secure sum (`daemon.job.sums.agreement`). The
-*joint* model is the one model that all members of such a job share.
+"""Defines the messages (*notes*) with which members agree on the group for a secure sum
+(`daemon.job.sums.agreement`).
+
+In a secure sum, each member adds random *masks* to its model update. The masks cancel in the sum of
+the whole group, so all members must agree on exactly who is in the group. Each member adds up one
+*slice* of the vector for all. The *joint* model is the one model that all members of such a job
+share. `run` names one training of a job.
 
 Each note tells a state, not a change, and replaces the sender's last note of its kind. So a note
 that was lost with a link is simply sent again. `GroupTerms` change rarely; a `SumState` changes
@@ -24,8 +29,13 @@ Ids = Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_HEARD)]
 
 
 class Joint(Packed, frozen=True, order=True):
-    """A joint model: the rounds of this run that it has completed, those of `earlier` runs, and
-    its digest ('' while it is not known). Of two, the greater one wins."""
+    """Identifies a joint model. If members have different joint models, the one that compares
+    greater wins.
+
+    | `round`: the number of rounds that it has completed in this run.
+    - `earlier`: the number of rounds in which earlier runs trained it.
+    - `digest`: its hash; '' while that is not known.
+    """
 
     round: int = 0
     earlier: int = 0
@@ -37,8 +47,13 @@ class Joint(Packed, frozen=True, order=True):
 
 
 class Ready(Packed, frozen=True):
-    """What the others need of a member's update to mask theirs: its new public key, its weight in
-    the mean, and the powers of two above its values. It `counts` unless it has only zeros."""
+    """What the other members must know about a member's update before they can mask their own.
+
+    | `key`: the member's new public key.
+    - `weight`: its weight in the mean.
+    - `exponents`: the exponents of powers of two that bound its values.
+    - `counts`: false if the update has only zeros.
+    """
 
     key: bytes
     weight: float
@@ -59,10 +74,14 @@ class Ready(Packed, frozen=True):
 class GroupTerms(Packed, frozen=True, tag="terms"):
     """The sender's conditions for a group.
 
-    `hears` lists the members that it hears from, itself included. Its owner has `approved` some of
-    them, and it wants some to `sit_out`. A group needs `smallest` approved members. If `whole` is
-    not 0, the sender accepts only the group of all its approved members, and `whole` is their
-    number. `session` is random, and changes when the sender's learner restarts."""
+    | `session`: a random number, which changes when the sender's training process restarts.
+    - `hears`: the members that the sender hears from, including itself.
+    - `approved`: the members in `hears` that the sender's owner has approved.
+    - `sit_out`: the members in `hears` that the sender wants to leave out of the sum.
+    - `smallest`: the minimum number of approved members in a group.
+    - `whole`: normally 0. Otherwise it is the number of the sender's approved members, and the
+      sender accepts only the group that has all of them.
+    """
 
     run: str
     session: int
@@ -82,13 +101,18 @@ class GroupTerms(Packed, frozen=True, tag="terms"):
 
 
 class SumState(Packed, frozen=True, tag="standing"):
-    """Where the sender is in a round. It has the model `joint`, and unless it `takes_part`, it only
-    gives that model to others. `ready` is None while it trains.
+    """How far the sender has got in a round.
 
-    `members` is a digest of the ids of the group that it proposes, '' if it finds none. `group` is
-    a digest of these ids with their `Ready` and the joint model, '' until it has them all. If it
-    `has_masked`, it did so for that group. `summed` is the digest of the last group whose sum it
-    completed; it still serves its slice of that."""
+    | `joint`: the model that the sender has.
+    - `takes_part`: false if the sender joins no sum, and only gives that model to others.
+    - `ready`: None while the sender trains.
+    - `members`: a digest of the ids of the group that it proposes; '' if it finds no group.
+    - `group`: a digest of these ids, their `Ready` values and the joint model; '' until the sender
+      has them all.
+    - `has_masked`: whether the sender has masked its update for `group`.
+    - `summed`: the digest of the last group whose sum it completed. It still serves its slice of
+      that sum.
+    """
 
     run: str
     joint: Joint

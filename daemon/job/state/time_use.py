@@ -1,11 +1,18 @@
-"""Adds up where the time of a run's rounds goes, and finds what limits it. Without I/O.
+"""Adds up how a run's training time is spent, and finds the bottleneck (the `Limit`), so that the
+status can tell the user. This module does no I/O.
 
-A round's time is that of its *steps*, of waits for other peers' training, of waits for transfers,
-and of this peer's other work, such as mixing and evaluating. Rules kept here:
+A *run* is one training of a job. It consists of *rounds* of local training steps. After a round,
+peers *exchange* and average their models. On slow connections, a *plan* can compress the messages,
+and let one exchange cover several rounds.
+
+A round's time has four parts: training *steps*, waiting for other peers' training, waiting for
+transfers, and this peer's other work, such as averaging and evaluating.
+
+Rules kept here:
 - a wait counts only as far as no steps overlap with it;
 - a limit is named only if steps take less than LOW_SHARE of the time, and there is time to gain. A
   small model on one machine spends most of its few milliseconds a round outside of steps;
-- a few slow rounds name no limit while the run goes on, because a plan needs some to adapt.
+- a few slow rounds name no limit while the run goes on, because a plan needs a few rounds to adapt.
 """
 
 from __future__ import annotations
@@ -18,24 +25,33 @@ from daemon.job.state.round_result import RoundResult
 from gossipd.api.metrics import ExchangePlan
 
 LOW_SHARE = 0.5
-# Guesses at what is worth an owner's attention: the time lost in a run, and in one exchange.
+# A bottleneck is reported only if at least this much time is lost: in the whole run, and in each
+# exchange. Both are guesses.
 MIN_LOST_S = 10.0
 MIN_LOST_EACH_S = 0.1
-KEPT = 20  # exchanges
-MIN_SLOW = 3  # successive exchanges
+KEPT = 20  # the number of recent exchanges that are kept
+# During a run, this many successive exchanges must be slow before a bottleneck is reported.
+MIN_SLOW = 3
 
 
 class Limit(enum.Enum):
     """What takes most of the time outside of steps."""
 
     TRANSFERS = enum.auto()
-    PARTNERS = enum.auto()  # their training
+    PARTNERS = enum.auto()  # waiting for their training
     OWN_WORK = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """The sums over some `exchanges`, which together cover so many `rounds`."""
+    """Times and bytes, added up over some exchanges.
+
+    | `exchanges`, `rounds`: how many exchanges, and how many rounds they cover.
+    - `total_s`: their whole duration.
+    - `steps_s`: the time in training steps.
+    - `partners_s`: the time spent waiting for other peers' training.
+    - `transfers_s`: the time spent waiting for transfers.
+    """
 
     exchanges: int = 0
     rounds: int = 0
@@ -60,7 +76,7 @@ class Times:
 
     @property
     def share(self) -> float | None:
-        """The share of the time in steps; None without a round."""
+        """The fraction of the time that is spent in steps; None before the first round."""
         return min(1.0, self.steps_s / self.total_s) if self.total_s else None
 
     @property
@@ -87,14 +103,16 @@ class TimeUse:
 
     def __init__(self) -> None:
         self.whole = Times()
-        self.plan: ExchangePlan | None = None  # of the last exchange
+        self.plan: ExchangePlan | None = None  # the plan of the last exchange
         self.slow_peers: tuple[str, ...] = ()  # whose connections were too slow for the last round
         self._recent: deque[Times] = deque(maxlen=KEPT)
         self._plans: deque[ExchangePlan | None] = deque(maxlen=KEPT)
 
     @property
     def usual_plan(self) -> ExchangePlan | None:
-        """The median of the last plans; those of a repair or of the run's end are not usual."""
+        """The median of the last plans. The median ignores the unusual plans of a repair or of the
+        run's end.
+        """
         plans = sorted(
             filter(None, self._plans),
             key=lambda plan: (plan["rounds"], plan["overlap"], plan["bits"]),
@@ -102,9 +120,12 @@ class TimeUse:
         return plans[len(plans) // 2] if plans else None
 
     def add(self, result: RoundResult, *, partners_s: float, is_idle: bool) -> None:
-        """Record a round, which has waited `partners_s` for other peers' training. If this peer
-        `is_idle`, because its script has ended, it loses no time."""
+        """Add a round's times. `partners_s` is how long it waited for other peers' training.
+        `is_idle` is true if this peer's training script has ended; such a round counts no lost
+        time.
+        """
         times = Times(bytes_sent=result.bytes_sent or 0, bytes_received=result.bytes_received or 0)
+        # `merged` is set only in the result of the final averaging, which is not a round.
         if result.merged is None:
             self._plans.append(result.plan)
             self.plan = result.plan
@@ -120,7 +141,9 @@ class TimeUse:
         self.whole += times
 
     def judged(self, *, is_over: bool) -> Times:
-        """Return the times that an owner asks about: the last rounds', or at the end the run's."""
+        """Return the times to report: the sum of the recent exchanges or, if the run is over, of
+        the whole run.
+        """
         return self.whole if is_over else sum(self._recent, Times())
 
     def limit(self, *, is_over: bool) -> Limit | None:

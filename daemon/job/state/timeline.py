@@ -1,4 +1,11 @@
-"""What a job's parts tell `daemon.snapshots`, which notices that this peer was set back in time."""
+"""Defines the callbacks with which a job helps to detect that this peer was restored from a
+snapshot.
+
+When a disk or virtual machine is restored from a snapshot, the daemon's database (the *store*) goes
+back in time, and may lose decisions of the peer's owner. `daemon.snapshots` detects this when
+neighbours return something that this peer has signed, but no longer knows. It implements these
+callbacks.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +17,20 @@ from daemon.job.state.messages import Notice
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """The same for all jobs of a peer.
+    """The callbacks, which all jobs of a peer share.
 
-    Call `mark` after a change that a snapshot must not undo in silence. Call `on_unknown_word` with
-    the Unix time of something that this peer has signed, and that its store does not know, or
-    `on_unknown_notice` if that is a notice."""
+    | `mark`: call it after a change that a snapshot must not undo unnoticed.
+    - `on_unknown_word`: call it when a neighbour has something that this peer signed and the store
+      does not know. Its argument is the Unix time of the signature.
+    - `on_unknown_notice`: the same for a notice (a signed message to all members).
+    """
 
     mark: Callable[[], None]
     on_unknown_word: Callable[[int], None]
     on_unknown_notice: Callable[[Notice], None]
 
 
+# Callbacks that do nothing.
 NOT_WATCHED = Timeline(
     mark=lambda: None, on_unknown_word=lambda signed_at: None, on_unknown_notice=lambda notice: None
 )

@@ -2,9 +2,19 @@
 (`daemon.job.posting.notices`). Each topic says which values it carries, whether it is stored, and
 what it reveals.
 
-A topic is declared here and nowhere else. The gate lets no notice on another topic leave this peer.
-If its values belong to a module that this one cannot import, it is declared as a text, and that
-module adds the codec (`Topic.with_codec`).
+A topic is declared here and nowhere else. No notice on an undeclared topic may leave this peer
+(`daemon.job.state.gate`). If the type of a topic's values is defined in a module that cannot be
+imported here, the topic is declared as text, and that module adds the codec (`Topic.with_codec`).
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- the *author* of a job is the member that submitted it;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- an *issuer* is a member that may invite others and sign their certificates;
+- a network has a *first* job, and can have *added* jobs that run beside it.
 """
 
 from __future__ import annotations
@@ -22,12 +32,17 @@ U = TypeVar("U")
 
 @dataclass(frozen=True, slots=True)
 class Topic(Generic[T]):
-    """A topic of notices, with the codec for its values.
+    """A topic of notices.
 
-    If it `is_stored`, its notices survive a restart. If it `reveals_metrics` of a peer's model or
-    records, they are entered into the record of what was sent. If it `needs_exchange`, they leave
-    only in a run whose exchange names the topic. If it `is_binding`, a peer that has lost its own
-    notice counts as restored (`daemon.snapshots`). Each then waits for the disk, so they are rare.
+    | `codec`: converts the topic's values to and from text.
+    - `is_stored`: its notices survive a restart.
+    - `reveals_metrics`: its notices have metrics of a peer's model or data, so they are entered
+      into the owner's log of sent messages.
+    - `needs_exchange`: its notices may be sent only in a run whose way of exchanging models
+      declares the topic.
+    - `is_binding`: a peer that has lost its own notice on this topic counts as restored from a
+      snapshot (`daemon.snapshots`). Each such notice waits for a write to disk, so they must be
+      rare.
     """
 
     name: str
@@ -70,20 +85,21 @@ RESULTS = _declare("results", TEXT, is_stored=True, reveals_metrics=True)
 END = _declare("end", values.LAST_ROUND, is_stored=True, reveals_metrics=True)
 # How many training records a member has.
 RECORDS = _declare("records", values.RECORD_COUNT, is_stored=True, reveals_metrics=True)
-# A member's part in a run, for its record.
+# How much a member has trained in a run. These statements are the evidence of who made the model.
 STATEMENT = _declare(
     statements.TOPIC, values.json_codec(statements.Statement), is_stored=True, reveals_metrics=True
 )
-# That a member has done its rounds, and the hashes of its final model. The record of what was sent
-# has the statement, which tells the hash and the rounds too.
+# That a member has done its rounds, and the hashes of its final model. It is not entered into the
+# log of sent messages, because STATEMENT is, which has the hash and the rounds too.
 FINAL = _declare("final", values.HASHES_OR_WORD, is_stored=True)
 # In how many of its rounds no partner has used a member's update. It is posted with FINAL.
 UNMIXED = _declare("unmixed", values.ROUND_COUNT, is_stored=True)
 # A member's scores of the final model of a script's run, after `gossipctl sites --show`.
 SCORES = _declare("scores", values.json_codec(values.Scores), is_stored=True, reveals_metrics=True)
-# The share of a member's time in steps. It is its last notice about a script's run.
+# The fraction of a member's time that it spent in training steps. It is the member's last notice
+# about a script's run.
 STEPS_SHARE = _declare("steps-share", values.SHARE, is_stored=True)
-# How many steps a member takes in a round by the clock.
+# How many steps a member takes in a round of fixed duration.
 PACE = _declare("pace", values.STEPS_PER_ROUND)
 # Why a peer does not train, and why it is slow (`learner.job.reasons`).
 REASON = _declare("reason", TEXT)
@@ -97,7 +113,8 @@ DEFAULTS = _declare("defaults", TEXT, is_stored=True)
 SCRIPT = _declare("script", TEXT)
 # The settings of the submitter's optimizer, or those in which a member's differs from it.
 OPTIMIZER = _declare("optimizer", values.json_codec(dict[str, str]), reveals_metrics=True)
-# The authority's key, encrypted for its deputies, and a deputy's confirmation that it has the key.
+# The network's signing key, encrypted for the members that keep a copy (the deputies), and a
+# deputy's confirmation that it has the key.
 DEPUTIES = _declare("deputies", values.SEALED_KEYS, is_stored=True)
 DEPUTY = _declare("deputy", values.YES)
 # Which added jobs a member trains.

@@ -4,6 +4,12 @@ A *learner* here is a member whose member record says that it has a learner proc
 *trainer* is a live learner that trains now or will soon. The counts combine three sources: the
 member table, the states that neighbours send (`View`), and the notices of all members (`Members`).
 Nothing is cached, so each answer is current.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- a *base* is a pretrained model that a job builds on.
 """
 
 from __future__ import annotations
@@ -21,7 +27,11 @@ from overlay.wire.records import State as MemberState
 
 
 class Trainers:
-    """Answers which members train one job, as far as this peer knows."""
+    """Answers which members train one job, as far as this peer knows.
+
+    `view` has the neighbours' reports, `trust` the peers that the owner has blocked, and `progress`
+    this peer's own state.
+    """
 
     def __init__(
         self,
@@ -50,8 +60,9 @@ class Trainers:
         return self._count_if(lambda peer: peer not in links or self._view.is_ready(peer))
 
     def count_ready(self) -> int:
-        """Count the trainers that are known to be ready for this run, and have its model. They
-        count for `min_peers`."""
+        """Count the trainers that are known to be ready for this run and to have its model. A job's
+        `training.min_peers` is compared with this number.
+        """
         members = self._members()
         unlinked = members.ready - self._overlay.links.keys() - members.interrupted.keys()
         linked = {
@@ -70,12 +81,14 @@ class Trainers:
         )
 
     def live_others(self) -> set[str]:
-        """Return the other live learners, unless they are blocked."""
+        """Return the other live learners, without the blocked members."""
         others = self._live_learners() - {self._overlay.my_id}
         return {peer for peer in others if not self._trust.blocks(peer)}
 
     def fetching(self) -> dict[str, int]:
-        """Return the neighbours that fetch this run's model, with the bytes that they have."""
+        """Return the neighbours that are downloading this run's model, each with the bytes that it
+        has so far.
+        """
         return {
             peer: state.fetched_bytes
             for peer, state in self._view.states().items()
@@ -90,7 +103,9 @@ class Trainers:
         return state is not None and state.run == self._progress.run and self._view.is_ready(peer)
 
     def has_older_neighbour(self) -> bool:
-        """Whether a neighbour has this run's model, and a release that signs no statements."""
+        """Whether a neighbour has this run's model, but runs a release too old to sign a statement
+        about its contribution.
+        """
         return any(
             peer in self._overlay.links
             and self._overlay.version_of(peer) < STATEMENTS_SINCE
@@ -109,26 +124,30 @@ class Trainers:
         return ""
 
     def have_too_few_updates(self, needed: int) -> bool:
-        """Whether so many members have finished or are spent (`TrainState.is_spent`) that no round
-        can have `needed` updates any more, even if all absent members return."""
-        spent = sum(
+        """Whether no round can have `needed` updates any more, even if all absent members return.
+
+        That happens when too many members have finished, or add no more updates
+        (`TrainState.is_spent`).
+        """
+        spent_count = sum(
             state.run == self._progress.run
             and (state.is_spent or state.life is State.FINISHED)
             and self._overlay.members.is_live(peer)
             for peer, state in self._view.states().items()
         )
         if self._progress.position.is_spent:
-            spent += 1
-        if not spent and not self._members().ended_and_left:
+            spent_count += 1
+        if not spent_count and not self._members().ended_and_left:
             return False
-        return 1 + self.count_others() - spent < needed
+        return 1 + self.count_others() - spent_count < needed
 
     def _live_learners(self) -> set[str]:
         return {record.peer_id for record in self._overlay.members.live() if record.learner}
 
     def _count_if(self, is_ready: Callable[[str], bool]) -> int:
-        """Count this peer, the other learners that are ready or blocked, and the members that have
-        left after their scripts ended."""
+        """Count this peer, the other live learners that pass `is_ready` or are blocked, and the
+        members that have left after their scripts ended.
+        """
         members = self._members()
         incompatible = {conflict.peer for conflict in self._overlay.version_conflicts()}
         learners = self._live_learners() - {self._overlay.my_id} - incompatible - members.preparing

@@ -2,6 +2,9 @@
 has blocked. A message is *refused* if it is malformed, and *rejected* if the robust
 (Byzantine-tolerant) rule leaves it out.
 
+The *owner* is the person or organization that runs a peer. In a *round*, a peer trains on its own
+data and then averages (*mixes*) its model with those of some other peers, its *partners*.
+
 Rules kept here:
 - refusals and rejections are counted and reported, but they do not block a peer. Only the owner
   blocks peers;
@@ -23,7 +26,7 @@ from learner.job.byzantine.tolerance import advice
 
 Report = Callable[[str, dict[str, Any]], None]
 
-# Why a message is refused before mixing.
+# The causes for which a message is refused before it is averaged in.
 NOT_FINITE = "not finite"
 LAYOUT = "layout"
 SIZE = "size"
@@ -35,8 +38,8 @@ DUPLICATE = "duplicate"
 SUSPICIOUS_ROUNDS = 20
 # Overflow rule: with more peers than this, the oldest entry is deleted.
 KEPT_PEERS = 10_000
-# Too few neighbours are reported after this many successive rounds, because peers start and finish
-# at different times.
+# The robust rule needs a minimum number of neighbours. A shortage is reported only after this many
+# successive rounds, because peers start and finish at different times.
 SHORT_ROUNDS = 5
 BLOCKED = "blocked"
 
@@ -47,7 +50,9 @@ class Trust:
     def __init__(self, store: JobStore, report: Report) -> None:
         self._store = store
         self._report = report
+        # By peer: the number of refused messages for each cause.
         self._refused: dict[str, dict[str, int]] = {}
+        # By peer: in how many successive rounds the robust rule has rejected its model.
         self._dropped: dict[str, int] = {}
         self._blocked: set[str] = set()
         self._block_lock = trio.Lock()
@@ -66,8 +71,9 @@ class Trust:
             self._report("peer.refused", data)
 
     def check_tolerance(self, neighbours: int, max_byzantine: int) -> None:
-        """Report if the robust rule cannot tolerate `max_byzantine` among so many neighbours for
-        some rounds."""
+        """Report if, for SHORT_ROUNDS rounds, `neighbours` is too small a number for the robust
+        rule to tolerate `max_byzantine` Byzantine peers.
+        """
         problem = advice(max_byzantine, neighbours)
         self._short_rounds = self._short_rounds + 1 if problem else 0
         if self._short_rounds == SHORT_ROUNDS:
@@ -75,9 +81,12 @@ class Trust:
             self._report("robust.too_small", data)
 
     def add_round(self, planned: Mapping[str, float], used: Mapping[str, float]) -> None:
-        """Count the neighbours that the robust rule rejected in a round. `given` are the weights
-        without the rule, `used` those after it. If the rule rejected all neighbours, it had too few
-        models, and the round does not count."""
+        """Count the neighbours that the robust rule rejected in a round.
+
+        `planned` has each neighbour's mixing weight before the rule, and `used` its weight after
+        the rule. If the rule rejected all neighbours, it had too few models, and the round does not
+        count.
+        """
         if not any(used.get(peer, 0.0) > 0 for peer in planned):
             return
         for peer, weight in planned.items():
@@ -101,7 +110,7 @@ class Trust:
                 )
 
     def forget_run(self) -> None:
-        """Another job begins: reset the counts of successive rounds."""
+        """Reset the counts of successive rounds, because another run of training begins."""
         self._dropped.clear()
         self._short_rounds = 0
 

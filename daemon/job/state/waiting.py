@@ -1,12 +1,21 @@
 """Decides how long a round waits for its partners' messages, from the progress of their transfers.
 
-Without I/O; times are arguments, in seconds. Rules kept here:
+This module does no I/O. Times are arguments, in seconds.
+
+Rules kept here:
 - a round waits for a transfer that makes progress, unless most partners' transfers are much faster.
   Then the connection to this partner is too slow for a round, and both sides are told;
 - so with a single partner, or with equally slow connections, a round takes as long as the transfer;
 - a round does not wait for a transfer that has stalled;
-- Byzantine peers may delay on purpose, so as many partners as may be Byzantine do not extend a
-  round.
+- Byzantine peers may delay on purpose, so if b partners may be Byzantine, the b slowest partners
+  cannot extend a round at will.
+
+Terms:
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- a *plan* is the compression and the overlap of training with transfers that the peers choose for
+  slow connections;
+- the *merge* is the averaging after the last round, which gives all peers the same model.
 """
 
 from __future__ import annotations
@@ -22,14 +31,16 @@ from learner.job.settings import Job
 # they have heard nothing from it for SILENT_S, so that two reports may be late.
 REPORT_S = 5.0
 SILENT_S = 15.0
-# Of a line, in bytes a second: 0.1 Mbit/s. The first round, and rounds with a plan, wait for every
-# line that is not slower.
+# The lowest speed of a connection, in bytes per second (0.1 Mbit/s). The first round, and rounds
+# with a plan, wait for every transfer that is at least this fast.
 MIN_RATE = 12_500
-# With a plan, a transfer is judged only after this time. At first, it may wait behind other data,
-# and a message that only some members get costs all of them a whole one.
+# With a plan, a transfer is judged only after this time. At first, it may wait behind other data.
+# And if only some members get a compressed message, all of them need an uncompressed message
+# afterwards.
 JUDGED_AFTER_S = 20.0
 # A step of the merge waits for a partner as long as PATIENCE_ROUNDS rounds, and at least
-# MIN_PATIENCE_S. A member that may return is awaited for RUN_SHARE of the run, if that is longer.
+# MIN_PATIENCE_S. A member that may return is awaited for the fraction RUN_SHARE of the rounds so
+# far, if that is longer.
 PATIENCE_ROUNDS = 10
 MIN_PATIENCE_S = 60.0
 RUN_SHARE = 0.1
@@ -49,20 +60,22 @@ MIN_WAIT_S = 2.0
 
 @dataclass(slots=True)
 class Transfer:
-    """The progress of one message's transfer."""
+    """The progress of one message's transfer. `began_s`, `progress_s` and `ended_s` are points in
+    time.
+    """
 
     began_s: float
-    longest_gap_s: float = FIRST_GAP_S  # between two chunks
+    longest_gap_s: float = FIRST_GAP_S  # the longest time between two chunks
     progress_s: float = 0.0  # when the last chunk arrived
-    fraction: float = 0.0  # of the message that has arrived
+    fraction: float = 0.0  # the fraction of the message that has arrived
     ended_s: float | None = None
-    size_bytes: int = 0  # once it is offered
+    size_bytes: int = 0  # 0 until the sender has offered the message
 
     def __post_init__(self) -> None:
         self.progress_s = self.began_s
 
     def on_progress(self, received: int, size: int, now: float) -> None:
-        """`received` of `size` bytes have arrived at `now`."""
+        """Record that `received` of `size` bytes have arrived by `now`."""
         gap_s = now - self.progress_s
         self.longest_gap_s = max(self.longest_gap_s, gap_s) if self.fraction else gap_s
         self.progress_s = now
@@ -85,8 +98,9 @@ class Transfer:
             self.ended_s = self.began_s + self._estimated_s(now)
 
     def next(self, now: float) -> Transfer:
-        """A new transfer over the same connection. If the last one received nothing, this one
-        stalls after STALL_S."""
+        """Return a new transfer over the same connection. If this transfer received nothing, the
+        new transfer stalls after STALL_S.
+        """
         return Transfer(now, self.longest_gap_s if self.fraction else 0.0)
 
     def stalls_at(self) -> float:
@@ -109,23 +123,29 @@ class WaitsForAll:
         return now < transfer.began_s + JUDGED_AFTER_S
 
     def allows(self, transfer: Transfer, duration_s: float, now: float) -> bool:
-        """Whether a transfer may take so long. Before its offer, its rate is not known."""
+        """Whether a transfer may take `duration_s` in total. True while its size is unknown, or it
+        is too young to be judged.
+        """
         if not transfer.size_bytes or self.is_early(transfer, now):
             return True
         return duration_s <= transfer.size_bytes / self.min_rate
 
 
 def max_duration_s(durations_s: Collection[float], work_s: float) -> float:
-    """The longest duration of a transfer that is not too slow for a round: SLACK times that of the
-    faster half of the partners, plus this peer's own local work."""
+    """Return the longest duration of a transfer that is not too slow for a round: SLACK times the
+    median of the partners' `durations_s`, plus `work_s`, this peer's own local training time.
+    """
     median_s = sorted(durations_s)[(len(durations_s) - 1) // 2] if durations_s else 0.0
     return max(MIN_WAIT_S, SLACK * median_s + work_s)
 
 
 def straggler_deadline(began_s: float, others_s: float, work_s: float) -> float:
-    """How long to wait for the last partners, which may be Byzantine, after all others arrived at
-    `others_s`: as long again, plus twice this peer's own local work, because the duration of local
-    work also varies."""
+    """Return the time until which a round waits for its last partners, which may be Byzantine.
+
+    The wait began at `began_s`, and all other partners had arrived at `others_s`. The last partners
+    get the same time again, plus twice this peer's local training time `work_s`, because that time
+    also varies between peers.
+    """
     return others_s + max(MIN_WAIT_S, others_s - began_s + 2 * work_s)
 
 

@@ -1,5 +1,9 @@
 """Measures how long this peer waits for other peers, and for which ones, so that the status can
 name those that slow a run down. Without I/O; the time is an argument.
+
+A *run* is one training of a job. In each of its *rounds*, a peer trains, and then waits for the
+models of its *partners*. It waits first for a partner to finish training, and then for the
+transfer.
 """
 
 from __future__ import annotations
@@ -10,9 +14,9 @@ from dataclasses import dataclass
 from statistics import median_low
 
 KEPT_ROUNDS = 20
-# Other peers are slower if this one has waited for their training for over LARGE_SHARE of the time,
-# in USUAL of the JUDGED_ROUNDS. One long wait is a stall, and MIN_ROUNDS and MIN_LOST_S exclude the
-# jitter of very short rounds.
+# Other peers count as slower if this peer has waited for their training for more than LARGE_SHARE
+# of a round, in at least the fraction USUAL of the last JUDGED_ROUNDS rounds. A single long wait is
+# a stall, not slowness. MIN_ROUNDS and MIN_LOST_S exclude the jitter of very short rounds.
 LARGE_SHARE = 1 / 3
 USUAL = 0.75
 JUDGED_ROUNDS = 8
@@ -23,8 +27,9 @@ MIN_LOST_S = 1.0
 @dataclass(frozen=True, slots=True)
 class _Round:
     round_s: float
-    wait_s: float  # for training and for transfers
-    by_peer: dict[str, float]  # for each peer's training
+    wait_s: float  # the whole wait, for partners' training and for transfers
+    by_peer: dict[str, float]  # the seconds spent waiting for each peer's training
+    # True if no partner was missing.
     is_whole: bool
 
 
@@ -39,7 +44,9 @@ class Waits:
         self._rounds: deque[_Round] = deque(maxlen=KEPT_ROUNDS)
 
     def wait_for(self, peers: Collection[str], now: float) -> None:
-        """Record for whom this peer waits from `now` on; they share the time equally."""
+        """Record that this peer waits for `peers` from `now` on. The waiting time is divided
+        equally among them.
+        """
         for peer in self.awaited:
             if now > self._changed_at:
                 self._by_peer[peer] += (now - self._changed_at) / len(self.awaited)
@@ -49,7 +56,9 @@ class Waits:
         self._changed_at = now
 
     def add_wait(self, began: float, ready_at: Mapping[str, float]) -> None:
-        """Record a wait afterwards, from the times at which the peers had done their training."""
+        """Record a past wait that started at `began`. `ready_at` has the time at which each peer
+        finished its training.
+        """
         for now in [began, *sorted(time for time in ready_at.values() if time > began)]:
             self.wait_for([peer for peer, time in ready_at.items() if time > now], now)
 
@@ -60,9 +69,13 @@ class Waits:
     def end_round(
         self, round_s: float, wait_s: float, *, is_whole: bool, overlap_s: float = 0.0
     ) -> float:
-        """Record a round of `round_s`, of which it has waited `wait_s`. It `is_whole` if no
-        partner was missing. Steps were taken during `overlap_s` of the wait, which do not count.
-        Returns the time lost to other peers' training."""
+        """Record a completed round, and return the time lost to other peers' training.
+
+        | `round_s`: the round's duration.
+        - `wait_s`: how long this peer waited in it.
+        - `is_whole`: true if no partner was missing.
+        - `overlap_s`: the part of the wait in which this peer took training steps; it is not lost.
+        """
         lost_share = 1 - overlap_s / wait_s if wait_s else 1.0
         by_peer = {peer: lost_share * seconds for peer, seconds in self._by_peer.items()}
         if round_s > 0:
@@ -71,8 +84,10 @@ class Waits:
 
     @property
     def usual_round_s(self) -> float:
-        """The median duration of the last rounds, without waits in vain; 0 before the first. A mean
-        would long remember a first round that compiled the model."""
+        """The median duration of the last rounds, without waits for partners that never came; 0
+        before the first round. A mean would be distorted for long by a first round that compiled
+        the model.
+        """
         durations_s = [
             round.round_s if round.is_whole else round.round_s - round.wait_s
             for round in self._rounds
@@ -81,13 +96,17 @@ class Waits:
 
     @property
     def share(self) -> float | None:
-        """The share of the last rounds' time that was spent waiting; None before the first."""
+        """The fraction of the last rounds' time that was spent waiting; None before the first
+        round.
+        """
         if not self._rounds:
             return None
         return min(1.0, sum(round.wait_s for round in self._rounds) / self._total_s)
 
     def shares_by_peer(self) -> dict[str, float]:
-        """Return the parts of `share` spent on each peer's training, the largest first."""
+        """Return the fraction of that time that was spent waiting for each peer's training, the
+        largest first.
+        """
         shares: defaultdict[str, float] = defaultdict(float)
         for round in self._rounds:
             for peer, seconds in round.by_peer.items():

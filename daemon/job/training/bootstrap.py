@@ -1,9 +1,21 @@
-"""Starts a peer that joins a run, or has fallen behind, from the average of its neighbours' models
-and at their round. A model's *layout* is the names and shapes of its tensors.
+"""Gives a peer that joins a run, or has fallen behind, a current model: it downloads its
+neighbours' models, starts from their average, and continues at their round.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a model's *layout* is the names, shapes and dtypes of its tensors;
+- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
+- the *joint model* is a model of which all peers hold an identical copy;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *donor* is a neighbour that gives its model;
+- the *leaders* are the neighbours to whose round this peer has to jump;
+- the *preparation* is the data preprocessing, which has a version.
 
 Rules kept here:
-- a model's weight is its samples × (1 + the rounds that trained it, earlier runs included);
-- a neighbour that gives its model is a donor. Donors with another layout are not asked;
+- a model's weight in the average is its number of training records × (1 + the rounds that trained
+  it, earlier runs included);
+- neighbours with another layout are not asked for their models;
 - while there are donors, the peer does not start from its initial model;
 - if b neighbours may be Byzantine, more than b must agree on a round or a layout, and more than 2b
   models are needed: the robust average removes the b largest and b smallest values;
@@ -46,10 +58,11 @@ log = logging.getLogger("gossipd.train")
 
 # How long a starting peer waits for its neighbours' states of training.
 STATES_S = 3.0
-# How long a peer without a trained model waits for neighbours that are loading theirs.
+# How long a peer without a trained model waits for neighbours that are loading a trained model.
 LOADING_S = 120.0
 RETRY_S = 1.0
-TENSORS = "tensors"  # the stream with the names and shapes of a peer's tensors
+# The name under which a neighbour fetches the names and shapes of a peer's tensors.
+TENSORS = "tensors"
 # If Byzantine neighbours are possible and too few neighbours have a model, the peer starts with its
 # own model after this time, because the others may be waiting too.
 TOO_FEW_DONORS_S = 15.0
@@ -71,8 +84,10 @@ class Bootstrapper:
         stage: Scope,
         counter: RoundCounter,
     ) -> None:
-        """`configured` and `tensors`: the learner's reply to Configure. `goes_first`: see
-        `FirstWeights`."""
+        """`configured` and `tensors` are the learner's reply to the command Configure.
+        `goes_first(peer)` returns whether that neighbour's model wins over this peer's, if both
+        begin at the same time (`FirstWeights.goes_first`).
+        """
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
         self._goes_first = goes_first
@@ -106,10 +121,15 @@ class Bootstrapper:
         await self.check_layout(own_state)
 
     async def check_layout(self, own_state: TrainState) -> None:
-        """Raises LearnerFailed (layout) if a peer at round 0 has another layout than its
-        neighbours. Of two peers that begin at the same time, the one that does not go first has to
-        change. A peer without a trained model first takes over its neighbours' preparation of the
-        data, and raises LearnerFailed (anew) to load them again."""
+        """Check that this peer's model and preparation fit its neighbours'.
+
+        Raises LearnerFailed of the kind "layout" if this peer is at round 0 and has another layout
+        than its neighbours. Of two peers that begin at the same time, the peer that does not go
+        first has to change.
+
+        A peer without a trained model first adopts its neighbours' version of the preparation. It
+        then raises LearnerFailed of the kind "anew", so that the learner loads the data again.
+        """
         view = self._local.view
         max_byzantine = self._max_byzantine
         if not own_state.trained and not self._names_preparation:
@@ -124,7 +144,7 @@ class Bootstrapper:
             raise LearnerFailed("layout", difference, reason_code=reasons.MODEL)
 
     async def _difference_to(self, peer: str) -> Message:
-        """How this peer's model differs from a neighbour's, for the user."""
+        """Describe for the user how this peer's model differs from a neighbour's."""
         where = f"at {self._local.name_of(peer)}"
         if version := self._local.view.prepare_otherwise(self._local.train_state()).get(peer):
             own_version = self._local.progress.data.preparation
@@ -145,8 +165,12 @@ class Bootstrapper:
         )
 
     def round_of_less_trained(self, own_state: TrainState) -> int | None:
-        """The neighbours' round if they have started this run, but their models were trained for
-        fewer rounds than this peer's own from an earlier run. The peer then keeps its model."""
+        """Return the neighbours' round if this peer should keep its own model and only jump to that
+        round; otherwise None.
+
+        That is the case if this peer has a model from an earlier run, which was trained for more
+        rounds than the neighbours' models.
+        """
         view = self._local.view
         others = self._donors(1)
         if own_state.round or len(others) <= self._max_byzantine:
@@ -155,12 +179,13 @@ class Bootstrapper:
         return round if own_state.trained > round + max(map(view.earlier, others)) else None
 
     async def start(self, own_state: TrainState) -> int | None:
-        """Start from the average of the neighbours' trained models: if this peer has completed
-        rounds of this run, only of those of its `leaders`. Returns the round to continue at, None
-        if there are no such neighbours.
+        """Replace this peer's model by the average of the neighbours' trained models. If this peer
+        has completed rounds of this run, only the models of its leaders are used. Returns the round
+        to continue at; None if there are no such neighbours.
 
         Donors whose models do not arrive are asked again. If b neighbours may be Byzantine, the
-        peer waits a limited time for more than 2b models."""
+        peer waits a limited time for more than 2b models.
+        """
         until = trio.current_time() + TOO_FEW_DONORS_S
         while donors := (
             self.leaders(own_state, lead=1)
@@ -181,23 +206,29 @@ class Bootstrapper:
         return None
 
     def leaders(self, own_state: TrainState, *, lead: int) -> tuple[str, ...]:
-        """The neighbours to whose round this peer has to jump (`View.leaders`); empty if all of
-        them may be Byzantine. In async mode, slower peers are at earlier rounds, which is no reason
-        to go back. Nor does a peer go back that has only dropped out of its group."""
+        """Return the leaders (`View.leaders`); empty if all of them may be Byzantine.
+
+        In two cases, only neighbours that are ahead can lead. In async mode, slower peers are at
+        earlier rounds anyway. And a peer that has only dropped out of its group, for example by a
+        pause, has no reason to go back.
+        """
         leaders = self._local.view.leaders(own_state, lead=lead, rounds=self._rounds)
         if not self._is_lockstep or self._local.progress.position.has_dropped_out:
             leaders = {peer: round for peer, round in leaders.items() if round > own_state.round}
         return tuple(leaders) if len(leaders) > self._max_byzantine else ()
 
     def take_up_round(self, leaders: Sequence[str], *, at_least: int = 0) -> int:
-        """Continue at the round of these neighbours, and return it. The models that they sent are
-        of round `at_least`, and they may have continued since."""
+        """Jump to the round of the `leaders`, and return that round.
+
+        `at_least` is the round of the models that they sent; they may have continued since.
+        """
         leader = sorted(leaders, key=self._local.view.round_of, reverse=True)[self._max_byzantine]
         return self._counter.follow(leader, at_least=at_least)
 
     async def join(self, donors: Sequence[str]) -> int | None:
-        """As `start_from`, for a peer that has not begun: it is `bootstrapping` even if no model
-        arrives."""
+        """Call `start_from` for a peer that has not begun to train. Its state becomes
+        `bootstrapping` even if no model arrives.
+        """
         self._stage.change(BOOTSTRAPPING)
         return await self.start_from(donors)
 
@@ -208,7 +239,9 @@ class Bootstrapper:
         return await self._take(donors, then=BOOTSTRAPPING)
 
     async def take_final(self, donors: Sequence[str]) -> int | None:
-        """As `start_from`, after the last round: the peer is `training` until it has concluded."""
+        """Replace the model as `start_from` does, but after the last round. The state is then
+        `training` until the run has concluded.
+        """
         return await self._take(donors, then=TRAINING)
 
     async def _take(self, donors: Sequence[str], *, then: Activity) -> int | None:
@@ -232,6 +265,8 @@ class Bootstrapper:
         self.taken_from = donors
         self._local.contribution.on_replaced()
         if self._configured.keeps_sum:
+            # The algorithm keeps a sum over all peers. A new member entry makes all peers restart
+            # that sum.
             self._local.overlay.describe_me()
         if self._is_joint:
             round = command.round
@@ -248,12 +283,15 @@ class Bootstrapper:
     async def _replace(
         self, donors: Sequence[str], fragment: int
     ) -> tuple[Sequence[str], Bootstrap, Bootstrapped] | None:
-        """Replace a fragment of this peer's model (0: the whole) by the average of the donors'.
-        Returns the donors whose models arrived, the command and its reply, or None as
-        `start_from`."""
+        """Replace one fragment of this peer's model (0: the whole model) by the average of the
+        donors' fragments.
+
+        Returns the donors whose models arrived, the command to the learner, and its reply. Returns
+        None if too few models arrived, or they cannot be used.
+        """
         configured = self._configured
         start = self._local.progress.start
-        earlier_bytes = start.fetched_bytes  # of other fragments
+        earlier_bytes = start.fetched_bytes  # the bytes of the fragments that were fetched before
 
         def on_progress(received_bytes: int) -> None:
             start.fetched_bytes = earlier_bytes + received_bytes
@@ -297,8 +335,9 @@ class Bootstrapper:
 
 
 def model_parts(job: Job) -> tuple[int, ...]:
-    """The parts in which a job's models are fetched: the numbers of the fragments, or 0 for whole
-    models. With `model.personal`, the shared layers are one fragment."""
+    """Return the parts in which a job's models are fetched: the numbers of the fragments, or (0,)
+    for whole models. With `model.personal`, the shared layers are one fragment.
+    """
     count = job.gossip.fragments
     return tuple(range(1, count + 1)) if count > 1 or job.model.personal else (0,)
 
@@ -318,9 +357,13 @@ def all_states_known(overlay: Group, view: View, run: str) -> bool:
 def of_other_layout(
     view: View, own_state: TrainState, goes_first: Callable[[str], bool], max_byzantine: int = 0
 ) -> str | None:
-    """A neighbour with another layout than this peer's, if more than `max_byzantine` neighbours of
-    this run have models, and all of them have other layouts. A neighbour that does not go first
-    counts only if it has begun before this peer."""
+    """Return a neighbour whose layout differs from this peer's, if this peer is the odd one out;
+    otherwise None.
+
+    That is the case if more than `max_byzantine` neighbours of this run have models, and none of
+    these models fits. A neighbour that does not go first counts only if it has begun before this
+    peer.
+    """
     has_begun = own_state.life.gives_model
     states = {
         peer: state

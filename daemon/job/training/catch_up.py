@@ -1,15 +1,23 @@
 """Chooses the model and round with which a peer starts, and lets it catch up after it was away. The
 *leaders* are the neighbours to whose round it has to jump.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- a *script* is a user's own PyTorch training program, which connects to the daemon.
+
 Rules kept here:
 - a peer without a trained model starts from the average of its neighbours' models (`bootstrap`);
 - a new run of training scripts starts from the weights of one of them (`first_weights`);
 - a peer that was away jumps to the round of the others (`daemon.job.state.network_splits`). If the
   algorithm can mix models that have trained apart, the peer keeps its own model. Then no model is
-  fetched, and what each peer has learnt counts as much as before;
-- a peer that took no steps meanwhile takes the others' model, because its own would set them back.
+  downloaded, and what each peer has learnt keeps its weight;
+- a peer that took no steps meanwhile takes the others' model, because averaging with its outdated
+  model would undo their progress.
 
-Where all members have one model, `daemon.job.training.joint_model` does this instead.
+With secure aggregation, where all members have the same model, `daemon.job.training.joint_model`
+does this instead.
 """
 
 from __future__ import annotations
@@ -26,7 +34,8 @@ from learner.protocol.messages import ScriptTold, TellScript
 # A peer that failed to catch up with its neighbours trains on its own model this long, then
 # retries.
 RETRY_S = 30.0
-# A model that has missed so few rounds sets the others back about as much as its last steps add.
+# A peer that took no steps may keep its model if it has missed at most this many rounds. Such a
+# model undoes about as much of the others' progress as its own last steps add.
 MAX_MISSED_ROUNDS = 3
 
 
@@ -54,8 +63,8 @@ class CatchUp:
     async def start(self, own_state: TrainState) -> None:
         """Choose the first model and round: the neighbours' average, or this peer's own model."""
         bootstrapper = self._bootstrapper
-        # A script's steps are lost while its daemon is down. After a start, the group's size is
-        # unknown.
+        # A script takes no steps while its daemon is down. A group size of 0 means that the daemon
+        # has just started.
         position = self._local.progress.position
         if self._job.trains_script and not position.group_size:
             position.drop_out()
@@ -82,8 +91,9 @@ class CatchUp:
             )
 
     def leaders(self) -> tuple[str, ...]:
-        """The neighbours to whose round this peer has to jump now. In async mode, rounds differ
-        anyway, and only a peer that was cut off jumps."""
+        """Return the neighbours to whose round this peer has to jump now. In async mode, rounds
+        differ anyway, so only a peer that was cut off from the others jumps.
+        """
         if not (self._exchange.lockstep or self._counter.repeats):
             return ()
         if trio.current_time() < self._retry_at:
@@ -91,12 +101,15 @@ class CatchUp:
         return self._bootstrapper.leaders(self._local.train_state(), lead=self._exchange.lead)
 
     def goes_back(self, leaders: tuple[str, ...]) -> bool:
-        """Whether the `leaders` are at an earlier round, so that the run has to begin anew."""
+        """Whether the `leaders` are at an earlier round than this peer, so that its run has to
+        restart.
+        """
         return max(map(self._local.view.round_of, leaders)) < self._local.progress.position.round
 
     async def follow(self, leaders: tuple[str, ...]) -> bool:
-        """Continue at the round of the `leaders`, with this peer's model or from theirs. Returns
-        False if theirs did not arrive."""
+        """Continue at the round of the `leaders`, with this peer's own model or with the average of
+        their models. Returns False if their models did not arrive.
+        """
         local = self._local
         if self._keeps_model(leaders):
             self._rejoin(leaders)
@@ -112,8 +125,12 @@ class CatchUp:
         return True
 
     def _keeps_model(self, leaders: tuple[str, ...]) -> bool:
-        """Whether the next rounds can mix this peer's model with those of the `leaders`: it has
-        trained with others before, it is not outdated, and there are rounds left."""
+        """Whether this peer can keep its model when it jumps to the round of the `leaders`.
+
+        That needs an algorithm that can average models that have trained apart. This peer must also
+        have trained with others before, its model must not be outdated, and a leader must still be
+        training.
+        """
         view = self._local.view
         position = self._local.progress.position
         missed = max(map(view.round_of, leaders)) - position.round

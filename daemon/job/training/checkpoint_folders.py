@@ -1,12 +1,23 @@
 """Lists the checkpoint folders of all runs in the data directory, and decides which earlier run's
 model a new run may continue.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
+  folds of a cross-validation;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- a model's *layout* is the names, shapes and dtypes of its tensors;
+- the *joint model* is a model of which all peers hold an identical copy;
+- a run *gives way* when it is resubmitted with the algorithm dpsgd in place of scaffold, so that a
+  member with an older release can take part.
+
 Rules kept here:
 - every run keeps its last checkpoint until the owner deletes it; only the current run keeps two.
-  `retention` says how much of it;
+  `retention` decides whether a checkpoint keeps its optimizer state;
 - a run's name and job are read from its newest readable checkpoint;
 - a run of a script's experiment continues only an earlier version of that same run;
-- a run with secure aggregation starts from no other earlier model than a joint one.
+- a run with secure aggregation may start from an earlier model only if that is a joint model,
+  because a member's own model must stay secret.
 """
 
 from __future__ import annotations
@@ -31,7 +42,7 @@ from learner.metadata.checkpoint_metadata import (
 )
 from learner.schema import SchemaError
 
-# In the store: the last run that gave way to dpsgd (`daemon.job.training.defaults`).
+# The key in the daemon's database for the last run that gave way (`daemon.job.training.defaults`).
 GAVE_WAY = "gave_way"
 OWN_MODEL = (
     "this job would continue run {run}, in which each member has trained its own model. With secure"
@@ -52,9 +63,13 @@ PERSONAL = (
 
 @dataclass(frozen=True, slots=True)
 class SavedRun:
-    """A run that has a checkpoint folder. `newest` is its newest readable checkpoint, saved at
-    `saved_at` (Unix seconds), and `metadata` is that checkpoint's. They are None, 0 and None if no
-    checkpoint is readable."""
+    """A run that has a checkpoint folder.
+
+    | `size_bytes`: the size of all its checkpoints.
+    - `newest`: its newest readable checkpoint; None if no checkpoint is readable.
+    - `saved_at`: when that checkpoint was saved, in Unix seconds; 0 without it.
+    - `metadata`: the metadata of that checkpoint; None without it.
+    """
 
     folder: Path
     size_bytes: int
@@ -94,8 +109,11 @@ def checkpoint_dir(data_dir: Path, run: str) -> Path:
 
 
 def saved_runs(data_dir: Path, only: Iterable[str] | None = None) -> list[SavedRun]:
-    """The runs with a checkpoint folder, the last saved first: all, or `only` those with these
-    names. Folders with other names belong to the owner and are ignored."""
+    """Return the runs that have a checkpoint folder, the last saved run first. `only` limits them
+    to these names.
+
+    Folders whose names are not run names belong to the user, and are ignored.
+    """
     if only is None:
         folders = [path for path in (data_dir / "checkpoints").glob("*") if is_run_name(path.name)]
     else:
@@ -141,8 +159,11 @@ def delete_runs(runs: Iterable[SavedRun]) -> None:
 def earlier_runs(
     job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: str = ""
 ) -> tuple[tuple[str, str, bool], ...]:
-    """The `runs` that the new `run` of `job` may continue, in the form of messages.Configure.
-    `gave_way` is the value of GAVE_WAY."""
+    """Return the saved runs whose model the new `run` of `job` may continue.
+
+    Each entry has the form that `messages.Configure` needs: the folder, the layout, and whether the
+    new run also continues that run's round count. `gave_way` is the last run that gave way, or ''.
+    """
     candidates = [
         (str(saved.folder), saved.metadata.layout, _is_same_training(job, saved, gave_way))
         for saved in runs
@@ -157,8 +178,9 @@ def earlier_runs(
 
 
 def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: str = "") -> int:
-    """The number of rounds that trained the model from which the `run` of `job` will start, if its
-    layout fits. The arguments as in `earlier_runs`."""
+    """Return the number of rounds that trained the model from which `run` will start, assuming that
+    its layout fits. The arguments are as in `earlier_runs`.
+    """
     trained = {
         saved.run: saved.metadata.trained
         for saved in runs
@@ -171,8 +193,9 @@ def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: st
 
 
 def supersedes(latest: SavedRun, finished: SavedRun) -> bool:
-    """Whether no job will go on at the round of a `finished` run, now that there is the `latest`
-    one. The same training with more rounds would start from that."""
+    """Whether the `latest` run makes it unnecessary to ever resume the `finished` run. That is so
+    if a resubmission with more rounds would start from the latest run.
+    """
     job = finished.job
     later = latest.job
     if job is None or later is None or finished.metadata is None or latest.metadata is None:
@@ -188,8 +211,11 @@ def supersedes(latest: SavedRun, finished: SavedRun) -> bool:
 
 
 def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
-    """Whether the `run` of `job` may take the model of another run. A job that starts fresh has had
-    its fresh start if it only takes the place of the run before."""
+    """Whether the `run` of `job` may start from the model of the `saved` run.
+
+    A job with `training.start = "fresh"` may not. The exception is a job that replaces a run that
+    gave way, because that run has already had the fresh start.
+    """
     if saved.run == run:
         return False
     earlier = saved.job
@@ -201,7 +227,9 @@ def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
 
 
 def _is_same_run(job: Job, earlier: Job | None) -> bool:
-    """Whether both jobs are the same run of an experiment, or neither is of one."""
+    """Whether both jobs are the same run of an experiment, or neither job belongs to an
+    experiment.
+    """
     return job.experiment == (Experiment() if earlier is None else earlier.experiment)
 
 
@@ -210,10 +238,14 @@ def _version_of(run: str) -> int:
 
 
 def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
-    """Say why `job` must not continue a `run` of `earlier`: it would give out what a closed study
-    or secure aggregation has to keep. '' if there is no objection."""
-    if earlier is not None and (further := job.study.recipients_beyond(earlier.study.recipients)):
-        return CLOSED.format(run=run, further=further)
+    """Say why `job` must not continue the run `run` of the job `earlier`; '' if it may.
+
+    It must not if that would reveal a model that a closed study or secure aggregation keeps secret.
+    """
+    if earlier is not None and (
+        new_recipients := job.study.recipients_beyond(earlier.study.recipients)
+    ):
+        return CLOSED.format(run=run, further=new_recipients)
     if earlier is None or not exchange_of(earlier).is_joint:
         return OWN_MODEL.format(run=run) if exchange_of(job).is_joint else ""
     if not set(earlier.model.personal) <= set(job.model.personal):
@@ -222,8 +254,11 @@ def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
 
 
 def why_not_continued(job: Job, runs: Iterable[SavedRun]) -> str:
-    """Why a job must not be submitted: its author expects it to continue the last of the `runs` of
-    its model, and must not (`why_exposed`). '' if there is no objection."""
+    """Say why a job must not be submitted; '' if it may.
+
+    The user expects the job to continue the last of the `runs` with the same model. If
+    `why_exposed` forbids that, the job is refused.
+    """
     if job.training.start == "fresh":
         return ""
     for saved in runs:
@@ -237,13 +272,14 @@ def why_not_continued(job: Job, runs: Iterable[SavedRun]) -> str:
 
 
 def _model_of(job: Job) -> tuple[object, ...]:
-    """What decides a model's layout, as far as the job says it."""
+    """Return the job's settings that determine the model's layout."""
     return job.model.name, job.model.options, job.data.source
 
 
 def _has_same_columns(job: Job, earlier: Job | None) -> bool:
-    """Whether the inputs of both jobs mean the same. With another scale or base, a model is of no
-    use."""
+    """Whether the model's inputs mean the same in both jobs. A model is of no use with differently
+    scaled columns, or with another pretrained base model.
+    """
     before = earlier or Job()
     has_same_base = (job.base and job.base.digest) == (before.base and before.base.digest)
     has_same_columns = job.data.columns == before.data.columns

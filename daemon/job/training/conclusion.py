@@ -1,9 +1,20 @@
-"""Conclude a run with its final model, and watch for reasons to open it again.
+"""Performs the last steps of a run: it evaluates, saves and reports the final model. Afterwards it
+watches for reasons to go on.
 
-A model *prevails* if its holders have together trained the most rounds (`posting.final_models`).
+Members can end with different models, for example after a network split. Then one model *prevails*:
+the model whose holders have together trained the most rounds (`posting.final_models`).
 
-A peer that should have mixed with others and did not reports `finished alone`. It trains on if they
-return. Any other finished peer only takes a model that prevails over its own.
+A peer that should have averaged with others and did not reports the state `finished alone`. It
+trains on if the others return. Any other finished peer only replaces its model by a model that
+prevails.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *owner* is the person or organization that runs a peer;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *tally* is this peer's count of how much it has trained in a run.
 """
 
 from __future__ import annotations
@@ -69,7 +80,7 @@ class Conclusion:
         stage: Scope,
         folder: Path,
     ) -> None:
-        """`folder` has the run's checkpoints."""
+        """`folder` holds the run's checkpoints."""
         self._folder = folder
         self._local = setup.local
         self._learner = setup.learner
@@ -90,7 +101,11 @@ class Conclusion:
         self._stage = stage
 
     async def conclude(self, reason: str, *, is_new_model: bool) -> None:
-        """Evaluate, save and report the final model. `is_new_model`: no recorded round made it."""
+        """Evaluate, save and report the final model.
+
+        `reason` says why the run has ended early, or is ''. `is_new_model` is true if the model is
+        not the result of a recorded round.
+        """
         job = self._job
         progress = self._local.progress
         evaluation = await evaluate_last(self._local, self._learner)
@@ -102,7 +117,8 @@ class Conclusion:
         self._monitors.on_finished(evaluation.scores if evaluation else None)
         await self._checkpoints.save()
         tally = self._local.contribution.tally
-        # Releases before 0.3.0 kept no tally, so their finished runs have no rounds in this one.
+        # A run that a release before 0.3.0 has finished had no tally, so its new tally has no
+        # rounds.
         has_ended_before = tally is not None and (
             bool(tally.model_sha256) or (OLDER in tally.gaps and not tally.rounds)
         )
@@ -116,7 +132,9 @@ class Conclusion:
         self._report_end(reason)
 
     async def _finish_script(self, reason: str) -> None:
-        """Complete the run's record, and give the script its last lines."""
+        """Store the run's outcome, print the closing lines in the script's terminal, and tell the
+        script that it has finished.
+        """
         job = self._job
         progress = self._local.progress
         why_withheld = self._owners.post()
@@ -125,29 +143,29 @@ class Conclusion:
         await self._owners.enter()
         self._last_complete.on_end()
 
-        done = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
+        end_text = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
         if differences := self._final_models.differences(job):
-            done = f"{done}; {differences}"
+            end_text = f"{end_text}; {differences}"
         if progress.health.drops:
-            done = f"{done}; {collapse_warning(progress.health.drops).text}"
+            end_text = f"{end_text}; {collapse_warning(progress.health.drops).text}"
         report = TimeReport(self._local, job, has_plan=self._has_plan())
         lines = [*report.last_lines(), self._final_models.participation(), why_withheld]
         if (outcome := self._local.run_table.outcome_of(self._run)) is not None:
             lines += self._warnings_of(outcome)
         for line in filter(None, lines):
             await self._learner.call(TellScript("say", line), ScriptTold)
-        await self._learner.call(TellScript("finish", done), ScriptTold)
+        await self._learner.call(TellScript("finish", end_text), ScriptTold)
 
     def _warnings_of(self, outcome: Outcome) -> list[str]:
-        """List what a script's owner has to know before using the run's model."""
+        """Return the warnings that a script's owner must see before using the run's model."""
         local = self._local
         lines = []
         if outcome.absences:
             lines.append(f"this run is incomplete: {outcome.absences}")
         if outcome.last_complete_round is not None:
-            has_run = [self._run in row.versions for row in read_rows(local.run_table)]
+            is_row_of_run = [self._run in row.versions for row in read_rows(local.run_table)]
             offer = LAST_COMPLETE.format(
-                round=outcome.last_complete_round, row=has_run.index(True) + 1
+                round=outcome.last_complete_round, row=is_row_of_run.index(True) + 1
             )
             lines.append(text_with_job(offer, local.added_name))
         if not outcome.is_saved:
@@ -155,7 +173,7 @@ class Conclusion:
         return lines
 
     async def follow_prevailing_model(self) -> None:
-        """Take each model that prevails over this peer's final one, until cancelled."""
+        """Replace this peer's final model whenever another model prevails, until cancelled."""
         if not (self._local.ends_with_merge(self._job) and self._one_model.is_expected):
             await trio.sleep_forever()
         while True:
@@ -173,12 +191,16 @@ class Conclusion:
         monitors = self._monitors
         number = self._local.progress.position.round
         if monitors.is_alone or self._counter.repeats:
-            why = monitors.alone_warning or Message(
+            alone_reason = monitors.alone_warning or Message(
                 "the other peers were away at the end", page="the other sites were away at the end"
             )
             local.progress.ending.may_resume = self.may_resume
-            self._stage.change(Activity(State.FINISHED_ALONE, why))
-            data = {"round": number, "rounds_alone": monitors.alone_rounds, "reason": str(why)}
+            self._stage.change(Activity(State.FINISHED_ALONE, alone_reason))
+            data = {
+                "round": number,
+                "rounds_alone": monitors.alone_rounds,
+                "reason": str(alone_reason),
+            }
             local.report("train.finished_alone", data)
         else:
             self._stage.change(Activity(State.FINISHED, reason))
@@ -194,14 +216,14 @@ class Conclusion:
     async def until_others_return(self) -> None:
         """After a job that this peer finished alone, wait until it can go on with others."""
         local = self._local
-        met = self._finished_alone()
-        while not self._counter.partners() and self._finished_alone() <= met:
+        known_finished_alone = self._finished_alone()
+        while not self._counter.partners() and self._finished_alone() <= known_finished_alone:
             if self._counter.leaders():
                 return
             await local.changed()
 
     def _finished_alone(self) -> set[str]:
-        """The neighbours that have finished this job alone as well."""
+        """Return the neighbours that have finished this run alone as well."""
         states = self._local.view.states().items()
         return {
             peer

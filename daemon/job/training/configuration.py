@@ -1,6 +1,19 @@
 """Prepares the start of a learner. `Configuration.command` builds the command that loads the job,
 with this peer's part of the data and the earlier runs that it may continue. `Configuration.start`
 takes the learner's reply, and reads the run's stored rounds.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- the *store* is the daemon's database on disk;
+- a *private* job uses differential privacy, and ε is its privacy budget;
+- a model's *layout* is the names, shapes and dtypes of its tensors;
+- a *part* is this peer's shard of a data set that all peers load;
+- the *preparation* is the data preprocessing, which has a version.
 """
 
 from __future__ import annotations
@@ -47,8 +60,9 @@ from learner.schema import SchemaError
 
 log = logging.getLogger("gossipd")
 
-COMPARED = "compared_run"  # in the store: the run in which peers compare their models' inputs
-CHANGE = "data_change"  # in the store: the last change of the data that was reported
+# The store's key for the run in which peers strictly compare their models' inputs.
+COMPARED = "compared_run"
+CHANGE = "data_change"  # the store's key for the last change of the data that was reported
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -58,12 +72,12 @@ class Start:
     posted: PostedJob
     configured: Configured  # the learner's reply to Configure
     tensors: Payload  # the payload of that reply: the names and shapes of the model's tensors
-    folder: Path  # of the run's checkpoints
+    folder: Path  # the folder of the run's checkpoints
     history: Sequence[RoundResult]  # the run's last stored rounds, oldest first
     was_joint: bool  # whether this peer has trained the model with others
-    lies: bool  # this peer attacks its neighbours, for tests of robustness
-    owner: PrivacySettings  # the owner's limits over all jobs
-    stage: Scope  # the learner's outermost activity
+    lies: bool  # True if this peer sends forged models, for tests of robustness
+    owner: PrivacySettings  # the owner's privacy limits, which hold over all jobs
+    stage: Scope  # sets the activity that the job's status shows
     await_script: Between  # called regularly while the learner waits for a training script
 
 
@@ -78,15 +92,17 @@ class Configuration:
         self._config = config
         self._store = local.store
         self._attachments = attachments
-        self._site: str | None = None  # what the last learner was told
+        # The site (institution) that the last learner was told this peer belongs to.
+        self._site: str | None = None
 
     def folder(self, posted: PostedJob) -> Path:
         """Where the run's checkpoints are."""
         return checkpoint_dir(self._config.data_dir, posted.run)
 
     def has_site_changed(self) -> bool:
-        """Whether this peer has got another site than its learner was told. True once for each
-        change."""
+        """Whether this peer now belongs to another site than its learner was told. Returns True
+        once for each change.
+        """
         posted = self._board.posted
         if posted is None or self._site in (None, self._site_in(posted.job)):
             return False
@@ -94,7 +110,9 @@ class Configuration:
         return True
 
     def _site_in(self, job: Job) -> str:
-        """This peer's site, if the model has an intercept or a baseline hazard for it."""
+        """Return this peer's site if the model has an intercept or a baseline hazard for each site;
+        otherwise ''.
+        """
         me = self._local.overlay.my_id
         sites = self._local.sites
         named = job.model.site_intercepts or (job.study.sites if job.data.task.has_events else ())
@@ -103,7 +121,7 @@ class Configuration:
     # Before the learner loads the job.
 
     async def continuable(self, posted: PostedJob, runs: list[SavedRun]) -> list[SavedRun]:
-        """The saved runs whose model a job may start from."""
+        """Return the saved runs from whose model a job may start."""
         on_private = await self._remember_private_data(posted)
         return [run for run in runs if self._may_go_on(posted, run, on_private)]
 
@@ -115,8 +133,12 @@ class Configuration:
         *,
         on_delay: Callable[[str], None],
     ) -> Configure:
-        """The command that loads a job, which may continue one of `runs`. `on_delay` gets the
-        reason while the job's attachments do not arrive. Raises LearnerFailed, PartImpossible."""
+        """Build the command that makes a learner load a job.
+
+        `runs` are the saved runs that the job may continue. `on_delay` is called with a reason
+        while the job's attachments (its long column descriptions or code) have not arrived. Raises
+        LearnerFailed, PartImpossible.
+        """
         config = self._config
         if posted.job.trains_script:
             check_script_socket(config.script_socket)
@@ -170,19 +192,26 @@ class Configuration:
         return ReadRows(text, self._config.data.source, self._config.own_table(job.name))
 
     async def _remember_private_data(self, posted: PostedJob) -> list[str]:
-        """The runs that trained on private data, this one included: later, this peer's data source
-        may be another one."""
+        """Return the runs that have trained on the owner's non-public data, and add this run if it
+        does.
+
+        The list is stored, because this peer's data source may be changed later.
+        """
         store = self._store
-        known = (await store.in_thread(store.get, "private_runs")).split()
-        if self._board.private_data(posted.job) and posted.run not in known:
-            known.append(posted.run)
-            await store.in_thread(store.put, {"private_runs": " ".join(known)})
-        return known
+        stored_runs = (await store.in_thread(store.get, "private_runs")).split()
+        if self._board.private_data(posted.job) and posted.run not in stored_runs:
+            stored_runs.append(posted.run)
+            await store.in_thread(store.put, {"private_runs": " ".join(stored_runs)})
+        return stored_runs
 
     def _may_go_on(self, posted: PostedJob, saved: SavedRun, on_private: list[str]) -> bool:
-        """Whether a job may start from the model of a saved run, and so send it to other peers. A
-        differentially private job continues only such jobs. A job that the owner did not approve
-        continues no run that was trained on private data. `why_exposed` has further rules."""
+        """Whether a job may start from the model of a saved run, and so send that model to other
+        peers.
+
+        A job with differential privacy continues only runs that had it too. A job that the owner
+        did not approve continues no run that was trained on the owner's non-public data
+        (`on_private`). `why_exposed` has further rules.
+        """
         board = self._board
         if saved.run != posted.run and why_exposed(posted.job, saved.job, saved.run):
             return False
@@ -199,8 +228,9 @@ class Configuration:
         )
 
     def _accomplices(self) -> tuple[str, ...]:
-        """The ids of the other attackers, which are configured by id or name (live members
-        only)."""
+        """Return the ids of the live members that this peer attacks together with, in tests of
+        robustness. The settings give them by id or by name.
+        """
         is_live = self._local.overlay.members.is_live
         ids = set()
         for name in self._config.lie.accomplices:
@@ -235,8 +265,9 @@ class Configuration:
         stage: Scope,
         await_script: Between,
     ) -> Start:
-        """Take over the learner's reply (`configured`, `tensors`), and read what is stored about
-        the run. `configured` comes from `prepared`."""
+        """Copy the learner's reply (`configured`, `tensors`) into this peer's state, and read what
+        is stored about the run. `configured` must be the result of `prepared`.
+        """
         local = self._local
         progress = self._local.progress
         if configured.device and not configured.device_warning:
@@ -270,8 +301,9 @@ class Configuration:
         )
 
     async def prepared(self, configured: Configured, choice: Choice) -> Configured:
-        """Confirm the version of the data preparation, and return the learner's reply with the
-        notes on that. Raises LearnerFailed."""
+        """Confirm the version of the preparation. Returns the learner's reply, with any notes for
+        the owner about that version added. Raises LearnerFailed.
+        """
         notes = await self._store.in_thread(choice.confirm, configured)
         progress = self._local.progress
         progress.data.preparation = choice.version
@@ -280,8 +312,9 @@ class Configuration:
         return dataclasses.replace(configured, notes=(*configured.notes, *notes))
 
     async def _note_data(self, run: str, configured: Configured) -> bool:
-        """Show what the learner says of this peer's data, and report a change once. Returns whether
-        that was now."""
+        """Record the learner's description of this peer's data, and report once if the data have
+        changed. Returns whether this call reported a change.
+        """
         local = self._local
         progress = self._local.progress
         progress.data.fingerprint = configured.fingerprint
@@ -295,8 +328,12 @@ class Configuration:
         ):
             return False
         forget_held_out(progress.results)
-        about = {"run": run, "round": configured.data_since, "message": configured.data_changed}
-        local.report("data.changed", about)
+        event_data = {
+            "run": run,
+            "round": configured.data_since,
+            "message": configured.data_changed,
+        }
+        local.report("data.changed", event_data)
         local.remember({CHANGE: change})
         return True
 
@@ -320,8 +357,11 @@ class Configuration:
         return [RoundResult.from_json(row) for row in rows]
 
     async def _inputs_digest(self, run: str, configured: Configured) -> str:
-        """The digest of the model's inputs, which neighbours compare with theirs. In a run that an
-        earlier release began without this comparison, a difference is tolerated."""
+        """Return the digest of the model's inputs, which neighbours compare with their own digests.
+
+        If an earlier release began the run without this comparison, the digest gets the prefix
+        LENIENT, and a difference is tolerated.
+        """
         if not configured.facts:
             return ""
         if not configured.round:
@@ -331,9 +371,11 @@ class Configuration:
         return configured.facts if is_compared else f"{LENIENT}{configured.facts}"
 
     async def _was_joint(self, run: str, history: list[RoundResult]) -> bool:
-        """Whether this peer has trained a run with others; earlier versions only stored rounds."""
-        known = await self._store.in_thread(self._store.get, TOGETHER)
-        return run in known.split() or any(result.mixed for result in history)
+        """Whether this peer has trained a run together with others. For runs of earlier releases,
+        only the stored rounds show that.
+        """
+        stored_runs = await self._store.in_thread(self._store.get, TOGETHER)
+        return run in stored_runs.split() or any(result.mixed for result in history)
 
 
 def _without_held_out_metrics(result: RoundResult) -> RoundResult:
@@ -344,8 +386,11 @@ def _without_held_out_metrics(result: RoundResult) -> RoundResult:
 
 
 def check_script_socket(path: Path) -> None:
-    """Raise LearnerFailed if no script could connect. The path can be longer than that of the
-    control socket beside it, which does not concern a daemon that trains no script."""
+    """Raise LearnerFailed if the path is too long for the Unix socket to which scripts connect.
+
+    This is checked only when a job needs a script, because the path can be too long even where the
+    control socket's path fits.
+    """
     if not fits_socket(path, max_bytes=MAX_SOCKET_PATH_HERE):
         raise LearnerFailed(
             "job",

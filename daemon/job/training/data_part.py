@@ -3,8 +3,10 @@
 This applies to jobs in which all peers load one data set and each trains on a part of it
 (`partition`), as in demos and experiments.
 
-The configuration names the part, or the peer claims the lowest part that no live member claims. The
-claim is in the member record. If two peers claim the same part, the one with the lower id keeps it.
+A *part* is one shard of the data set. The peer's configuration can name its part. Otherwise the
+peer claims the lowest part that no live member claims. It publishes the claim in its `Record`, its
+entry in the member table. If two peers claim the same part, the peer with the lower id keeps it.
+Parts are numbered from 0 here, and from 1 in texts for users.
 """
 
 from __future__ import annotations
@@ -24,9 +26,10 @@ class PartImpossible(ValueError):
 
 
 def configured_part(own: tuple[int | None, int | None], partition: Partition) -> int | None:
-    """The zero-based part in the configuration, or None.
+    """Return the part that the configuration names, or None.
 
-    `own` is Config.own_part. Raises PartImpossible.
+    `own` is `Config.own_part`: the part, and the total number of parts; each is None if it is not
+    given. Raises PartImpossible if they do not fit the job.
     """
     part, total = own
     if part is None or partition.kind == "none":
@@ -46,7 +49,9 @@ def configured_part(own: tuple[int | None, int | None], partition: Partition) ->
 
 
 def free_part(parts: int, me: str, others: Iterable[Record], remembered: int) -> int | None:
-    """The part to claim: the remembered one if it is free, else the lowest free one, else None."""
+    """Return the part to claim: the `remembered` part of the last start if it is free, or else the
+    lowest free part. Returns None if all parts are taken.
+    """
     taken = {record.part for record in others if record.peer_id != me and record.part >= 0}
     candidates = [remembered, *range(parts)] if 0 <= remembered < parts else range(parts)
     return next((part for part in candidates if part not in taken), None)
@@ -60,10 +65,13 @@ def must_yield(part: int, me: str, others: Iterable[Record]) -> bool:
 async def claim_part(
     overlay: Group, partition: Partition, own: int | None, remembered: int, *, within_s: float
 ) -> int:
-    """Claim the configured part `own`, or a free one. Returns the part. The claim is valid if no
-    peer with a lower id has claimed the same part `within_s`.
+    """Claim the configured part `own`, or a free part if `own` is None, and return the part.
 
-    Raises PartImpossible if all parts are taken."""
+    A claim of a free part holds if no peer with a lower id claims the same part within `within_s`
+    seconds. Otherwise the next free part is tried.
+
+    Raises PartImpossible if all parts are taken.
+    """
     if own is not None:
         _claim(overlay, own)
         return own

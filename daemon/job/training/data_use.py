@@ -1,10 +1,21 @@
-"""Put each run that uses this site's data into the audit log, with the approval that covers it.
+"""Writes an entry into the audit log for each run that uses this peer's data, with the approval
+that allows it. The *audit log* is the owner's file of approvals, changes and exports.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 
 Rules kept here:
-- the entry is on the disk before a learner starts, or a script adds its first total. If it cannot
-  be written, the run waits;
-- a run has one entry, however often it restarts, and another if its approval or its source changes.
-  The log itself says what it has, so a restored log gets the entry again.
+- the entry is on the disk before a learner starts, or a script contributes to its first total. If
+  it cannot be written, the run waits;
+- a run has one entry, however often it restarts, and gets a further entry if its approval or its
+  data source changes. The log itself is searched for that entry, so a log that was restored from a
+  backup gets the entry again.
 """
 
 from __future__ import annotations
@@ -21,6 +32,7 @@ from daemon.storage import audit
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.metadata.totals import asked_threshold, has_totals
 
+# The names of the actions in the audit log.
 USED = "data.used"
 CHANGED = "totals.data_changed"
 APPROVING_ACTIONS = ("job.approve", "submitted")
@@ -38,16 +50,21 @@ async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: 
     if job.trains_script or (job.statistics.script and not job.trains):
         source = "what the owner's script reads"
     details = {"for": " and ".join(purposes), "data": source, **_approval_of(board, posted)}
-    if asked := asked_threshold(job):
+    # The job asks the sites to share statistics that rest on fewer records than usual.
+    if requested_threshold := asked_threshold(job):
         is_lowered = board.approval.lowered_for == posted.run
-        details["lower_threshold"] = f"{asked}, {'approved' if is_lowered else 'not approved'}"
+        details["lower_threshold"] = (
+            f"{requested_threshold}, {'approved' if is_lowered else 'not approved'}"
+        )
     await _record(local, config, USED, posted, details)
 
 
 async def record_change(
     local: LocalPeer, board: JobBoard, config: Config, posted: PostedJob, decision: str
 ) -> None:
-    """Record the `decision` on a run's changed records, if there is one. Raises LearnerFailed."""
+    """Record the `decision` on whether a run may use records that have changed. Does nothing if
+    `decision` is ''. Raises LearnerFailed.
+    """
     if decision:
         details = {"change": decision, **_approval_of(board, posted)}
         await _record(local, config, CHANGED, posted, details)
@@ -67,33 +84,41 @@ async def _record(
 
 
 def _approval_of(board: JobBoard, posted: PostedJob) -> dict[str, str]:
-    """Say why a run may use the data, and which run the owner has approved for that."""
+    """Return the entry's fields that say why a run may use the data, and which run the owner has
+    approved.
+    """
     approval = board.approval
     if posted.run == board.own_run:
         return {"approval": "submitted here"}
     if not board.is_approved(posted):
         return {"approval": "not asked", "setting": f"learner.approve = {board.approve}"}
     if posted.run == approval.run:
-        ground = "of this run"
+        approval_kind = "of this run"
     elif approval.kind:
-        ground = "standing"
+        # The owner has approved all later jobs of this kind in advance.
+        approval_kind = "standing"
     else:
-        ground = "the same job again"
-    return {"approval": ground, "approved_run": approval.run}
+        approval_kind = "the same job again"
+    return {"approval": approval_kind, "approved_run": approval.run}
 
 
 def _append_once(data_dir: Path, action: str, posted: PostedJob, details: dict[str, Any]) -> None:
-    """Add the entry, unless the run's last one says the same. Raises OSError."""
+    """Add the entry, unless the run's last entry says the same. Raises OSError."""
     if "approved_run" in details:
         details = details | _approver(data_dir, details["approved_run"])
     audit.append_if_changed(data_dir, action, posted.job.name, posted.run, details)
 
 
 def _approver(data_dir: Path, run: str) -> dict[str, Any]:
-    """Find who has last approved or submitted a run, and in which entry. Raises OSError."""
+    """Find in the audit log who last approved or submitted a run, and the number of that entry.
+    Raises OSError.
+    """
     entries = audit.about_run(data_dir, run)
-    failed = [entry["details"].get("entry") for entry in entries if entry["action"] == "failed"]
+    # The numbers of the entries whose actions failed afterwards.
+    failed_entries = [
+        entry["details"].get("entry") for entry in entries if entry["action"] == "failed"
+    ]
     for entry in reversed(entries):
-        if entry["action"] in APPROVING_ACTIONS and entry["number"] not in failed:
+        if entry["action"] in APPROVING_ACTIONS and entry["number"] not in failed_entries:
             return {"approved_by": entry["who"], "approval_entry": entry["number"]}
     return {"approved_by": "not in this log"}

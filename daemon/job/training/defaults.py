@@ -1,22 +1,34 @@
-"""Chooses the algorithm of a job for scripts that names none, and remembers that it was a choice.
+"""Chooses the training algorithm for a job whose file names no algorithm, and tells all members
+that gossipd made this choice. This applies only to jobs that users' own training programs
+(*scripts*) train.
 
-The choice is between scaffold, which corrects the drift between sites, and plain dpsgd. A job that
-says nothing about its exchange either gets a plan (`daemon.job.exchange.planned`).
+The choice is between scaffold, which corrects the drift between sites, and plain dpsgd. If the job
+does not say how to send its models either, it gets a *plan*: automatic compression for slow
+connections (`daemon.job.exchange.planned`).
 
-`learner.job.defaults` has the rule. A posted job always names its algorithm, so that a member with
-an older release can read it once it has dpsgd. What was left open, and why the job does not use
-scaffold, is in a notice of the job's author on the topic DEFAULTS. So is whether it has a plan,
-and what the author's file says about a run's length (`daemon.job.training.templates`).
+`learner.job.defaults` has the rule. A *posted* (submitted) job always names its algorithm, so that
+a member with an older release can read the job if it uses dpsgd. The job's author sends the rest
+separately, as a `Choice` in a notice on the topic DEFAULTS: which settings the file *left open* for
+gossipd to choose, why the job does not use scaffold, whether it has a plan, and what the file says
+about a run's length (`daemon.job.training.templates`).
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *author* of a job is the member that submitted it;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- *totals* are sums over the records of all sites, from which a study computes its statistics.
 
 Rules kept here:
-- a copy of the current job leaves open what that did, unless it changes the value. Scripts and
-  `job.repeat` submit such copies;
+- a copy of the current job leaves the same settings open as the current job, except the settings
+  whose values it changes. Scripts and `job.repeat` submit such copies;
 - the submitter's script changes the choice only before the run has trained;
 - if a member with an older release joins a run that got scaffold by default, the author submits it
   again with dpsgd. First the run *gives way*: its notice says so, and each peer saves every round,
   from which the new run goes on at the same round;
-- that waits while the job is paused, stopped or unapproved here, because a submission ends all of
-  these. A run with totals does not give way once it has begun, because those would be lost.
+- a run does not give way while the job is paused, stopped or unapproved here, because a submission
+  would end these states. A run with totals does not give way once it has begun, because the totals
+  would be lost.
 """
 
 from __future__ import annotations
@@ -55,9 +67,11 @@ from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
 
-POLL_S = 1.0  # the members' versions are not among the news of an added job
+# How often the members' versions are checked. Their changes do not wake the tasks of a job that
+# runs beside the network's first job.
+POLL_S = 1.0
 # A guess at how long the other peers need to hear that a run gives way, and to save a small model.
-# One that is later takes its neighbours' model, as after a crash.
+# A peer that is later takes its neighbours' model, as after a crash.
 SAVE_S = 2.0
 RETRY_S = 60.0
 MAX_REASON = 300  # characters
@@ -67,10 +81,14 @@ MAX_REASON = 300  # characters
 class Choice:
     """What gossipd has chosen for a run.
 
-    `keys` are the chosen settings of [algorithm]. `reason` says why the run does not use scaffold.
-    `script` is what the submitter's script has reported. `gives_way` is true if the run is about to
-    be replaced by one with dpsgd. If it `plans`, its exchanges are as with `plan.auto`.
-    `length` is what the author's file says about a run's length; 0.5.0 does not tell that."""
+    | `keys`: the settings of [algorithm] that gossipd has chosen.
+    - `reason`: why the run does not use scaffold; '' if there is no such reason.
+    - `script`: what the submitter's script has reported about itself.
+    - `gives_way`: true if the run is about to be replaced by a run with dpsgd.
+    - `plans`: true if models are sent as with the setting `plan.auto`.
+    - `length`: what the author's file says about a run's length. None from release 0.5.0, which
+      does not send it.
+    """
 
     keys: tuple[str, ...] = ()
     reason: str = ""
@@ -102,7 +120,7 @@ def _decode(text: str) -> Choice:
             printable(str(table["reason"])[:MAX_REASON]),
             ScriptTraits(str(script["uncorrected"]), bool(script["has_samples"])),
             bool(table["gives_way"]),
-            bool(table.get("plans")),  # 0.5.0 has none
+            bool(table.get("plans")),  # release 0.5.0 does not send this key
             _decode_length(table.get("length")),
         )
     except (KeyError, TypeError) as error:
@@ -154,13 +172,18 @@ class Defaults:
     def choose(
         self, job: Job, runs: Sequence[SavedRun], script: ScriptTraits | None = None
     ) -> tuple[Job, Choice]:
-        """Return a submitted job with its algorithm, and the choice. `runs` are the saved ones, the
-        newest first. `script` is given if the submitter's script submits the job."""
+        """Fill in the algorithm of a job that is being submitted. Returns the job and the choice.
+
+        `runs` are the saved runs, the newest first. `script` is given if the submitter's script
+        submits the job.
+        """
         keys = open_keys(job)
         plans = job.leaves_plan
         traits = script or ScriptTraits()
         posted = self._board.posted
         last = self.current()
+        # Without `algorithm_keys`, the job is a copy of a posted job, and does not come from a
+        # file.
         if job.algorithm_keys is None and job.trains_script and posted and last:
             before = posted.job.algorithm
             keys = tuple(
@@ -200,8 +223,9 @@ class Defaults:
         return is_saved or self._has_begun(posted)
 
     def _last_trained(self, runs: Sequence[SavedRun]) -> Job | None:
-        """Return the job of the last run of scripts that has trained. Of a job that an earlier
-        release has posted, that is assumed."""
+        """Return the job of the last script run that has trained. A job that an earlier release has
+        posted is assumed to have trained.
+        """
         posted = self._board.posted
         is_script = posted is not None and posted.job.trains_script
         if posted and is_script and (self.current() is None or self._has_begun(posted)):
@@ -210,10 +234,14 @@ class Defaults:
         return next((job for job in saved_jobs if job is not None and job.trains_script), None)
 
     def _older_member(self, job: Job, *, counts: Callable[[str], bool]) -> str:
-        """Return the name of a member that `counts` and cannot read `job` with scaffold, or ''."""
-        corrected = replace(job, algorithm=replace(job.algorithm, name=SCAFFOLD))
+        """Return the name of a member whose release cannot read `job` with scaffold, or ''. Only
+        members for which `counts(peer)` is true are considered.
+        """
+        with_scaffold = replace(job, algorithm=replace(job.algorithm, name=SCAFFOLD))
         protocols = self._protocols()
-        too_old = {version for version in set(protocols.values()) if unknown_to(version, corrected)}
+        too_old = {
+            version for version in set(protocols.values()) if unknown_to(version, with_scaffold)
+        }
         for peer in sorted(protocols):
             if protocols[peer] in too_old and counts(peer):
                 return self._local.name_of(peer)
@@ -227,8 +255,8 @@ class Defaults:
         while True:
             posted = self._board.posted
             choice = self.current()
-            is_corrected = posted is not None and posted.job.algorithm.name == SCAFFOLD
-            if posted is None or choice is None or not (is_corrected and choice.keys):
+            uses_scaffold = posted is not None and posted.job.algorithm.name == SCAFFOLD
+            if posted is None or choice is None or not (uses_scaffold and choice.keys):
                 await self._local.news()
             elif posted.run == self._board.own_run:
                 if member := self._excluded_member(posted):
@@ -243,7 +271,9 @@ class Defaults:
     async def _save_each_round(
         self, posted: PostedJob, choice: Choice, save: Callable[[], Awaitable[None]]
     ) -> None:
-        """Training goes on until the new job arrives, and all have to continue from one round."""
+        """Save a checkpoint after each round while the run gives way. Training goes on until the
+        new job arrives, and all peers have to continue from the same round.
+        """
         local = self._local
         saved_round = None
         while local.progress.run == posted.run and self.current() == choice:
@@ -263,7 +293,8 @@ class Defaults:
 
         def would_train(peer: str) -> bool:
             record = local.overlay.members.get(peer)
-            has_learner = record is None or record.learner  # an added job has only its own members
+            # The table of a job that was added later has only that job's members.
+            has_learner = record is None or record.learner
             return has_learner and local.closed_group.admits(peer)
 
         return self._older_member(posted.job, counts=would_train)
@@ -299,7 +330,9 @@ class Defaults:
 
 
 def in_words(job: Job, choice: Choice | None) -> str:
-    """Say why a job that names no algorithm does not use scaffold; '' if it has, or names one."""
+    """Say why a job whose file names no algorithm does not use scaffold. Returns '' if it uses
+    scaffold, or if the file names an algorithm.
+    """
     if choice is None or not choice.reason:
         return ""
     return f"this job uses {job.algorithm.name}, not {SCAFFOLD}: {choice.reason}"

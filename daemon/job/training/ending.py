@@ -1,14 +1,27 @@
 """Decides whether a run has had its last round, and why. The `Loop` asks before each round.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- the *joint model* is a model of which all peers hold an identical copy;
+- in a *sync* (lockstep) job, neighbours train the same round at the same time and wait for each
+  other;
+- a model *prevails* if members end with different models, and its holders have together trained the
+  most rounds. The others then adopt it.
+
 Rules kept here:
 - rounds that a peer has repeated alone count towards the job's rounds;
 - a run of training scripts ends when all of them have ended. A member that is interrupted then (it
   is stalled, paused or away, or has lost its script) is awaited for a limited time;
-- a peer whose script has ended does no round ahead of those that train. Its rounds take no time, so
-  it would use up the job;
+- a peer whose script has ended does not run ahead of the peers that still train. Its rounds take no
+  time, so it would use up the job's rounds;
 - a peer ends at once if others have finished with a model that would prevail over its own anyway;
-- a run with a joint model also ends when too few members can still add an update. It would wait
-  for ever otherwise: ended scripts and peers without a privacy budget hide no update in a sum.
+- a run with a joint model also ends when too few members can still add an update. It would wait for
+  ever otherwise: secure aggregation needs a minimum number of updates, and peers with an ended
+  script or a spent privacy budget add no update.
 """
 
 from __future__ import annotations
@@ -49,16 +62,19 @@ class Ending:
         self._counter = counter
         self._monitors = monitors
         self._final_models = final_models
-        self._few_since = math.inf  # since when the merge awaits only possibly Byzantine members
+        # Since when the merge has waited only for members that could all be Byzantine.
+        self._few_since = math.inf
 
     def is_due(self) -> bool:
         """Whether training ends."""
-        done = self._local.progress.position.round + self._counter.repeats
-        is_over = done >= self._job.training.rounds or self._monitors.stop
+        rounds_done = self._local.progress.position.round + self._counter.repeats
+        is_over = rounds_done >= self._job.training.rounds or self._monitors.stop
         return is_over or self.is_agreed or self._lacks_updates
 
     def awaited_by_idle_peer(self) -> set[str]:
-        """Return the members without whom a peer whose script has ended begins no further round."""
+        """If this peer's script has ended, return the members that it must wait for before its next
+        round. Otherwise the set is empty.
+        """
         local = self._local
         if not local.progress.ending.has_script_ended:
             return set()
@@ -81,7 +97,9 @@ class Ending:
         return linked | (not_ended & local.overlay.graph.wanted)  # a link may be down for a moment
 
     def awaited_by_merge(self) -> set[str]:
-        """Return the members whose rounds an async job's merge waits for."""
+        """In an async job, return the members that must finish their rounds before the merge
+        begins.
+        """
         if self._exchange.lockstep or self._is_outvoted:
             return set()
         awaited = self._final_models.training() | self._may_return()
@@ -102,18 +120,20 @@ class Ending:
 
     @property
     def reason(self) -> str:
-        """Why the run ends before its last round, '' if it does not or has converged."""
+        """Why the run ends before its last round; '' if it does not end early, or if the reason is
+        convergence.
+        """
         job = self._job
-        done = self._local.progress.position.round
+        rounds_done = self._local.progress.position.round
         if self._have_scripts_ended:
             if self._local.members.interrupted:
-                return f"the training scripts have ended or are interrupted, after {done} rounds"
-            return f"all training scripts have ended, after {done} rounds"
+                return f"the training scripts have ended or are interrupted, after {rounds_done} rounds"
+            return f"all training scripts have ended, after {rounds_done} rounds"
         if self.is_early:
             return f"no model has got better for {job.training.patience} rounds"
-        if done < job.training.rounds and self._lacks_updates and not self._monitors.stop:
-            return TOO_FEW_UPDATES.format(done, job.peers_needed)
-        if done < job.training.rounds and self._is_outvoted:
+        if rounds_done < job.training.rounds and self._lacks_updates and not self._monitors.stop:
+            return TOO_FEW_UPDATES.format(rounds_done, job.peers_needed)
+        if rounds_done < job.training.rounds and self._is_outvoted:
             return "the others have finished meanwhile"
         return ""
 
@@ -124,8 +144,12 @@ class Ending:
 
     @property
     def is_early(self) -> bool:
-        """Whether no peer's model has got better for long (`monitors.early_end`). In async jobs
-        peers are in different rounds, so each ends at once."""
+        """Whether the peers have agreed to stop early, because no peer's model has improved for
+        long (`monitors.early_end`).
+
+        In a sync job, all stop at an agreed round. In an async job, peers are in different rounds,
+        so each peer stops at once.
+        """
         progress = self._local.progress
         is_last = (
             progress.position.round >= progress.ending.last_round or not self._exchange.lockstep
@@ -154,9 +178,11 @@ class Ending:
         holders = self._final_models.prevailing()
         tally = local.contribution.tally
         rounds_left = job.training.rounds - local.progress.position.round
-        reachable = rounds_left + (tally.rounds if tally else 0)
-        reachable += job.training.rounds * len(self._final_models.training())
-        return sum(holders.values()) > reachable and not finished.isdisjoint(holders)
+        # The most rounds that a competing model could collect: this peer's, and those of all
+        # members that still train.
+        max_competing_rounds = rounds_left + (tally.rounds if tally else 0)
+        max_competing_rounds += job.training.rounds * len(self._final_models.training())
+        return sum(holders.values()) > max_competing_rounds and not finished.isdisjoint(holders)
 
     @property
     def _lacks_updates(self) -> bool:

@@ -1,7 +1,20 @@
-"""The interface through which a study adds its own work to a job.
+"""Defines `Extension`, the interface through which the study package adds its own work to a job.
 
-A job knows rounds, exchanges and sums. A study stands above it: it computes totals with the job's
-learner, over the job's links. The application (`daemon.application`) gives each job an extension.
+The code in `daemon.job` only trains models. A *study* is a job that lists the institutions that
+take part (its *sites*). It can also compute *totals*: sums over the records of all sites. From
+these follows the study's *answer*: its statistics, and the evaluation of its model. The study
+package does this with the job's learner and links. `daemon.application` gives each job an
+extension.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *owner* is the person or organization that runs a peer;
+- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
+  *stream*;
+- the *doctor* is the command `gossipctl doctor`, which lists problems (*findings*) with their
+  remedies;
+- *held-out* records are used for evaluation, and not for training.
 """
 
 from __future__ import annotations
@@ -26,7 +39,10 @@ OpenTable = Callable[[PostedJob], AbstractAsyncContextManager[Learner]]
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """How far a study's answer is, and the sites that it waits for. See the method job.results."""
+    """How far the computation of a study's answer has got. The API method job.results returns this.
+
+    `reason` explains the state. `waits_for` lists the sites that the computation waits for.
+    """
 
     state: Literal["none", "not yet", "waiting", "computing", "done", "failed"]
     reason: Message = NO_MESSAGE
@@ -44,7 +60,11 @@ NO_TOTALS = Stage(
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """A study's answer in a few sentences. It `judges_model` if it has metrics of the model."""
+    """A study's answer in a few sentences.
+
+    `tone` says whether it is good or bad news. `judges_model` is true if the answer includes
+    metrics of the model.
+    """
 
     tone: Tone
     message: Message
@@ -53,7 +73,9 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class StudyApproval:
-    """How a study differs from earlier ones, for its approval. These are keys of job.show."""
+    """How a study differs from earlier studies. The owner sees this before approving it. The fields
+    are keys in the reply of the API method job.show, where they are documented.
+    """
 
     amendments: tuple[str, ...] = ()
     other_group: tuple[str, ...] = ()
@@ -61,9 +83,11 @@ class StudyApproval:
 
 
 class Extension:
-    """Work beside training. Each method is about the run that is posted now.
+    """The extra work of a job, beside training. Each method refers to the job's current run.
 
-    This class has no such work, as is right for a job without totals. The study overrides it."""
+    This base class does no work, which is right for a job without totals. The study package
+    overrides its methods.
+    """
 
     # For the job's tasks.
 
@@ -74,7 +98,7 @@ class Extension:
 
     @property
     def needs_learner(self) -> bool:
-        """Whether the learner must stay, even if training has ended."""
+        """Whether the extension still needs the learner, even if training has ended."""
         return False
 
     @property
@@ -83,22 +107,30 @@ class Extension:
         return False
 
     def begin_run(self) -> AllowedMessages:
-        """End the work for the last run. Returns what the new run's work may send."""
+        """End the work for the previous run. Returns the messages that the new run's work
+        may send.
+        """
         return AllowedMessages()
 
     def on_set_back(self) -> None:
-        """This peer counts as restored: forget what a backup would not have."""
+        """Forget what a backup would not contain. Called when this peer finds that it was restored
+        from a snapshot.
+        """
 
     def last_group(self) -> str:
         """Return the sites with which this peer last computed totals, separated by commas."""
         return ""
 
     def try_again(self) -> bool:
-        """Forget a failure. Returns whether there was one."""
+        """Forget a failure, so that the work is tried again. Returns whether there was a
+        failure.
+        """
         return False
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """Return the blob that a neighbour requests, and record it. Raises FetchFailed."""
+        """Return the blob that a neighbour requests, and log that it was sent. Raises
+        FetchFailed.
+        """
         raise FetchFailed("this job has no totals")
 
     async def run(self, open_table: OpenTable) -> None:
@@ -107,7 +139,9 @@ class Extension:
     async def check_records(self, learner: Learner) -> None:
         """Check that the owner's approval covers the records that a new learner has read.
 
-        Raises LearnerDied, or LearnerFailed: of the kind anew if the owner has to be asked."""
+        Raises LearnerDied or LearnerFailed. The kind of the LearnerFailed is "anew" if the owner
+        has to be asked.
+        """
 
     async def compute(self, learner: Learner) -> None:
         """Wait until the work is due, and do it with this learner. Raises LearnerDied."""
@@ -132,18 +166,24 @@ class Extension:
         return []
 
     def warnings(self) -> dict[str, Message]:
-        """Return what the owner should know although the job runs, by the doctor's subject."""
+        """Return the warnings that do not stop the job, by the subject under which the doctor lists
+        them.
+        """
         return {}
 
     # For the approval.
 
     def approval_details(self, store: Store) -> StudyApproval:
-        """Compare the study with the last approved one. `store` is that of all jobs."""
+        """Compare the study with the last study that the owner approved. `store` is the database of
+        all jobs.
+        """
         return StudyApproval()
 
     @property
     def lower_threshold(self) -> LowerThreshold | None:
-        """The study's request to lower this site's threshold for small numbers."""
+        """Return the study's request to share statistics of fewer records than this site normally
+        allows; None if there is no such request.
+        """
         return None
 
     @property
@@ -160,4 +200,6 @@ class Extension:
         """Wait a limited time if the records are being compared for an approval."""
 
     def approve_change(self, digest: str | None) -> None:
-        """Approve the `data_change` with this digest, or with None any that waits."""
+        """Approve the `data_change` with this digest. If `digest` is None, approve whichever change
+        is waiting.
+        """

@@ -1,11 +1,14 @@
-"""Finds the stored runs whose privacy guarantee ε did not hold, so that their owner can be warned.
-These are private runs with `data.augment` that were trained before release 0.3.0.
+"""Finds the stored runs whose differential privacy guarantee ε did not hold, so that the user can
+be warned. A *run* is one training of a job. The affected runs had differential privacy and
+`data.augment`, and were trained before release 0.3.0.
 
-Those releases changed each picture by the job's seed and the picture's position. So one picture
-more changed all pictures after it, and a step's sum moved by many times the clip.
+Those releases derived each picture's augmentation from the job's seed and the picture's position.
+So adding one picture changed all pictures after it, and a step's gradient sum moved by many times
+the clipping norm.
 
-A run is sound only if this peer has marked it before its first private step. So a run that an
-earlier release has begun stays reported, also if it goes on here or comes from a backup.
+A run counts as sound only if this peer has marked it in its database (the *store*) before its first
+private step. So a run that an earlier release has begun stays reported, even if it goes on here or
+comes from a backup.
 """
 
 from __future__ import annotations
@@ -19,8 +22,9 @@ from daemon.storage.job_store import JobStore
 from daemon.storage.store import StoreFailed
 from learner.job.settings import Job
 
-SOUND = "record secret augmentation "  # a key in the store, followed by a run's name
-FAILED = "failed_epsilon"  # in the store: the names of such runs
+# The prefix of the store's key that marks a run as sound; the run's name follows it.
+SOUND = "record secret augmentation "
+FAILED = "failed_epsilon"  # the store's key for the names of the runs whose ε did not hold
 REMEDY = (
     "treat these models, and those that continue them, as trained without privacy, and tell"
     " your data protection officer. When all sites have upgraded, train anew: gossipctl job"
@@ -29,7 +33,10 @@ REMEDY = (
 
 
 async def mark_if_new(store: JobStore, data_dir: Path, run: str, job: Job) -> None:
-    """Call this before a run trains. If the mark cannot be written, the run is reported too."""
+    """Mark a run as sound if it has taken no private step yet. Call this before the run trains.
+
+    If the mark cannot be written, the run is reported like an affected run.
+    """
 
     def mark() -> None:
         if all(taken.run != run for taken in store.private_steps()):
@@ -38,34 +45,39 @@ async def mark_if_new(store: JobStore, data_dir: Path, run: str, job: Job) -> No
     if _is_private_and_augmented(job):
         with suppress(StoreFailed):
             await store.in_thread(mark)
-    if job.privacy.active:  # this run may outlive one that it continues
+    # Remember the affected runs now, because this run may continue one of them and outlive its
+    # checkpoints.
+    if job.privacy.active:
         await store.in_thread(failed_runs, store, data_dir)
 
 
 def failed_runs(store: JobStore, data_dir: Path) -> list[str]:
-    """The names of such runs, of all jobs. Reads the store and the headers of checkpoints, and
-    remembers what it finds, because the owner can delete both."""
-    private = {taken.run for taken in store.private_steps()}
-    unmarked = {run for run in private if not store.get(SOUND + run)}
+    """Return the names of the runs whose ε did not hold, in all jobs.
+
+    This reads the store and the headers of checkpoints. It stores what it finds, because the user
+    can delete the evidence.
+    """
+    private_runs = {taken.run for taken in store.private_steps()}
+    unmarked = {run for run in private_runs if not store.get(SOUND + run)}
     saved = (
         [saved_run for saved_run in saved_runs(data_dir) if saved_run.run in unmarked]
         if unmarked
         else []
     )
-    known = {*store.get(FAILED).split()}
+    known_failed = {*store.get(FAILED).split()}
     failed = {
         saved_run.run
         for saved_run in saved
         if (job := saved_run.job) and _is_private_and_augmented(job)
     }
-    if failed - known:
+    if failed - known_failed:
         with suppress(StoreFailed):
-            store.put({FAILED: " ".join(sorted(known | failed))})
-    return sorted(known | failed)
+            store.put({FAILED: " ".join(sorted(known_failed | failed))})
+    return sorted(known_failed | failed)
 
 
 def notice(runs: Sequence[str]) -> str:
-    """Return the warning for the owner of these runs; '' if there is no run."""
+    """Return the warning about these runs; '' if there are no runs."""
     if not runs:
         return ""
     return (

@@ -1,11 +1,14 @@
-"""Notice a learner that fails repeatedly, so that its restarts do not hide the problem.
+"""Detects a learner that fails repeatedly, and tells the user, so that automatic restarts do not
+hide the problem. The *learner* is the daemon's child process that trains a job. A *run* is one
+training of a job.
 
 The supervisor restarts a learner after each failure, and passes the failure to `Failures`.
 
 Rules kept here:
-- REPEATS failures of one run without a recovery between them are a problem for the owner;
-- a learner has recovered when it has lived twice as long as the last ones that failed, and has got
-  past their rounds or has no round to train. So late failures count, also hours apart.
+- REPEATS failures of one run without a recovery between them are reported as a problem;
+- a learner has recovered when it has lived twice as long as the last learners that failed, and has
+  got past the rounds in which they failed, or has no round to train. So failures count as repeated
+  even if they are hours apart.
 """
 
 from __future__ import annotations
@@ -35,12 +38,13 @@ class Failures:
     """The successive failures of one job's learners. Sets `Progress.health.failing`."""
 
     def __init__(self, local: LocalPeer, log_file: Path) -> None:
-        """`log_file` has the learner's output."""
+        """`log_file` is the file with the learner's output."""
         self._local = local
         self._log_file = log_file
         self._run = ""
         self._count = 0
-        self._last: deque[tuple[float, int]] = deque(maxlen=REPEATS)  # seconds lived, and round
+        # For each of the last failures: the seconds that the learner lived, and its round.
+        self._last: deque[tuple[float, int]] = deque(maxlen=REPEATS)
 
     @property
     def have_begun(self) -> bool:
@@ -48,7 +52,7 @@ class Failures:
         return self._count > 0
 
     def add(self, run: str, error: BaseException, *, lived_s: float) -> None:
-        """A learner of `run` has ended with an error."""
+        """Count a learner of `run` that has ended with an error after `lived_s` seconds."""
         progress = self._local.progress
         if run != self._run:
             self.forget()
@@ -58,10 +62,10 @@ class Failures:
         if self._count < REPEATS:
             return
         verb = "died" if isinstance(error, LearnerDied) else "failed"
-        times = f"the learner has {verb} {self._count} times"
+        summary = f"the learner has {verb} {self._count} times"
         cause = Message.of(error)
         message = Message(
-            f"{times} ({cause.text})", *cause.remedies, page=f"{times} ({cause.page})"
+            f"{summary} ({cause.text})", *cause.remedies, page=f"{summary} ({cause.page})"
         )
         if isinstance(error, LearnerDied) and error.was_killed:
             message = message.with_remedies(MEMORY)
@@ -70,7 +74,9 @@ class Failures:
         progress.health.failing = message
 
     async def await_recovery(self) -> None:
-        """Runs beside a learner, and forgets the failures once it has recovered."""
+        """Wait until the current learner has recovered, and then forget the failures. This runs as
+        a task beside the learner.
+        """
         if not self._last:
             return
         progress = self._local.progress
@@ -83,7 +89,9 @@ class Failures:
         self.forget()
 
     def forget(self) -> None:
-        """The failures are over, or another problem is shown in their place."""
+        """Reset the count, because the failures are over or another problem is shown in their
+        place.
+        """
         self._count = 0
         self._local.progress.health.failing = NO_MESSAGE
         self._last.clear()

@@ -1,19 +1,33 @@
-"""Handles the slow start of a job with a frozen pretrained model (its *base*). The learner first
-computes the base's outputs (the *features*) for all records, which may take hours
-(`learner.data.features`). This module shows the progress, and lets the first round wait for the
-members that are not ready.
+"""Handles two things before a job's first round: the progress of computing features, and the wait
+for members that are not ready (`FirstRound`).
+
+A job can train on top of a frozen pretrained model, its *base*. The learner then first computes the
+base's outputs (the *features*) for all records, which may take hours (`learner.data.features`). A
+member that does so is *preparing*.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *owner* is the person or organization that runs a peer;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
+  folds of a cross-validation;
+- the *first weights* are the initial model, which all scripts download from one peer, the *donor*.
 
 Rules kept here:
-- no time limit applies. The owner sees how far it is, and can pause or stop without a loss;
+- computing the features has no time limit. The owner sees the progress, and can pause or stop
+  without a loss;
 - the first round waits for all members that say that they are preparing, or a short job would end
-  without their records. It does not wait for one that is paused, stopped, blocked or has failed;
-- Byzantine members may delay on purpose. As many as may be Byzantine get as long again as all the
-  others took, and at least STRAGGLER_S;
+  without their records. It does not wait for a member that is paused, stopped, blocked or has
+  failed;
+- Byzantine members may delay on purpose. So if b members may be Byzantine, the last b members get
+  only as long again as all the others took, and at least STRAGGLER_S;
 - the first round of scripts waits, up to `training.start_wait_s`, for members whose scripts are
-  expected (`daemon.job.scripts.expected`). One that does not come is waited for once in an
-  experiment;
-- it also waits for neighbours that are fetching the first weights, as long as these arrive at
-  MIN_RATE. A slower neighbour is named, and joins later. `min_peers` holds all the same;
+  expected (`daemon.job.scripts.expected`). A script that does not come is waited for only once in
+  an experiment;
+- the first round also waits for neighbours that are fetching the first weights, as long as these
+  arrive at MIN_RATE. A slower neighbour is named, and joins later. `training.min_peers` applies in
+  any case;
 - the features of a job that this peer has are kept, however long it has been finished.
 """
 
@@ -42,13 +56,17 @@ STRAGGLER_S = 600.0
 # and a report comes every `waiting.REPORT_S`.
 FIRST_WEIGHTS_S = 20.0
 TOO_SLOW = "the first weights reach {} at less than {:g} Mbit/s; it joins when it has them"
-TIDY_S = 600.0  # also the time in which all jobs of a starting daemon claim their features
+# How often unused features are deleted. The first deletion waits as long, so that all jobs of a
+# starting daemon have marked their features as used.
+TIDY_S = 600.0
 MAX_NAMED = 3  # members in a sentence
 
 
 @contextlib.contextmanager
 def following(local: LocalPeer) -> Iterator[None]:
-    """Open the block in which `follow` is called. After it, no features are being computed."""
+    """Wrap the calls of `follow`. At the end of the block, the status no longer shows features
+    being computed.
+    """
     try:
         yield
     finally:
@@ -61,7 +79,7 @@ def follow(local: LocalPeer, working: Working) -> Activity:
     is_first = local.progress.start.features is None
     local.progress.start.features = features if working.done < working.steps else None
     if is_first:
-        local.touch()  # another job may have its turn by now
+        local.touch()  # wake the supervisor: another job may be due to run by now
     if local.progress.start.features is None:
         return STARTING
     return Activity(State.STARTING, f"computing features: {features}")
@@ -83,11 +101,13 @@ async def tidy(config: Config, current: Callable[[], Job | None]) -> None:
 
 
 class FirstRound:
-    """Whether a run's first round has to wait for members that are preparing. `until`: when the
-    answer may change by itself, in Trio's time."""
+    """Decides whether a run's first round has to wait for other members.
+
+    After a call of `waits`, `until` is the Trio time at which the answer may change by itself.
+    """
 
     def __init__(self, local: LocalPeer, run: str, job: Job, *, after: int = 0) -> None:
-        """`after` is the round of an earlier version at which the run goes on."""
+        """`after` is the round at which this run continues an earlier version of the job, or 0."""
         self._local = local
         self._after = after
         self._run = run
@@ -96,15 +116,17 @@ class FirstRound:
         self._began = trio.current_time()
         self._preparing_until = math.inf
         self._trains_script = job.trains_script
-        self._fetching_since: dict[str, float] = {}  # by neighbour
+        # By neighbour: since when it has been fetching the first weights.
+        self._fetching_since: dict[str, float] = {}
         self._too_slow: set[str] = set()
         self._experiment = job.experiment.number
         self._scripts_s = job.training.start_wait_s
         self.until = math.inf
 
     def sites(self) -> str:
-        """Say for which sites of the study's roster the first round waits; '' if for none
-        (`daemon.job.posting.readiness`)."""
+        """Say for which sites of a study the first round waits; '' if it waits for no site
+        (`daemon.job.posting.readiness`).
+        """
         progress = self._local.progress
         if not self._has_roster or progress.start.has_begun:
             return ""
@@ -121,7 +143,8 @@ class FirstRound:
         has_begun = local.progress.position.round > self._after
         if has_begun or not members.expected or self._have_others_begun():
             return ""
-        # No round waits for a member that is still left out, so it could miss a short run.
+        # A member whose notice still says that it does not train (`left_out`) is awaited too. No
+        # round would wait for it, so it could miss a short run.
         awaited = set()
         for peer in members.expected:
             is_ready = local.trainers.reports_ready(peer) or peer in members.ready
@@ -152,7 +175,7 @@ class FirstRound:
             deadline = self._fetching_since[peer] + FIRST_WEIGHTS_S
             reports_bytes = local.overlay.version_of(peer) >= FETCHES_SINCE
             is_measured = reports_bytes and not self._max_byzantine
-            if is_measured:  # all neighbours of the donor may share its line
+            if is_measured:  # all neighbours of the donor may share its bandwidth
                 size_bytes = min(fetched_bytes, local.progress.model.size_bytes)
                 deadline += size_bytes * len(local.overlay.links) / MIN_RATE
             if now < deadline:
@@ -166,6 +189,7 @@ class FirstRound:
         return f"{local.names_of(deadlines)} {verb} fetching the first weights"
 
     def _name_too_slow(self, peer: str) -> None:
+        """Warn once that a neighbour fetches the first weights too slowly to be waited for."""
         if peer not in self._too_slow:
             self._too_slow.add(peer)
             reason = TOO_SLOW.format(self._local.name_of(peer), 8e-6 * MIN_RATE)

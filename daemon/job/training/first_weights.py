@@ -1,21 +1,29 @@
-"""Chooses the weights from which a new run of training scripts starts.
+"""Chooses the initial weights (the *first weights*) for a new run that users' own training programs
+(*scripts*) train.
 
 Scripts choose their initial weights themselves, and models that begin differently cannot be
-averaged well. So all take those of one peer. Rules kept here:
-- that is the founder, who has submitted the job: its script may have a pretrained model. Without
-  its script, it is the live member with the lowest id;
+averaged well. So all peers copy the weights of one peer, the *donor*. In this module, the *founder*
+is the member that submitted the job. A *run* is one training of a job, the *learner* is the child
+process that holds the model, and a model's *layout* is the names and shapes of its tensors. With
+secure aggregation, all members share one *joint* model.
+
+Rules kept here:
+- the donor is the founder, because its script may have a pretrained model. If the founder has no
+  script, the donor is the live member with the lowest id;
 - the founder's script is awaited for FOUNDER_S, and as long as training could not begin anyway;
-- a neighbour that has begun goes before all of them, also at the founder: it would not change;
-- releases before FOUNDER_SINCE know only the lowest id, and wait for it. So does each peer whose
-  founder is such a neighbour;
+- a neighbour that has already begun to train is preferred to both, even by the founder, because
+  that neighbour would not change its model;
+- releases before FOUNDER_SINCE always wait for the member with the lowest id. A peer does the same
+  if the founder is its neighbour and runs such a release;
 - with possible Byzantine neighbours, no peer's weights are taken. The scripts then have to start
-  from the same ones by themselves;
-- where no other model than the joint one leaves a peer, a script's own weights count only when
-  enough scripts are there to train, and no neighbour has begun;
+  from the same weights by themselves;
+- with a joint model, a script's own weights are used only when enough scripts are there to train,
+  and no neighbour has begun;
 - a peer that has the donor's weights already, from the same seed or pretrained model, fetches
-  nothing. Only a peer that gives these weights tells their hash, so the own ones stay unknown. With
-  privacy or secure aggregation no hash is told, and all fetch: else the donor would learn of them;
-- a script whose weights are replaced is told whose it got, and the status says so.
+  nothing. Only a peer that offers first weights sends their hash, so the other peers' own weights
+  stay unknown. With differential privacy or secure aggregation, no hash is sent and all peers
+  fetch. Otherwise the donor would learn something about their weights;
+- a script whose weights are replaced is told whose weights it got, and the status says so.
 """
 
 from __future__ import annotations
@@ -34,8 +42,9 @@ from learner.job.settings import Job
 from learner.protocol.messages import HashModel, ModelHashed, ScriptTold, TellScript
 from overlay.wire.records import State as MemberState
 
-FOUNDER_SINCE = 18  # the protocol version
-# A guess at how long a script loads a pretrained model and its data. The founder may have none.
+FOUNDER_SINCE = 18  # the first protocol version that prefers the founder's weights
+# How long to wait for the founder's script. A guess at how long a script needs to load a pretrained
+# model and its data. The founder may have no script.
 FOUNDER_S = 120.0
 # How long a script waits for the weights of the member with the lowest id; it may have no script.
 LOWEST_ID_S = 10.0
@@ -66,24 +75,30 @@ class FirstWeights:
         self.withdraw_hash()
 
     def withdraw_hash(self) -> None:
-        """This peer's model may no longer be the first weights."""
+        """Stop telling the neighbours the hash of the first weights, because this peer's model may
+        have changed.
+        """
         if self._local.progress.start.first_sha256:
             self._local.progress.start.first_sha256 = ""
             self._local.send_state()
 
     def goes_first(self, peer: str) -> bool:
-        """Whether a neighbour's model counts rather than this peer's, if both begin together."""
-        is_pair = self._job.trains_script and self._founder in (peer, self._me)
-        if is_pair and self._local.overlay.version_of(peer) >= FOUNDER_SINCE:
+        """Whether a neighbour's model wins over this peer's, if both begin at the same time."""
+        involves_founder = self._job.trains_script and self._founder in (peer, self._me)
+        if involves_founder and self._local.overlay.version_of(peer) >= FOUNDER_SINCE:
             return peer == self._founder
         return peer < self._me
 
     async def choose(self, start_from: StartFrom, *, is_joint: bool = False) -> None:
-        """Take a neighbour's weights by `start_from`, or wait until this peer's own count.
-        `is_joint` as in `Exchange`."""
+        """Take a neighbour's weights, or wait until it is clear that this peer's own weights are
+        the first weights.
+
+        `start_from` downloads a donor's model. `is_joint` is true if the job has a joint model.
+        """
         local = self._local
         began = trio.current_time()
-        local.send_state()  # it has a layout now, by which the others know that a script is here
+        # The state now has a layout, by which the others know that a script is attached here.
+        local.send_state()
         takes_weights = not (self._job.robust.active and self._job.robust.liars)
         own_sha256 = await self._hash() if takes_weights else ""
         while takes_weights:
@@ -111,7 +126,9 @@ class FirstWeights:
         self._show("those of this peer's script")
 
     async def _hash(self) -> str:
-        """Return the hash of the learner's shared weights; '' in a job that compares none."""
+        """Return the hash of the weights that this peer exchanges; '' in a job that compares no
+        hashes.
+        """
         if self._job.privacy.active or self._job.privacy.secure_aggregation:
             return ""
         hashed, _ = await self._learner.call(HashModel(), ModelHashed)
@@ -124,7 +141,9 @@ class FirstWeights:
         return "" if state is None or view.round_of(donor) else state.first_sha256
 
     async def on_joined(self, donors: Sequence[str], round: int) -> None:
-        """This peer starts from the average of the donors' trained models."""
+        """Tell the script and the status that this peer starts from the average of the donors'
+        trained models.
+        """
         names = sorted(map(self._local.name_of, donors))
         more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
         when = f"after round {round}" if round else "of an earlier run"
@@ -134,7 +153,7 @@ class FirstWeights:
         """Tell the script and the status whose weights this peer starts from."""
         if self._job.trains_script:
             self._show(by)
-            with contextlib.suppress(LearnerFailed):  # the status says it
+            with contextlib.suppress(LearnerFailed):  # the status shows the same text
                 command = TellScript("say", f"this script's weights are replaced by {by}")
                 await self._learner.call(command, ScriptTold)
 
@@ -154,7 +173,10 @@ class FirstWeights:
         return name
 
     def _awaited(self, waited_s: float) -> str | None:
-        """For whose weights this peer waits, as the reason of its state; None if its own count."""
+        """Return None if this peer need not wait, and can use its own weights.
+
+        Otherwise return the reason for the wait, to be shown in the status. That reason may be ''.
+        """
         overlay = self._local.overlay
         own_state = self._local.train_state()
         states = {
@@ -164,7 +186,7 @@ class FirstWeights:
         }
         ready = {peer for peer, state in states.items() if state.layout and own_state.fits(state)}
         if any(states[peer].life is State.BOOTSTRAPPING for peer in ready):
-            return ""  # it has found a neighbour that has begun
+            return ""  # that peer is fetching a model, so a neighbour of it has begun
         if self._founder == self._me:
             return None
         if reason := self._founder_awaited(states, ready, waited_s):
@@ -174,8 +196,11 @@ class FirstWeights:
         return "" if any(peer < self._me for peer in others) else None
 
     def _why_not_given_out(self, begun: Sequence[str]) -> str:
-        """Why this script's weights must not become the joint model yet, '' if they may. After a
-        restore, they may have been trained here, while the others are merely out of reach."""
+        """Say why this script's weights must not become the joint model yet; '' if they may.
+
+        After a restore from a backup, these weights may have been trained on this peer's data,
+        while the other members are merely out of reach.
+        """
         local = self._local
         if begun:
             return f"waiting for the joint model from {local.name_of(begun[0])}"
@@ -187,27 +212,28 @@ class FirstWeights:
     def _founder_awaited(
         self, states: dict[str, TrainState], ready: set[str], waited_s: float
     ) -> str:
-        """Why this peer waits for the founder's script, '' if it does not. `ready`: the neighbours
-        with a script like this peer's."""
+        """Say why this peer waits for the founder's script; '' if it does not wait. `ready` has the
+        neighbours whose scripts have a model that fits this peer's.
+        """
         local = self._local
         overlay = self._local.overlay
         founder = self._founder
-        trains = {
+        learner_ids = {
             member.record.peer_id
             for member in overlay.members.members()
             if member.record.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
         }
-        if founder is None or founder not in trains or local.trust.blocks(founder):
+        if founder is None or founder not in learner_ids or local.trust.blocks(founder):
             return ""
         if founder in overlay.links and overlay.version_of(founder) < FOUNDER_SINCE:
             return ""
         state = states.get(founder)
         if state is not None and state.layout and founder not in ready:
-            return ""  # its model is another one
+            return ""  # the founder's model does not fit this peer's
         reason = f"waiting for the first weights from the script of {local.name_of(founder)}"
         if founder in ready and states[founder].life is State.STARTING:
             return reason
-        live = set(filter(overlay.members.is_live, trains)) - {self._me}
+        live = set(filter(overlay.members.is_live, learner_ids)) - {self._me}
         present = 1 + sum(peer in ready or peer not in overlay.links for peer in live)
         if present < (needed := self._job.peers_needed):
             return f"{reason}; {present} of at least {needed} peers are here"

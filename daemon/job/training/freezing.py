@@ -1,12 +1,15 @@
 """Chooses the version of `model.freezing` for a run. A job can freeze a model's *body* and train
 only its *head*. Releases have divided models into these parts in two ways (AS_RELEASED, then
-BY_OUTPUTS), and the peers of a run should all use the same one.
+BY_OUTPUTS), and the peers of a run should all use the same way. The *version* names that way. A
+*run* is one training of a job. A *base* is a pretrained model, and a *script* is a user's own
+training program.
 
 Rules kept here:
-- a job that names a version uses it, and a job with a base the newest;
-- a trained run keeps its version. Checkpoints that name none are of earlier releases;
-- a new run takes the version of the model that it continues, or that of its neighbours, because
-  peers of earlier releases know only the first.
+- a job that names a version uses it, and a job with a base uses the newest version;
+- a trained run keeps its version. A checkpoint that names no version comes from an earlier release,
+  and has AS_RELEASED;
+- a new run takes the version of the model that it continues, or else the version of its neighbours,
+  because peers of earlier releases know only AS_RELEASED.
 """
 
 from __future__ import annotations
@@ -26,8 +29,9 @@ from learner.metadata.checkpoint_metadata import FREEZING, NoCheckpoint, read_me
 
 
 async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) -> int:
-    """Return the version, or 0 if it makes no difference to the job. `runs` are the saved runs that
-    it may continue, the last saved first."""
+    """Return the version for a run, or 0 if the version makes no difference to the job. `runs` are
+    the saved runs that the job may continue, the last saved run first.
+    """
     job = posted.job
     model = posted.job.model
     if not job.depends_on_freezing or model.freezing:
@@ -37,19 +41,21 @@ async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) 
     if not own_runs and job.training.start != "fresh" and not job.trains_script:
         own_runs = [saved for saved in trained if saved.job and saved.job.model == model]
     if own_runs:
-        return await trio.to_thread.run_sync(_of_saved_run, own_runs[0])
-    # For a script, the version only decides whether other frozen weights are tolerated. It is
-    # enough that one of two neighbours tolerates them, so a script does not wait for their states.
+        return await trio.to_thread.run_sync(_version_in_checkpoint, own_runs[0])
+    # For a script, the version only decides whether a neighbour with different frozen weights is
+    # tolerated. It is enough that one of two neighbours tolerates the other, so a script does not
+    # wait for the neighbours' states.
     with trio.move_on_after(0 if job.trains_script else STATES_S):
         while not all_states_known(local.overlay, local.view, posted.run):
             await local.changed()
     states = local.view.states()
-    in_run = [state for state in states.values() if state.run == posted.run]
-    votes = [state.freezing for state in in_run if state.trained and state.freezing]
+    states_in_run = [state for state in states.values() if state.run == posted.run]
+    # Follow the majority of the neighbours that have a trained model.
+    votes = [state.freezing for state in states_in_run if state.trained and state.freezing]
     if votes:
         return max((AS_RELEASED, BY_OUTPUTS), key=votes.count)
     has_older = any(local.overlay.version_of(peer) < FREEZING_SINCE for peer in states)
-    uses_first_version = any(state.freezing == AS_RELEASED for state in in_run)
+    uses_first_version = any(state.freezing == AS_RELEASED for state in states_in_run)
     return AS_RELEASED if has_older or uses_first_version else BY_OUTPUTS
 
 
@@ -59,14 +65,15 @@ def refusal(local: LocalPeer, model: Model) -> str:
     Such a job would replace the network's job, and then fail at every peer. For a model from the
     owner's code, only the learner can check this."""
     has_body = model.name in ("mlp", "cnn", "table") and model.options.get("hidden") not in (0, [])
-    is_random = (has_body or model.name.startswith("torchvision:")) and not model.base
+    has_random_body = (has_body or model.name.startswith("torchvision:")) and not model.base
     overlay = local.overlay
     has_older = any(overlay.version_of(peer) < FREEZING_SINCE for peer in overlay.links)
-    may_go_on = has_older or AS_RELEASED in (model.freezing, local.progress.model.freezing)
-    return model.random_body() if is_random and model.freezes and not may_go_on else ""
+    # The old version is not refused, so that jobs of earlier releases can go on.
+    uses_old_version = has_older or AS_RELEASED in (model.freezing, local.progress.model.freezing)
+    return model.random_body() if has_random_body and model.freezes and not uses_old_version else ""
 
 
-def _of_saved_run(saved: SavedRun) -> int:
+def _version_in_checkpoint(saved: SavedRun) -> int:
     """Read the version from a run's newest checkpoint."""
     with contextlib.suppress(OSError, NoCheckpoint):
         if saved.newest is not None and read_meaning(saved.newest).get(FREEZING) != BY_OUTPUTS:

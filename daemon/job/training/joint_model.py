@@ -2,13 +2,20 @@
 aggregation (`Exchange.is_joint`). A *donor* is a neighbour that gives its model, and the *leaders*
 are the neighbours whose joint model is later than this peer's.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- an *exchange* is the part of a round that sends and receives models.
+
 Rules kept here:
 - a peer that joins, returns or has missed a round takes the model of one donor, bit for bit. It
   continues at the round of that model, and its own learner computes the digest;
-- it never keeps its own model in place of a later one, and it follows also after its last round;
-- the first model of a run is the initial one, a joint model of an earlier run, or the weights of
-  one training script (`first_weights`). Where these differ, the exchange names the `leaders`;
-- a donor that gives no model, or not the one that it has announced, is passed over.
+- a peer never keeps its own model if a later joint model exists, even after its last round;
+- the first model of a run is the job's initial model, a joint model of an earlier run, or the
+  weights of one training script (`first_weights`). If the members' first models differ, the
+  exchange names the `leaders`;
+- a donor that gives no model, or another model than it has announced, is skipped.
 """
 
 from __future__ import annotations
@@ -22,7 +29,9 @@ from daemon.job.training.first_weights import FirstWeights, StartFrom
 
 
 class JointModel:
-    """Brings one run to the joint model. It has the methods of `CatchUp`, which gossip uses."""
+    """Brings one run to the joint model. It has the same methods as `CatchUp`, which does this work
+    for jobs without a joint model.
+    """
 
     def __init__(
         self,
@@ -43,9 +52,14 @@ class JointModel:
         self._taken = "", -1  # the last donor, and the round of its model
 
     async def start(self, own_state: TrainState) -> None:
-        """Choose the first model. The exchange has not heard the neighbours yet, so their states
-        say who is ahead. Otherwise a peer that joins would train its first round in vain."""
+        """Choose the first model: a neighbour's later joint model if there is one, and otherwise an
+        initial model.
+
+        The exchange has not heard from the neighbours yet, so their states of training are used to
+        find who is ahead. Otherwise a peer that joins would train its first round in vain.
+        """
         view = self._local.view
+        # A model is later if it has more rounds in this run, or else more rounds in earlier runs.
         ranks = {
             peer: (view.round_of(peer), view.earlier(peer)) for peer in view.donors(own_state, 0)
         }
@@ -79,8 +93,11 @@ class JointModel:
         return False
 
     async def follow(self, leaders: tuple[str, ...]) -> bool:
-        """Take the model of one of the `leaders`. Returns True also if it did not arrive: there may
-        be other leaders, and an update of an outdated model is of no use."""
+        """Take the model of one of the `leaders`.
+
+        Returns True even if the model did not arrive, so that the caller does not train: there may
+        be other leaders, and an update of an outdated model is of no use.
+        """
         local = self._local
         donor = self._in_turn(leaders)[0]
         is_first = not local.progress.position.round
@@ -89,6 +106,8 @@ class JointModel:
             self._exchange.on_not_given(donor)
             return True
         await self._exchange.take_up_model()
+        # The same donor has given the same round again, and still leads. So its model is not what
+        # it announced.
         if self._taken == (donor, round) and donor in self.leaders():
             self._exchange.on_not_given(donor)
         self._taken = donor, round
@@ -99,14 +118,17 @@ class JointModel:
         return True
 
     async def _take(self, donors: Sequence[str]) -> int | None:
-        """Take the model of the only donor. Returns its round, None if this peer keeps its own."""
+        """Take the model of the single donor in `donors`. Returns the model's round, or None if
+        this peer keeps its own model.
+        """
         round = await self._start_from(donors)
         if round is not None:
             self._counter.continue_at(round)
         return round
 
     def _in_turn(self, donors: Sequence[str]) -> list[str]:
-        """Sort donors so that the id after this peer's comes first. So several peers do not all ask
-        the same donor."""
+        """Sort the donors by id, starting with the first id after this peer's. So different peers
+        ask different donors first.
+        """
         me = self._local.overlay.my_id
         return sorted(donors, key=lambda donor: (donor < me, donor))

@@ -1,6 +1,16 @@
-"""Start one learner process, load the job into it, and run it to its end.
+"""Starts one learner, loads the job into it, and runs it to its end. The *learner* is the daemon's
+child process that holds the model and runs PyTorch.
 
-The supervisor decides when a learner may run, and what follows its failure.
+`daemon.job.training.supervisor` calls this module. It decides when a learner may run, and what
+happens after a failure.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- the *stage* sets the activity that the job's status shows;
+- the *extension* is the study package's part of a job, which computes the totals;
+- a learner's *reach* is the files that its sandbox allows.
 """
 
 from __future__ import annotations
@@ -52,7 +62,9 @@ FOR_TOTALS = Activity(State.WAITING, "the job has no model, and its totals are n
 
 
 class Launcher:
-    """Runs the learners of one job. `current` is the run, while a learner has loaded it."""
+    """Runs the learners of one job. `current` is the `Run` while a learner has loaded the job, and
+    otherwise None.
+    """
 
     def __init__(
         self,
@@ -79,7 +91,7 @@ class Launcher:
         self._notices = notices
         self._extension = extension
         self._experiments = experiments
-        self._last_run = ""  # that a learner has loaded
+        self._last_run = ""  # the last run that a learner has loaded
 
     async def run(self, posted: PostedJob, learners: LearnerKeeper) -> None:
         """Run one learner until cancelled; returns only if the run has to begin anew.
@@ -96,7 +108,7 @@ class Launcher:
         self, posted: PostedJob, stage: Scope, learners: LearnerKeeper
     ) -> None:
         """Load the job into a learner, and train."""
-        try:  # imported here: a daemon without a job needs none of it
+        try:  # import only here, because a daemon without a job does not need the training code
             from daemon.job.training.run import Run
         except Upgraded as error:
             raise LearnerFailed("library", str(error)) from None
@@ -104,14 +116,16 @@ class Launcher:
         local = self._local
         progress = self._local.progress
         configuration = self._configuration
-        related = self._experiments.related_versions(posted.job, also=self._last_run)
-        runs = await self._store.in_thread(saved_runs, self._config.data_dir, related)
+        related_runs = self._experiments.related_versions(posted.job, also=self._last_run)
+        runs = await self._store.in_thread(saved_runs, self._config.data_dir, related_runs)
         continuable = await configuration.continuable(posted, runs)
         gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
-        trained = trained_before(posted.job, continuable, run=posted.run, gave_way=gave_way)
-        RoundCounter.expect_model(progress.position, trained=trained)
-        choice = await self._store.in_thread(Choice, self._store, posted, continuable)
-        stage.change(LAUNCHING)  # only now: neighbours wait for a peer that loads a trained model
+        trained_rounds = trained_before(posted.job, continuable, run=posted.run, gave_way=gave_way)
+        RoundCounter.expect_model(progress.position, trained=trained_rounds)
+        preparation_choice = await self._store.in_thread(Choice, self._store, posted, continuable)
+        # Publish the state only now, when it includes `trained`: neighbours wait for a peer that
+        # loads a trained model.
+        stage.change(LAUNCHING)
         try:
             reach = reach_of(self._config, posted.job, configuration.folder(posted))
             async with (
@@ -124,7 +138,10 @@ class Launcher:
                 try:
                     self.is_configured = False
                     command = await configuration.command(
-                        posted, continuable, choice.version, on_delay=partial(_show_delay, stage)
+                        posted,
+                        continuable,
+                        preparation_choice.version,
+                        on_delay=partial(_show_delay, stage),
                     )
                     with features.following(local):
                         configured, tensors = await learner.call(
@@ -132,7 +149,7 @@ class Launcher:
                         )
                     await self._extension.check_records(learner)
                     self.is_configured = True
-                    configured = await configuration.prepared(configured, choice)
+                    configured = await configuration.prepared(configured, preparation_choice)
                     stage.change(STARTING)
                     start = await configuration.start(
                         posted,
@@ -145,14 +162,16 @@ class Launcher:
                     progress.is_ready = True
                     show_checkpoint(progress.results, None)
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
-                    # Only now: if the newest checkpoint is damaged, the learner loads an older one.
+                    # Delete older checkpoints only now. If the newest checkpoint is damaged, the
+                    # learner loads an older checkpoint.
                     await self._store.in_thread(drop_older_checkpoints, runs, posted.run)
                     self._last_run = posted.run
                     nursery.start_soon(self._extension.compute, learner)
                     await self.current.train()
                     nursery.cancel_scope.cancel()
                 finally:
-                    # Before the nursery closes, because the learner cannot answer after it.
+                    # Do this before the nursery closes, because the learner cannot answer after
+                    # that.
                     if self.current is not None and progress.run == posted.run:
                         show_checkpoint(progress.results, self.current.checkpoints.metrics)
                     self.current = None
@@ -161,7 +180,9 @@ class Launcher:
             progress.learner_pid = None
 
     async def _run_without_model(self, posted: PostedJob, stage: Scope) -> None:
-        """Compute the totals of a job that has no model. Those of a script need no learner."""
+        """Compute the totals of a job that trains no model. If a script provides the totals, no
+        learner is started.
+        """
         local = self._local
         progress = local.progress
         try:
@@ -186,7 +207,8 @@ class Launcher:
             while not self._extension.is_complete:
                 stage.change(FOR_TOTALS)
                 await local.news()
-            with contextlib.suppress(OSError):  # only so that `gossipctl model list` names the run
+            # The folder is made only so that `gossipctl model list` names the run.
+            with contextlib.suppress(OSError):
                 await trio.Path(self._configuration.folder(posted)).mkdir(parents=True)
             stage.change(Activity(State.FINISHED))
             await trio.sleep_forever()
@@ -196,14 +218,16 @@ class Launcher:
 
     @contextlib.asynccontextmanager
     async def open_table(self, posted: PostedJob) -> AsyncIterator[Learner]:
-        """Open a learner that has read the job's table, and runs none of the job's code."""
+        """Open a learner that has read the job's data table, and runs none of the job's code."""
         command = await self._configuration.table_command(posted)
         async with self._start_learner(lambda: posted.run, None) as learner:
             await learner.call(command, RowsRead)
             yield learner
 
     async def _while_loading(self, stage: Scope, working: Working) -> None:
-        """The learner pauses before it is ready: it computes features, or waits for a script."""
+        """Handle a progress report from a learner that is not ready yet. It is either computing the
+        features of a pretrained model, or waiting for a script.
+        """
         if not working.steps:
             await self._await_script(stage, working)
             return
@@ -212,7 +236,7 @@ class Launcher:
         stage.change(activity)
 
     async def _await_script(self, stage: Scope, working: Working) -> None:
-        """The learner waits for a training script."""
+        """Show in the status that the learner waits for a training script."""
         stage.change(self._script.while_missing(working.no_script))
 
 

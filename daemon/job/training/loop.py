@@ -4,12 +4,24 @@ necessary, does a round and records it. After the last round it merges the model
 The *leaders* are the neighbours to whose round this peer has to jump. With secure aggregation, all
 members share one *joint* model.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- a model's *layout* is the names, shapes and dtypes of its tensors;
+- an *exchange* is the part of a round that sends and receives models;
+- the *preparation* is the data preprocessing, which has a version.
+
 Rules kept here:
-- a joining peer is `bootstrapping` until it has the average: it neither sends messages nor is it
-  mixed, and it does not count for `min_peers`;
+- a joining peer is `bootstrapping` until it has the average of its neighbours' models. Until then
+  it sends no model, is not averaged with, and it does not count for `min_peers`;
 - a study's first round waits for its sites;
 - below `min_peers`, training waits and continues automatically when enough peers are present;
-- before and after its end, a peer takes any later joint model, so that all end with the same.
+- before and after its end, a peer takes any later joint model, so that all end with the same model.
 """
 
 from __future__ import annotations
@@ -69,20 +81,22 @@ OTHER_LAYERS = (
     "this peer's script trains other layers than that of {}, so their models are not mixed."
     " Unfreeze the same layers in the same round at all peers, for example by peer.steps_done"
 )
-# A peer that continues a run, or begins one of an experiment, waits at most this long for the first
-# links. Without them it would do short rounds alone.
+# A peer that continues a run, or begins one of a script's series of runs (an experiment), waits at
+# most this long for the first links. Without them it would do short rounds alone.
 FIRST_LINK_S = 10.0
 CHECK_S = 1.0  # how often a wait with a time limit is checked
 
 
 @dataclass(frozen=True, slots=True)
 class _Wait:
-    """Why the loop cannot go on. It looks again after each change, and at the Trio time `until`."""
+    """A reason why the loop cannot go on. The loop checks again after each change, and at the Trio
+    time `until`.
+    """
 
     reason: Message | str
     state: State = State.WAITING
     until: float = math.inf
-    peers: Collection[str] = ()  # the time counts as a wait for their training
+    peers: Collection[str] = ()  # the peers for whose training this wait is counted in the metrics
 
 
 class Loop:
@@ -190,7 +204,9 @@ class Loop:
         )
 
     async def train(self) -> None:
-        """See `Run.train`."""
+        """Train all rounds, conclude the run, and then follow later models of other peers. Returns
+        if the run has to restart from its checkpoint.
+        """
         progress = self._local.progress
         self._final_models.withdraw()
         await self._begin()
@@ -241,7 +257,8 @@ class Loop:
             await self._bootstrapper.wait_for_neighbours(own_state)
         await self._catch_up.start(own_state)
         if self._configured.continues:
-            await self._checkpoints.save()  # from now on this run does not need the earlier one
+            # From now on, this run does not need the earlier run's checkpoint.
+            await self._checkpoints.save()
 
     # A round.
 
@@ -249,48 +266,54 @@ class Loop:
         """Wait until the next round may begin, or none follows."""
         local = self._local
         position = local.progress.position
-        wanted = self._job.peers_needed
+        peers_needed = self._job.peers_needed
         is_evaluated = not position.round + position.earlier  # an untrained model needs no metrics
         while True:
-            # These come first, because changes meanwhile would be missed.
+            # Await these two first, because changes that happen during an await after the checks
+            # would be missed.
             await self._compare_optimizers()
-            unsure = await self._ledger.unsure()
-            ready = local.trainers.count_ready() if wanted > 1 else 1
-            if not is_evaluated and (local.pause or self._first_round.sites() or ready < wanted):
+            privacy_problem = await self._ledger.unsure()
+            ready_count = local.trainers.count_ready() if peers_needed > 1 else 1
+            if not is_evaluated and (
+                local.pause or self._first_round.sites() or ready_count < peers_needed
+            ):
                 await evaluate_last(local, self._learner)
                 is_evaluated = True
             elif local.pause:
                 await local.wait_while_paused(self._stage)
             elif self._has_no_next_round:
                 return
-            elif unsure:
-                await self._wait(_Wait(unsure, State.FAILED))
-            elif problem := local.overlay.graph.topology.problem:  # of an external topology
+            elif privacy_problem:
+                await self._wait(_Wait(privacy_problem, State.FAILED))
+            # The user's own code for the mixing graph has failed.
+            elif problem := local.overlay.graph.topology.problem:
                 if local.progress.reason != Message(problem):
                     local.report("train.failed", {"kind": "job", "reason": problem})
                 await self._wait(_Wait(problem, State.FAILED))
-            elif (wait := self._wait_for_others(ready)) is not None:
+            elif (wait := self._wait_for_others(ready_count)) is not None:
                 await self._wait(wait)
             else:
                 self._stage.change(self._work.activity)
                 return
 
     def _wait_for_others(self, ready: int) -> _Wait | None:
-        """Return why the next round waits for other members, if it does. `ready` peers count for
-        `min_peers`."""
+        """Return why the next round waits for other members; None if it does not. `ready` is the
+        number of peers that count for `training.min_peers`.
+        """
         local = self._local
         present = local.trainers.count()
         if sites := self._first_round.sites():
             return _Wait(sites)
         if present == 1 and (conflict := local.trainers.version_conflict()):
-            # A model that it trained alone would replace theirs after the upgrade.
+            # Wait for the upgrade. A model that this peer trained alone would replace the others'
+            # model afterwards.
             return _Wait(conflict)
         if awaited := self._first_round.waits():
             return _Wait(awaited, until=self._first_round.until)
         if training := self._ending.awaited_by_idle_peer():
             return self._wait_for_training("the script has ended here, but not at", training)
-        if self._needs_group and (why := self._needs_group.why_wait()):
-            return _Wait(why)
+        if self._needs_group and (wait_reason := self._needs_group.why_wait()):
+            return _Wait(wait_reason)
         if ready < self._job.peers_needed:
             reason = f"{ready} of at least {self._job.peers_needed} peers are here"
             if fetching := local.trainers.fetching():
@@ -313,7 +336,7 @@ class Loop:
         else:
             self._stage.change(Activity(wait.state, wait.reason))
         local.progress.waits.wait_for(wait.peers, trio.current_time())
-        # The owner may start another script meanwhile, which is no change here.
+        # The user may start another script meanwhile. That wakes no task here, so poll.
         look_at = trio.current_time() + ASK_S if self._job.trains_script else math.inf
         with trio.move_on_at(min(wait.until, look_at)):
             await local.changed()
@@ -321,7 +344,9 @@ class Loop:
 
     @property
     def _has_no_next_round(self) -> bool:
-        """Whether the run is over, or this peer's joint model is outdated: it need not wait."""
+        """Whether the run is over, or this peer's joint model is outdated. In both cases, the loop
+        need not wait for a next round.
+        """
         return self._ending.is_due() or (self._exchange.is_joint and bool(self._catch_up.leaders()))
 
     def _expects_links(self, present: int) -> bool:
@@ -367,8 +392,11 @@ class Loop:
 
     @asynccontextmanager
     async def _layout_errors(self) -> AsyncIterator[None]:
-        """Refuse a training script whose model is not the network's; its owner can start another
-        one. Without a script, the job or this peer's data must change."""
+        """Handle a model that does not fit the network's model.
+
+        A training script is refused, and the user can start another script. Without a script, the
+        error is raised, because the job or this peer's data must change.
+        """
         try:
             yield
         except LearnerFailed as error:
@@ -378,8 +406,11 @@ class Loop:
             raise LearnerFailed("script", Message.of(error)) from None
 
     async def _round(self, number: int) -> RoundResult | None:
-        """Run and record round `number`. Returns None if it has to be repeated: it was discarded,
-        or the training script has ended, and another one is attached."""
+        """Run and record round `number`.
+
+        Returns None if the round has to be repeated. That happens if it was discarded, or if the
+        training script was lost and another script has attached.
+        """
         try:
             async with self._round_lock:
                 result = await self._rounds.run(number, is_run_over=self._ending.is_due)
@@ -391,8 +422,8 @@ class Loop:
                 raise
             await self._work.await_script(self._await_script)
             self._optimizers.on_new_script()
-            self._monitors.end_warning(OPTIMIZERS)  # so that this script reads it too
-            self._ledger.replan()  # another script may be private in another way
+            self._monitors.end_warning(OPTIMIZERS)  # so that the new script gets the warning too
+            self._ledger.replan()  # another script may use other settings for differential privacy
             await self._exchange.take_up_model()
             return None
         return result
@@ -405,10 +436,12 @@ class Loop:
         add_round(local.progress, result)
         has_mixed = bool(result.mixed or result.merged)
         local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
-        # A loss reveals something about the records. That of a time to an event rests on the few
-        # events of a round, which are not counted.
+        # A loss reveals something about the records, so it is not shared with differential privacy.
+        # Nor is it shared for survival data, where it rests on the few events of a round, which are
+        # not counted.
         if not self._job.privacy.active and not self._job.data.task.has_events:
-            last = local.progress.results.last or {}  # only its evaluations tell a script's records
+            # For a script, only its evaluations tell the number of held-out records.
+            last = local.progress.results.last or {}
             held_out = local.progress.data.held_out or last.get("groups", 0)
             local.sharing.share(held_out, self._records_of_round(result))
         local.events.add("train.round", {"round": result.round, **row})
@@ -433,7 +466,7 @@ class Loop:
         rounds = self._job.training.rounds
         if not earlier or self._local.progress.position.round < rounds:
             return ""
-        if self._job.experiment.number:  # an interrupted run, which this peer had finished
+        if self._job.experiment.number:  # an interrupted run, which this peer had already finished
             return ""
         return (
             f"run {earlier} has trained the {rounds} rounds of this job already; to continue,"

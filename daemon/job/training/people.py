@@ -1,13 +1,25 @@
-"""Tells whether a job only waits for people. Such a job holds no turn (`places`).
+"""Decides whether a job is waiting only for people, so that it can let this peer's other jobs go
+first.
+
+A job waits for people if someone has to approve it, join it, start a daemon or a training script,
+repair their data, or end a pause.
 
 People have to approve, join, start a daemon or a script, mend their data, or end a pause.
 
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+
 Rules kept here:
-- the answer does not need a learner, or a job that has lost its learner would ask for it again;
-- a member that trains another job, or is loading this one, comes by itself. So two peers never
-  wait for each other;
-- only a learner shows that this peer's own data or script are lacking. That is remembered until the
-  owner acts or the next turn begins, and then tried again;
+- the decision does not depend on a running learner. Otherwise a job that has just given up its
+  learner would ask for it again;
+- a member that trains another job, or is loading this one, will become ready without any person. So
+  two peers never wait for each other;
+- only a learner shows that this peer's own data or script are missing. Such a fault is remembered
+  until the owner acts or the next turn begins. Then the job tries again;
 - a job with a learner gives way only after GRACE_S, so that a restart elsewhere costs nothing.
 """
 
@@ -27,29 +39,38 @@ from learner.job import reasons
 from learner.job.settings import Job
 
 GRACE_S = 10.0
-# The reasons of other members that end without their owners.
-PASSING = ("", reasons.TURN, reasons.PREPARING, reasons.ENDED, reasons.STALLED, reasons.SKIPPED)
+# The reasons for which another member may not be training, and which end without an action of its
+# owner.
+TEMPORARY_REASONS = (
+    "",
+    reasons.TURN,
+    reasons.PREPARING,
+    reasons.ENDED,
+    reasons.STALLED,
+    reasons.SKIPPED,
+)
 MEANWHILE = Remedy("until then, other jobs go first", page="until then, other studies go first")
 
 
 class PeopleWait:
-    """Of one job at this peer."""
+    """Tracks whether one job at this peer waits for people."""
 
     def __init__(self, local: LocalPeer, notices: Notices, *, starts_script: bool) -> None:
-        """`starts_script`: whether this daemon starts the job's script itself."""
+        """`starts_script` is true if this daemon starts the job's training script itself."""
         self.status: Status | None = None
-        """What the job shows while it has no place; None unless it waits for people."""
+        """The status that the job shows while it has no place; None unless it waits for people."""
         self.look_at = math.inf
         """When `status` may change by itself, in Trio's time."""
         self._local = local
         self._notices = notices
         self._starts_script = starts_script
+        # The status that describes a fault of this peer's own data or script, or None.
         self._own_fault: Status | None = None
         self._turn = 0
         self._finished_run = ""
 
     def try_again(self) -> None:
-        """The owner may have mended what this peer lacked."""
+        """Forget this peer's own fault, because the owner may have repaired it."""
         if self._own_fault is not None:
             self._own_fault = None
             self.status = None
@@ -57,8 +78,9 @@ class PeopleWait:
             self._local.touch()
 
     def update(self, job: Job | None, turn: int) -> None:
-        """Compute `status` anew. `job` is None while it may not run here anyway. `turn` is the
-        number of the current turn."""
+        """Compute `status` again. `job` is None while the job may not run here for another reason.
+        `turn` is the number of the current turn.
+        """
         if job is None or turn != self._turn:
             self._turn = turn
             self.try_again()
@@ -74,6 +96,9 @@ class PeopleWait:
             self.look_at = math.inf
 
     def _follow_own_state(self) -> None:
+        """Remember whether the run has finished, and whether this peer's data or script are at
+        fault.
+        """
         progress = self._local.progress
         if progress.state.is_finished:
             self._finished_run = progress.run
@@ -87,6 +112,7 @@ class PeopleWait:
             self._own_fault = _giving_way(progress.reason, reasons.NO_SCRIPT)
 
     def _why_waiting(self, job: Job) -> Status | None:
+        """Return the status that says which action of people the job waits for, or None."""
         local = self._local
         if self._own_fault is not None:
             return self._own_fault
@@ -105,13 +131,17 @@ class PeopleWait:
             return _giving_way(Message(f"the study waits for {in_words(sites)}"))
         has_rounds_left = local.progress.position.round < job.training.rounds
         if job.trains and has_rounds_left and self._finished_run != local.progress.run:
-            able = 1 + len(local.trainers.live_others() - held_up)
-            if able < job.peers_needed:
-                return _giving_way(Message(f"{able} of at least {job.peers_needed} peers are here"))
+            able_count = 1 + len(local.trainers.live_others() - held_up)
+            if able_count < job.peers_needed:
+                return _giving_way(
+                    Message(f"{able_count} of at least {job.peers_needed} peers are here")
+                )
         return None
 
     def _has_unapproved_sites(self, job: Job) -> bool:
-        """With secure aggregation, a study begins only when each owner has approved all sites."""
+        """Whether the owner has yet to approve sites that joined later. With secure aggregation, a
+        study begins only when each owner has approved all sites.
+        """
         local = self._local
         approved = local.approvals.named
         if not job.privacy.secure_aggregation or approved is None or local.progress.start.has_begun:
@@ -126,26 +156,30 @@ class PeopleWait:
         held_up = set(progress.withdrawals)
         for peer, code in self._notices.read(REASON, progress.run).items():
             is_script_coming = code == reasons.NO_SCRIPT and expected_scripts.get(peer)
-            if code not in PASSING and not is_script_coming:
+            if code not in TEMPORARY_REASONS and not is_script_coming:
                 held_up.add(peer)
         return held_up
 
     def _awaited_sites(self, job: Job, held_up: set[str]) -> list[Site]:
-        """Return the other sites for whose people a study waits: to begin, or for its totals."""
+        """Return the other sites whose people must act before a study can begin, or can compute its
+        totals.
+        """
         local = self._local
         progress = local.progress
         if progress.start.has_begun and job.trains and self._finished_run != progress.run:
-            return []  # its rounds go on without them
+            return []  # the training rounds go on without these sites
         awaited = []
         for site in missing(progress.start.roster):
             peer = site.peer or ""
-            is_coming = site.state in (Standing.NOT_READY, Standing.NOT_LINKED)
-            is_coming = is_coming and peer not in held_up and not local.trust.blocks(peer)
-            if peer != local.overlay.my_id and not is_coming:
+            will_be_ready = site.state in (Standing.NOT_READY, Standing.NOT_LINKED)
+            will_be_ready = will_be_ready and peer not in held_up and not local.trust.blocks(peer)
+            if peer != local.overlay.my_id and not will_be_ready:
                 awaited.append(site)
         return awaited
 
 
 def _giving_way(reason: Message, code: str = reasons.TURN) -> Status:
-    """The default `code` tells the other members that this peer comes by itself."""
+    """Return the status of a job that gives way. The default `code` tells the other members that
+    this peer will become ready without any person.
+    """
     return Status(State.STOPPED, reason.with_remedies(MEANWHILE), code, gives_way=True)

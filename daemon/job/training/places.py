@@ -1,12 +1,17 @@
-"""Decides which of this peer's jobs may have a learner now. Only `learner.jobs_at_once` jobs can,
-so the jobs take turns. The right to have a learner is called a *place*.
+"""Decides which of this peer's jobs may train now.
+
+A job trains in a child process, its *learner*. Only `learner.jobs_at_once` learners may run at a
+time. The right to run a learner is called a *place*. If more jobs want a place, they take *turns*
+of TURN_S seconds. Each job's supervisor asks `Places.has` before it starts a learner, and while the
+learner runs.
 
 Rules kept here:
-- all peers assign the turns by the clock and in the same order, so that the partners of a job train
-  it at the same time;
-- a job that waits for people (`people`) goes last. Otherwise a higher priority goes first;
-- a finished job keeps its learner, which has the model for others, until another job needs the
-  place.
+- all peers assign the turns by the clock and in the same order, so that all peers of a job train it
+  at the same time;
+- a job that waits for an action of people, such as an approval (`people`), goes last. Among the
+  others, a job with a higher priority goes first;
+- a finished job keeps its learner, which can give the model to other peers, until another job needs
+  the place.
 """
 
 from __future__ import annotations
@@ -15,11 +20,11 @@ from collections.abc import Callable
 
 import trio
 
-TURN_S = 600.0  # a learner takes seconds to start
+TURN_S = 600.0  # long, because a learner takes seconds to start
 
 
 class Places:
-    """The places of one peer, by job id."""
+    """Assigns this peer's places to its jobs. Jobs are given by their ids."""
 
     def __init__(
         self,
@@ -29,13 +34,15 @@ class Places:
         order: Callable[[], list[str]],
         touch: Callable[[], None],
     ) -> None:
-        """`order` gives all jobs as all peers know them; `touch` wakes the tasks of all jobs."""
+        """`count` is the number of places. `order` returns all jobs, in an order that all peers
+        agree on. `touch` wakes the tasks of all jobs.
+        """
         self._order = order
         self._touch = touch
         self._count = count
         self._clock = clock
         self._wanting: dict[str, int] = {}  # the priority of each job that wants a place
-        self._waiting: set[str] = set()  # for people
+        self._waiting: set[str] = set()  # the jobs that wait for people
 
     @property
     def turn(self) -> int:
@@ -43,13 +50,17 @@ class Places:
         return int(self._clock() // TURN_S)
 
     def set_waiting(self, job: str, is_waiting: bool) -> None:
-        """A job waits for people, or not any more. It then gets only a place that is left over."""
+        """Record whether a job waits for people. While it does, it gets only a place that is left
+        over.
+        """
         if is_waiting != (job in self._waiting):
             self._waiting ^= {job}
             self._touch()
 
     def want(self, job: str, priority: int | None) -> None:
-        """A job has something to train, or (None) not any more."""
+        """Record that a job wants a place, with its priority. None means that it no longer wants a
+        place.
+        """
         if priority != self._wanting.get(job):
             self._wanting.pop(job, None)
             if priority is not None:
@@ -57,22 +68,35 @@ class Places:
             self._touch()
 
     def has(self, job: str) -> bool:
-        """Whether a job may have a learner now."""
-        first = self._in_turn()[: self._count]
-        return job in first or (job not in self._wanting and len(first) < self._count)
+        """Whether a job may have a learner now. A job that wants no place may keep its learner
+        while a place is free.
+        """
+        jobs_with_place = self._in_turn()[: self._count]
+        return job in jobs_with_place or (
+            job not in self._wanting and len(jobs_with_place) < self._count
+        )
 
     def _in_turn(self) -> list[str]:
-        """The jobs that want a place, in the order of this turn."""
-        known = self._order()
+        """Return the jobs that want a place, in the order in which they get places in this turn."""
+        all_jobs = self._order()
         turn = self.turn
-        places = {job: (place - turn) % len(known) for place, job in enumerate(known)}
+        # Rotate the common order by one position in each turn.
+        position_by_job = {
+            job: (place - turn) % len(all_jobs) for place, job in enumerate(all_jobs)
+        }
         return sorted(
             self._wanting,
-            key=lambda job: (job in self._waiting, -self._wanting[job], places.get(job, 0)),
+            key=lambda job: (
+                job in self._waiting,
+                -self._wanting[job],
+                position_by_job.get(job, 0),
+            ),
         )
 
     async def run(self) -> None:
-        """Begin each turn in time, until cancelled."""
+        """Wake all jobs at the start of each turn, if they compete for places. Runs until
+        cancelled.
+        """
         while True:
             await trio.sleep(TURN_S - self._clock() % TURN_S)
             if len(self._wanting) > self._count:

@@ -1,13 +1,22 @@
 """Chooses the version of the data preparation for a run. The *preparation* turns records into a
-model's inputs (`gossipd.inputs.preparation`). It has changed between releases, and a trained model
-needs the version with which it was trained.
+model's inputs (`gossipd.inputs.preparation`). It is the data preprocessing. It has changed between
+releases, and a trained model needs the version with which it was trained.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *owner* is the person or organization that runs a peer;
+- the *store* is the daemon's database on disk;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *base* is a pretrained model that a job builds on;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 
 Rules kept here:
 - a job that names a version uses it. Any other run keeps the version with which it began here;
-- for a run of an earlier release, what that release stored tells the version. If it does not, and
-  the version matters for this peer's data, the owner is asked;
-- a new run takes the version of the model that it continues. A peer without a model takes that
-  of its neighbours, which may be unable to change theirs.
+- for a run of an earlier release, the version is inferred from what that release stored. If that is
+  not possible, and the version matters for this peer's data, the owner is asked;
+- a new run takes the version of the model that it continues. A peer without a model takes its
+  neighbours' version, because they may be unable to change their version.
 """
 
 from __future__ import annotations
@@ -51,17 +60,23 @@ class Choice:
     `version` is a guess until `confirm` has checked it."""
 
     def __init__(self, store: JobStore, posted: PostedJob, runs: Sequence[SavedRun]) -> None:
-        """`runs` are the saved runs that the job may continue, the last saved first. This reads the
-        disk."""
+        """`runs` are the saved runs that the job may continue, the last saved run first. This reads
+        from the disk.
+        """
         self._store = store
         self._posted = posted
         self._runs = {
             saved.run: saved for saved in runs if saved.metadata and saved.metadata.trained
         }
+        # The version that the job names, or with which this run began here; 0 if there is none.
         self._fixed = posted.job.data.preparation or remembered(store, posted.run)
         earlier = earlier_runs(posted.job, self._runs.values(), run=posted.run)
-        likely = posted.run if posted.run in self._runs or not earlier else Path(earlier[0][0]).name
-        self.version = self._fixed or self._of_model(likely) or UNNAMED
+        # The run whose model the learner will probably load.
+        likely_run = (
+            posted.run if posted.run in self._runs or not earlier else Path(earlier[0][0]).name
+        )
+        # UNNAMED is the default version, for a job that names none.
+        self.version = self._fixed or self._of_model(likely_run) or UNNAMED
 
     def confirm(self, configured: Configured) -> tuple[str, ...]:
         """Store the version, now that the learner has its model. Returns notes for the owner.
@@ -74,7 +89,7 @@ class Choice:
         trained_with = self._of_model(run) if configured.trained else UNNAMED
         if self._fixed:
             has_base = bool(self._posted.job.model.base)
-            differs = configured.continues and _other_inputs(
+            differs = configured.continues and _inputs_differ(
                 trained_with, self._fixed, configured, has_base
             )
             return (CHANGED.format(now=self._fixed, before=trained_with),) if differs else ()
@@ -83,7 +98,8 @@ class Choice:
         wanted = trained_with or self.version
         if wanted != self.version:
             change(self._store, self._posted.run, wanted)
-        with contextlib.suppress(StoreFailed):  # reported by Store.tell; checkpoints have it too
+        # The store reports the failure, and checkpoints hold the version too.
+        with contextlib.suppress(StoreFailed):
             remember(self._store, self._posted.run, wanted)
         return ()
 
@@ -92,20 +108,21 @@ class Choice:
 
 
 def of_saved_run(store: JobStore, saved: SavedRun) -> int:
-    """The version with which a run was trained here, or UNKNOWN."""
+    """Return the version with which a saved run was trained here, or UNKNOWN."""
     if (job := saved.job) is not None and job.data.preparation:
         return job.data.preparation
     if version := remembered(store, saved.run):
         return version
     meaning = _meaning(saved.newest)
-    if not meaning:  # checkpoints have it from protocol version 17 on
+    if not meaning:  # checkpoints describe their inputs only from protocol version 17 on
         return AS_STORED
     if meaning.get("preparation") in VERSIONS:
         return int(meaning["preparation"])
-    # Version 17 saved every run that it opened, so the rounds must tell which release trained it.
-    # Before it, a round's metrics had no key for the merge.
-    ends = store.first_and_last_round(saved.run)
-    versions = {AS_SEEN if "merged" in row else AS_STORED for row in ends}
+    # Protocol version 17 saved a new checkpoint of every run that it opened, so the checkpoint does
+    # not show which release trained the run. The stored rounds do: before that version, a round's
+    # metrics had no key "merged".
+    first_and_last = store.first_and_last_round(saved.run)
+    versions = {AS_SEEN if "merged" in row else AS_STORED for row in first_and_last}
     return versions.pop() if len(versions) == 1 else UNKNOWN
 
 
@@ -120,7 +137,9 @@ def remember(store: JobStore, run: str, version: int) -> None:
 
 
 def change(store: JobStore, run: str, version: int) -> NoReturn:
-    """End the learner, so that the next one reads the data by this version."""
+    """Store another version for a run, and end the learner, so that the next learner reads the data
+    by that version. Always raises LearnerFailed.
+    """
     try:
         remember(store, run, version)
     except StoreFailed as error:
@@ -131,8 +150,11 @@ def change(store: JobStore, run: str, version: int) -> NoReturn:
 def of_neighbours(
     own_state: TrainState, states: Iterable[TrainState], *, max_byzantine: int
 ) -> int:
-    """The version that a peer without a trained model takes over from its neighbours, or UNKNOWN
-    if it keeps its own. Untrained neighbours that merely use the default do not count."""
+    """Return the version that a peer without a trained model adopts from its neighbours, or UNKNOWN
+    if it keeps its own version.
+
+    Untrained neighbours that merely use the default version do not count.
+    """
     versions = [
         state.preparation
         for state in states
@@ -144,7 +166,9 @@ def of_neighbours(
 
 
 def difference(name: str, peer_version: int, own_version: int) -> Message:
-    """Say why a neighbour's model is not mixed, and what to do."""
+    """Build the message that says why this peer does not average with the neighbour `name`, and
+    what to do.
+    """
     return Message(
         f"{name} prepares its data by version {peer_version} and this peer by version"
         f" {own_version}, so their models are not mixed",
@@ -159,7 +183,7 @@ def difference(name: str, peer_version: int, own_version: int) -> Message:
 
 
 def question(run: str) -> Message:
-    """Ask the owner by which version the data of a run are to be prepared."""
+    """Build the message that asks the owner to choose the version for a run."""
     choices = ". ".join(f"{version}: {VERSIONS[version]}" for version in (AS_STORED, AS_SEEN))
     return Message(
         f"run {run} was not trained by one release alone, so it is not known how its model expects"
@@ -172,8 +196,8 @@ def question(run: str) -> Message:
     )
 
 
-def _other_inputs(before: int, now: int, configured: Configured, has_base: bool) -> bool:
-    """Whether two versions are known to give other inputs for this peer's data."""
+def _inputs_differ(before: int, now: int, configured: Configured, has_base: bool) -> bool:
+    """Whether two versions are known to give different inputs for this peer's data."""
     if before not in SAME_INPUTS or before == now:
         return False
     if has_base and max(before, now) >= WHOLE:
@@ -184,10 +208,12 @@ def _other_inputs(before: int, now: int, configured: Configured, has_base: bool)
 
 
 def _meaning(checkpoint: Path | None) -> dict[str, Any]:
+    """Read a checkpoint's description of the model's inputs."""
     with contextlib.suppress(OSError, NoCheckpoint):
         if checkpoint is not None:
             return read_meaning(checkpoint)
-    return {"preparation": UNNAMED}  # there is no model whose version could be lost
+    # Without a readable checkpoint, there is no model whose version could be lost.
+    return {"preparation": UNNAMED}
 
 
 def _key(run: str) -> str:

@@ -1,12 +1,15 @@
-"""Frees the disk of finished runs that can no longer be continued. They keep their models.
+"""Frees disk space: reduces the checkpoints of old finished runs to their models.
 
-A new run continues the newest one that fits (`checkpoint_folders`). So a finished run needs the
-state of its algorithm and optimizer only until a later run of the same model has finished. A
-finished run of an experiment is never trained again, so there any later run counts.
+A *run* is one training of a job. Its checkpoint holds the model and the *training state* of the
+algorithm and the optimizer. A new run continues only the newest run that fits
+(`checkpoint_folders`). So a finished run needs its training state only until a later run of the
+same model has finished; the later run *supersedes* it. A finished run in a script's series of runs
+(an experiment) is never trained again, so any later run supersedes it.
 
 Rules kept here:
-- the store lists the finished runs that still have their state. Runs that an earlier release has
-  finished are not in it, and a sweep's runs do not end more slowly the more it has;
+- the daemon's database lists the finished runs that still have their training state. Only these
+  runs are examined, so the end of a run does not get slower as a sweep adds more runs. Runs that an
+  earlier release has finished are not in the list;
 - a run leaves the list only after its checkpoint is replaced. After a crash or with a full disk,
   the end of the next run tries again.
 """
@@ -22,12 +25,15 @@ from daemon.job.training.checkpoint_folders import drop_older_checkpoints, saved
 from learner.metadata.checkpoint_contents import drop_training_state
 from learner.metadata.checkpoint_metadata import NoCheckpoint
 
+# The database key for that list.
 WITH_STATE = "runs_with_state"
 
 
 async def trim_earlier_runs(local: LocalPeer, folder: Path) -> None:
-    """The run in `folder` has saved its final checkpoint: list it, and reduce the runs that it
-    supersedes to their models. A failure is reported."""
+    """Add the run in `folder` to the list, and reduce the runs that it supersedes to their models.
+
+    Call this after the run has saved its final checkpoint. A failure is reported as an event.
+    """
     run = folder.name
     listed = set(local.store.get(WITH_STATE).split()) | {run}
     if len(listed) > 1:
@@ -38,7 +44,9 @@ async def trim_earlier_runs(local: LocalPeer, folder: Path) -> None:
 
 
 def _trim(data_dir: Path, listed: set[str], run: str) -> tuple[set[str], list[str]]:
-    """Return the runs that stay in the list, and what has failed."""
+    """Reduce the `listed` runs that `run` supersedes. Returns the runs that stay in the list, and a
+    text for each failure.
+    """
     runs = {saved.run: saved for saved in saved_runs(data_dir, listed)}
     remaining = set(runs)
     problems = []

@@ -1,15 +1,27 @@
 """Builds the parts of one run (one submission of a job) at this peer, once a learner has loaded the
 job. `Run` also answers the requests that the owner and the neighbours make during the run.
 
-Theory of operation. A run starts from the average of the neighbours' models, or from its own if
-this peer has trained with them before (`catch_up`), then repeats rounds (`loop`). A lockstep (sync)
-round waits for its partners while they work or their messages arrive; an async round mixes the
-messages that have arrived. The learner pauses between batches, so API calls and joining peers can
-get a snapshot, an evaluation, an export or a checkpoint at any time. Only replacing the model waits
-for the end of the round.
+Theory of operation. A run starts from the average of the neighbours' models, or from its own model
+if this peer has trained with them before (`catch_up`), then repeats rounds (`loop`). A lockstep
+(sync) round waits for its partners while they work or their messages arrive; an async round mixes
+the messages that have arrived. The learner pauses between batches, so API calls and joining peers
+can get a snapshot, an evaluation, an export or a checkpoint at any time. Only replacing the model
+waits for the end of the round.
 
 Neighbours can fetch a model or a message only through `Run.provide`, behind the job's gate
 (`daemon.job.state.gate`).
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *owner* is the person or organization that runs a peer;
+- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
+  *stream*;
+- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
+- an *exchange* is the part of a round that sends and receives models;
+- the *joint model* is a model of which all peers hold an identical copy;
+- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- the *gate* (`daemon.job.state.gate`) decides which messages may leave this peer.
 """
 
 from __future__ import annotations
@@ -104,18 +116,28 @@ class Run:
         self._tensors = start.tensors
         self._round_lock = trio.Lock()  # held during a round, so that the model is not replaced
         self.run = run
-        self._waiting: set[trio.CancelScope] = set()  # requests that came ahead of their message
+        # The neighbours' requests that wait for a message that does not exist yet.
+        self._waiting: set[trio.CancelScope] = set()
         self._has_ended = False
-        public = replace(configured, samples=0 if job.privacy.active else about(configured.samples))
-        # Requests from outside the run are not watched: a long export is no lack of progress.
+        # Neighbours learn only a rounded number of records, and with differential privacy no
+        # number.
+        shareable_reply = replace(
+            configured, samples=0 if job.privacy.active else about(configured.samples)
+        )
+        # Only the run's own commands are watched for stalls. A long export, which the owner
+        # requests, is not a lack of progress.
         self._watched = WatchedLearner(local, learner, job)
         learner = self._watched
 
         def is_planned() -> bool:
-            """A peer that forges its messages has a whole one for each neighbour."""
+            """Whether the run compresses its messages by a plan. A peer that forges its messages
+            for tests does not, because it sends each neighbour a whole model.
+            """
             return not start.lies and has_plan(notices, start.posted)
 
-        setup = Setup(local, learner, nursery, run, job, public, self._take_model, is_planned)
+        setup = Setup(
+            local, learner, nursery, run, job, shareable_reply, self._take_model, is_planned
+        )
         self.exchange = exchange_of(job)(setup)
         self._counter = RoundCounter(
             setup, self.exchange, history=start.history, was_joint=start.was_joint
@@ -175,9 +197,11 @@ class Run:
             local.report("train.resumed", {"round": configured.round})
 
     async def train(self) -> None:
-        """Train all rounds, then stay in the state `finished`. Returns if the run has to begin anew
-        from its checkpoint: the others are at an earlier round, or return to a job that was
-        finished without them."""
+        """Train all rounds, and then stay in the state `finished`.
+
+        Returns if the run has to restart from its checkpoint. That happens if the other peers are
+        at an earlier round, or return to a job that this peer finished without them.
+        """
         self._nursery.start_soon(self._watched.watch)
         self._nursery.start_soon(self._owners.follow)
         try:
@@ -191,14 +215,19 @@ class Run:
                 scope.cancel()
 
     def _restart_sums(self) -> None:
-        """If the algorithm keeps a sum over all peers, this peer has lost its term of it. A new
-        member record changes the epoch, and then all peers restart the sums."""
+        """Make all peers restart the algorithm's sum over all peers, if it keeps such a sum (as
+        gradient tracking does).
+
+        This peer has lost its term of the sum. Publishing a new member entry changes the digest of
+        the participants, which triggers the restart.
+        """
         if self._configured.keeps_sum:
             self._local.overlay.describe_me()
 
     def has_gradients(self, stream: str) -> bool:
         """Whether the blobs of a stream carry this peer's mean gradient, if it has computed one."""
-        has_messages = stream.partition(" ")[0] in (STREAM, SHARE, ASK)  # ANSWER begins with ASK
+        # ASK also covers the stream ANSWER, whose name begins with the same word.
+        has_messages = stream.partition(" ")[0] in (STREAM, SHARE, ASK)
         return self._job.algorithm.name == SCAFFOLD and has_messages
 
     # Requests to the learner from outside the run.
@@ -212,7 +241,7 @@ class Run:
         return await run_in(self._nursery, lambda: self._learner.call(command, answer))
 
     async def fetch_models(self) -> dict[str, Donation]:
-        """The newest models of all neighbours that have one, by peer."""
+        """Download the newest models of all neighbours that have a model, by peer id."""
         configured = self._configured
         local = self._local
         donors = local.view.donors(local.train_state(), 0)
@@ -241,12 +270,13 @@ class Run:
             return await run_in(self._nursery, lambda: self._import(name or path, file))
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """The blob that a neighbour requests. Raises FetchFailed."""
+        """Return the blob that a neighbour requests. Raises FetchFailed."""
         if want.scope != self.run:
             raise FetchFailed("another job is running here")
         if want.stream == TENSORS:
             return Blob(0, self._configured.layout, 0, self._tensors)
-        if not self.exchange.is_joint:  # there, a slower member may need a part of the last sum
+        # With a joint model, always serve: a slower member may need a part of the last secure sum.
+        if not self.exchange.is_joint:
             self._check_serving()
         if want.stream == MERGE:
             return self.merging.provide(peer, want)
@@ -261,7 +291,9 @@ class Run:
             raise FetchFailed(f"this peer is {self._local.progress.state}")
 
     async def _provide_ahead(self, peer: str, want: Want) -> Blob:
-        """A request may wait for its blob while this run trains."""
+        """Answer a request for a message that does not exist yet. It waits for the message until
+        the run ends.
+        """
         with trio.CancelScope() as scope:
             if self._has_ended:
                 scope.cancel()
@@ -273,6 +305,7 @@ class Run:
         raise FetchFailed("the run has ended")
 
     async def _take_model(self, fragment: int = 0, *, sent: bool = False) -> tuple[int, Buffer]:
+        """Copy the model from the learner; see `daemon.job.exchange.outbox.TakeModel`."""
         if not sent:
             self._check_serving()
         if not sent and fragment not in model_parts(self._job):

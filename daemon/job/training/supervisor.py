@@ -1,7 +1,17 @@
-"""Decide when a job's learner runs, and restart it after a failure.
+"""Decides when a job's learner runs, and restarts the learner after a failure. The *learner* is the
+daemon's child process that holds the model and runs PyTorch.
 
 A peer's jobs take *turns* if there are more of them than learners may run (`places`). An *obstacle*
 is the status that says why no learner is started.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- a *base* is a pretrained model that a job builds on;
+- a *place* is the right to run a learner;
+- the *extension* is the study package's part of a job, which may need the learner for statistics.
 
 Rules kept here:
 - a learner that dies or fails is restarted from its checkpoint after a growing delay. The overlay
@@ -87,8 +97,10 @@ class Supervisor:
         extension: Extension,
         experiments: Experiments,
     ) -> None:
-        """`start_learner` opens a new learner for a run. It ends with its block, and is confined to
-        the files of its `Reach` if it gets one."""
+        """`start_learner` is a context manager that starts a new learner for a run. The learner
+        ends with the block. If it gets a `Reach`, it is sandboxed to the files that the `Reach`
+        lists.
+        """
         self._local = local
         self._board = board
         self._config = config
@@ -97,9 +109,10 @@ class Supervisor:
         self._start_learner = start_learner
         self._places = places
         self.people = PeopleWait(local, notices, starts_script=bool(config.learner.script))
-        self._runnable: Job | None = None  # the job, if it needs nothing here but a place
+        # The job, if it needs nothing at this peer except a place; otherwise None.
+        self._runnable: Job | None = None
         self._base = base
-        # A finished run whose learner was ended to make room for another job, with its status.
+        # The status of a finished run whose learner was ended to make room for another job, by run.
         self._resting: dict[str, Status] = {}
         self.script = ScriptProcess(local, board, config, may_run=self.may_run)
         self._stopped = False
@@ -119,7 +132,8 @@ class Supervisor:
         )
         self.open_table = self._launcher.open_table
         self._job_scope: trio.CancelScope | None = None
-        self._learner_ended: trio.Event | None = None  # of the last learner that was started
+        # Set when the last learner that was started has ended.
+        self._learner_ended: trio.Event | None = None
 
     @property
     def current(self) -> Run | None:
@@ -136,13 +150,18 @@ class Supervisor:
         self._stopped = await self._store.in_thread(self._store.get, "stopped") == "yes"
 
     async def stop(self, stopped: bool) -> None:
-        """Save a checkpoint and end the learner, or start it again. The choice is stored for the
-        next start of the daemon. A stop returns when the learner has ended. Raises StoreFailed."""
+        """If `stopped` is true, save a checkpoint and end the learner. Otherwise let the learner
+        start again.
+
+        The choice is stored for the next start of the daemon. A stop returns when the learner has
+        ended. Raises StoreFailed.
+        """
         await self._store.in_thread(self._store.put, {"stopped": "yes" if stopped else ""})
         with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
             if stopped:
                 await self.save(evaluates=True)
-                self._stopped = True  # before the script hears it, and asks for its next run
+                # Set this before the script is told to finish, and asks for its next run.
+                self._stopped = True
                 await self.finish_script("this peer's owner has stopped training")
             elif self._extension.try_again():
                 self._resting = {}
@@ -172,7 +191,7 @@ class Supervisor:
             if is_done:
                 self._places.want(self._config.job, None)
             if local.progress.start.features is not None and not self._places.has(self._config.job):
-                self._end_run()  # it goes on with them in its next turn
+                self._end_run()  # the learner goes on computing features in the job's next turn
             if self.current is not None and not self._places.has(self._config.job):
                 self._resting = {self.current.run: local.progress.status} if is_done else {}
                 await self.save(evaluates=True)
@@ -207,8 +226,9 @@ class Supervisor:
         self._local.touch()
 
     async def save(self, *, evaluates: bool = False) -> None:
-        """Save a checkpoint, also in the middle of a round, before the learner ends. If it
-        `evaluates`, the checkpoint gets its model's metrics, which the status then shows."""
+        """Save a checkpoint before the learner ends, even in the middle of a round. If `evaluates`
+        is true, the model is evaluated too, and the status then shows these metrics.
+        """
         run = self.current
         progress = self._local.progress
         if run is None or progress.state in (State.STARTING, State.BOOTSTRAPPING):
@@ -216,7 +236,8 @@ class Supervisor:
         # If a signal to the process group ended the learner too, it has already saved.
         with trio.move_on_after(SAVE_TIMEOUT_S) as scope:
             with contextlib.suppress(LearnerDied):
-                await run.checkpoints.save()  # first, so that a slow evaluation loses no work
+                # Save without evaluating first, so that a slow evaluation loses no work.
+                await run.checkpoints.save()
                 if evaluates and run.checkpoints.metrics is None and not progress.checkpoint.error:
                     await run.checkpoints.save(evaluates=True)
         if scope.cancelled_caught:
@@ -224,8 +245,9 @@ class Supervisor:
             self._local.report("checkpoint.skipped", {"reason": reason})
 
     async def finish_script(self, reason: str) -> None:
-        """Tell the training script that it is finished. If this daemon has started it, end it after
-        it had time to save."""
+        """Tell the training script that it is finished. If this daemon has started the script, end
+        the script after it had time to save.
+        """
         posted = self._board.posted
         self._interruption = (self._local.progress.run, reason)
         save_s = 0.0
@@ -319,7 +341,7 @@ class Supervisor:
                 self._resting = {}
                 return posted
             if learners.has_learner:
-                await learners.release()  # which takes time, so look again
+                await learners.release()  # that takes time, so the loop checks everything again
             else:
                 await self._local.news()
 
@@ -333,7 +355,7 @@ class Supervisor:
         return "" if obstacle is None else f"{obstacle.state}: {obstacle.reason}"
 
     def _obstacle(self, posted: PostedJob | None) -> Status | None:
-        """Return the status if the job may not run here."""
+        """Return the obstacle if the job may not run here; otherwise None."""
         if posted is not None and self._board.withdrawal:
             return Status(State.STOPPED, Message(self._board.unapproved), reasons.STOPPED)
         if self._stopped:
@@ -353,8 +375,9 @@ class Supervisor:
     async def _run_until_failure(
         self, posted: PostedJob, learners: LearnerKeeper
     ) -> BaseException | None:
-        """Run a learner; returns the LearnerDied, LearnerFailed or PartImpossible that ended it, or
-        None if the run begins anew."""
+        """Run a learner. Returns the LearnerDied, LearnerFailed or PartImpossible that ended it, or
+        None if the run has to restart without an error.
+        """
         error: BaseException = LearnerDied("it ended by itself")
         self._learner_ended = trio.Event()
         try:

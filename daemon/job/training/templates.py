@@ -1,16 +1,23 @@
-"""Keep the job as its owner wrote it (the *template*) apart from what a script has planned.
+"""Keeps a job as its owner wrote it (the *template*), separately from the values that a training
+script has filled in.
 
-The leader stores its template. Every other member derives one from the posted job and from its
-author's notice on what was left open (`daemon.job.training.defaults`). So a member that takes over
-also plans each run anew.
+A *script* is a user's own training program. When it starts a *run* (one training), it fills in
+settings that the job's file *left open*, above all the run's *length*: its rounds and steps. These
+values are the script's *plan*. The result is submitted to the network as a new *version* of the
+job, the *posted* job. The next run must start from the template again, and not from the last plan.
+
+The member that submits the job stores its template. Every other member derives a template from the
+posted job, and from the submitter's signed notice about what was left open
+(`daemon.job.training.defaults`). So a member that takes over also plans each run anew.
 
 Rules kept here:
 - only a job from an owner's file or table becomes the template. A copy of the posted job, as from a
-  script or from `job.repeat`, changes only its sites and its smallest group;
+  script or from `job.repeat`, changes only the template's sites and its `training.min_peers`;
 - a changed file that goes on with the same training keeps the last plan, until a script plans anew;
-- a script's plan changes a version only until that has trained a round of its own;
-- earlier releases did not say whose a length is. It then counts as the owner's, unless it is the
-  default, or the audit log shows that it has replaced the default before any round.
+- a script's plan changes a version only until that version has trained a round;
+- earlier releases did not say whether the owner or a script set the length. The length then counts
+  as the owner's, unless it is the default, or the audit log shows that it replaced the default
+  before any round was trained.
 """
 
 from __future__ import annotations
@@ -39,7 +46,8 @@ from learner.job.lengths import (
 from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Experiment, Job
 
-# In the store. The second is that of 0.5.0, whose template has all keys of the length.
+# The keys in the daemon's database. Release 0.5.0 used the second key; its template has all
+# settings of the length, even those that the owner did not write.
 TEMPLATE_KEY = "script job as written"
 OLD_TEMPLATE_KEY = "script template"
 
@@ -54,7 +62,8 @@ class Templates:
         self._board = board
         self._defaults = defaults
         self._experiments = experiments
-        self._planned_run = ""  # one of an earlier release, whose rounds a script has planned
+        # A run of an earlier release whose rounds a script has planned, or ''.
+        self._planned_run = ""
 
     async def restore(self, peer_dir: Path) -> None:
         """Find out whether a script has planned the rounds of a job of an earlier release."""
@@ -64,7 +73,8 @@ class Templates:
         training = replace(posted.job.training, rounds=DEFAULTS["rounds"])
         unplanned = run_name(posted.version - 1, replace(posted.job, training=training).to_json())
         store = self._local.store
-        with contextlib.suppress(OSError):  # the script then names the length that it finds
+        # If the log cannot be read, the script reports the length that it finds.
+        with contextlib.suppress(OSError):
             was_posted = await store.in_thread(audit.about_run, peer_dir, unplanned)
             if was_posted and unplanned not in await store.in_thread(store.runs):
                 self._planned_run = posted.run
@@ -84,7 +94,9 @@ class Templates:
         return as_written(template, length)
 
     def is_assumed(self) -> bool:
-        """Whether the job's author has not said what it wrote, because its release is older."""
+        """Whether the template is only a guess, because the submitter's release is too old to say
+        what its owner wrote.
+        """
         choice = self._defaults.current()
         return choice is None or choice.length is None
 
@@ -113,8 +125,11 @@ class Templates:
         return as_written(replace(job, experiment=Experiment()), written_length(job))
 
     def with_last_plan(self, job: Job) -> Job:
-        """Return an owner's `job` with the current run's plan, if it goes on with that run.
-        Otherwise the partners would train on to the default length, or begin at round 0."""
+        """Return an owner's `job` with the current run's plan filled in, if the job continues that
+        run.
+
+        Otherwise the other peers would train on to the default length, or begin at round 0.
+        """
         posted = self._board.posted
         if posted is None or posted.job.experiment.number or job.length_keys is None:
             return job
@@ -123,7 +138,7 @@ class Templates:
             return job
         still_open = set(open_length_keys(job)) & set(open_length_keys(template))
         job = with_length_of(job, posted.job, tuple(still_open))
-        weighting = posted.job.algorithm.weighting  # a client of Flower sets it
+        weighting = posted.job.algorithm.weighting  # a Flower client sets this value
         choice = self._defaults.current() or Choice()
         if WEIGHTING in choice.keys or weighting == job.algorithm.weighting:
             return job
@@ -132,8 +147,9 @@ class Templates:
         return replace(job, algorithm=algorithm, algorithm_keys=keys)
 
     def is_late_plan(self, job: Job, runs: Sequence[SavedRun]) -> bool:
-        """Whether a script's `job` is another plan for a version that has trained already. `runs`
-        are the saved ones, the newest first."""
+        """Whether a script's `job` is only a new plan for a version that has already trained.
+        `runs` are the saved runs, the newest first.
+        """
         posted = self._board.posted
         if posted is None:
             return False
@@ -146,28 +162,33 @@ class Templates:
         return max(rounds, default=0) > _continued_round(posted, runs)
 
     def on_submitted(self, posted: PostedJob, template: Job) -> None:
-        """This peer has submitted a version with the `template` from `after`. All runs keep the
-        smallest group that the version has got."""
+        """Store the template (from `after`) of a version that this peer has submitted. All later
+        runs keep that version's `training.min_peers`.
+        """
         training = replace(template.training, min_peers=posted.job.training.min_peers)
         template = replace(template, training=training)
         self._store(template if template.trains_script else None)
         self._experiments.on_led(posted.job.experiment.number, template)
 
     def on_posted(self, *, leads: bool) -> None:
-        """Another member's version outdates this peer's template."""
+        """Delete the stored template if another member has submitted the new version (`leads` is
+        false).
+        """
         if not leads:
             self._store(None)
 
     def correct(self, job: Job) -> None:
-        """Take the file `job` from which the current version was made, in place of the template
-        that was assumed. The experiments stay the same."""
+        """Replace a guessed template by `job`, the owner's file from which the current version was
+        made. The script's experiments (its series of runs) stay the same.
+        """
         self._experiments.on_corrected(self.current(), job)
         self._store(job)
 
 
 def template_of(posted: Job, choice: Choice) -> Job:
-    """Return a `posted` job without the run that it is, and without what its author has left to a
-    script or to gossipd."""
+    """Derive a template from a posted job: remove the run's identity, and the settings that the
+    owner left to a script or to gossipd.
+    """
     length = written_length(posted) if choice.length is None else choice.length
     job = as_written(replace(posted, experiment=Experiment()), length)
     if not choice.keys:
