@@ -1,7 +1,18 @@
 """Finds the members that are away or have expired certificates, and says how they can return.
 
-These are findings of the doctor (`daemon.advice.finding`). A *former* member is one that the member
-table no longer lists, but still remembers.
+The results are shown by the *doctor* (`gossipctl doctor`), which lists problems with their
+remedies.
+
+Terms:
+- a `Finding` is the result of one check. Its `Message` has a text, and *remedies* that say what to
+  do;
+- an *issuer* is a member that may invite others and sign their certificates;
+- the *founder* is the member that created the network;
+- a *ticket* is a secret text with which a new peer joins the network;
+- a *relay* forwards the connections of members that cannot reach each other directly;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
+- a *former* member has been away for so long that the member table no longer lists it, but still
+  remembers it.
 """
 
 from __future__ import annotations
@@ -17,32 +28,41 @@ from overlay.identity.ids import short
 from overlay.membership.table import Membership
 from overlay.wire.records import Member, Record, State
 
-MAX_NAMED = 5  # in a finding; the others are counted
-MAX_LISTED = 100  # former members in `overlay.members`; the longest absences are left out
+MAX_NAMED = 5  # a finding names at most this many members; the others are only counted
+# The API method `overlay.members` lists at most this many former members; the longest absences are
+# left out.
+MAX_LISTED = 100
 
 
 def has_expired(table: Membership, member: Member) -> bool:
-    """Whether the last certificate that this peer knows of a member has ended."""
+    """Whether a member's last known certificate has expired. A revoked member does not count."""
     return member.state is not State.REVOKED and table.has_expired(member.record)
 
 
 def expired_former(table: Membership) -> list[Member]:
-    """The former members whose last known certificates have ended, the longest absence first."""
+    """Return the former members whose last known certificates have expired, the longest absence
+    first.
+    """
     now = time.time()
     return [former.member for former in table.former if former.expires_at <= now][-MAX_LISTED:]
 
 
 def examine_absent(node: Node) -> Iterator[Finding]:
-    """Name the members that do not answer, and those that need a new ticket. Relays have their own
-    finding, and a member whose name a live one has was probably replaced by that one."""
+    """Yield findings about the members that do not answer, and the members that need a new ticket.
+
+    Relays that do not answer are left out, because they have their own finding. So is a member
+    whose name is used by a live member, which has probably replaced it.
+    """
     table = node.overlay.table
     now = time.time()
-    if table.has_expired(table.me):  # it has no links, so what it knows of the others is old
+    # With an expired certificate, this peer has no links, so its knowledge of the others is
+    # outdated.
+    if table.has_expired(table.me):
         return
     absent = [(former.member, former.expires_at <= now) for former in table.former]
     absent += [(m, has_expired(table, m)) for m in table.members() if not m.is_live]
     live_names = {record.name for record in table.live()}
-    silent = []
+    unreachable = []
     expired = []
     for member, is_expired in absent:
         if member.record.name in live_names:
@@ -51,24 +71,26 @@ def examine_absent(node: Node) -> Iterator[Finding]:
         if is_expired and read_chain(member.record.chain).role != "founder":
             expired.append(member.record)
         elif member.state is State.DEAD and member.record.peer_id not in table.relays:
-            silent.append(member.record)
-    retire = Remedy("if one is gone for good, the founder runs: gossipctl revoke ID", page="")
-    if silent:
+            unreachable.append(member.record)
+    revoke_remedy = Remedy(
+        "if one is gone for good, the founder runs: gossipctl revoke ID", page=""
+    )
+    if unreachable:
         remedy = "gossipd keeps dialling; ask whether their daemons run and their lines work"
-        message = Message(f"no answer from {_names(silent)}", remedy, retire)
+        message = Message(f"no answer from {_names(unreachable)}", remedy, revoke_remedy)
         yield Finding("absent", "note", message)
     if expired:
-        way_back = Remedy(
+        return_remedy = Remedy(
             "to return, each needs a new ticket from an issuer (gossipctl invite), and then runs"
             " gossipd start --join TICKET, or gossipctl join TICKET; a relay is added again",
             page="to return, each needs a new invitation from the founder",
         )
         text = f"expired certificates: {_names(expired)}"
-        yield Finding("expired", "note", Message(text, way_back, retire))
+        yield Finding("expired", "note", Message(text, return_remedy, revoke_remedy))
 
 
 def _names(records: Sequence[Record]) -> str:
-    """The names and ids of the last few members, and the number of the others."""
+    """List the names and ids of the last few members, and the number of the others."""
     names = ", ".join(f"{r.name} ({short(r.peer_id)})".strip() for r in records[-MAX_NAMED:])
     more = len(records) - MAX_NAMED
     return f"{names} and {more} more" if more > 0 else names

@@ -1,7 +1,15 @@
-"""Tells an owner that the privacy budgets of runs add up, and warns if nothing limits them.
+"""Tells the owner (the person who runs this peer) that the privacy budgets of several runs add up,
+and warns if nothing limits their sum.
 
-A *private* run trains with differential privacy. Its *budget* is the ε that it may spend on the
-owner's records. The owner can set one limit for all jobs together.
+A *run* is one training of a job, and each new *version* of a job starts a run. A *private* run
+trains with differential privacy. Its *budget* is the ε that it may spend on the owner's records.
+The owner can set one limit for all jobs together.
+
+Terms:
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- the *tally* is this peer's count of how much it has trained in a run;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations
@@ -18,49 +26,54 @@ LIMIT = "to limit all jobs together, write epsilon under [privacy] in {file}, an
 
 
 def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
-    """Say what the owner must know before the current run, or a `drafted` one, spends its ε.
+    """Build the message that the owner reads before a new run spends its ε. The new run is the
+    current run, or the job `drafted` if that is given.
 
-    Reads the store."""
+    Reads the store.
+    """
     settings = drafted or (job.posted.job if job.posted else None)
     new_run = "" if drafted else job.run
     limit = job.config.privacy.epsilon
     if settings is None or not settings.privacy.active:
         return NO_MESSAGE
     store = job.local.store
-    earlier = {steps.run for steps in store.private_steps()} - {new_run}
+    earlier_runs = {steps.run for steps in store.private_steps()} - {new_run}
     declared_elsewhere = {
         run: spent for run, spent in declared(store).items() if spent and run != new_run
     }
-    count = len(earlier | declared_elsewhere.keys())
-    own_limit = ""
+    earlier_count = len(earlier_runs | declared_elsewhere.keys())
+    limit_text = ""
     if limit:
-        own_limit = (
+        limit_text = (
             f"your limit for all jobs with these sites is ε = {limit:g}: beyond it, this site takes"
             " no steps; studies that you joined or began separately, or deleted, are not counted"
         )
-    if not count:
-        return Message(own_limit)
+    if not earlier_count:
+        return Message(limit_text)
     total: Remedy | str
-    spent = _sum_of_epsilons(store, earlier)
+    spent = _sum_of_epsilons(store, earlier_runs)
     if spent is None:
         total = Remedy("gossipctl privacy shows the total", page=f"{ASK_OPERATOR} for the total")
     else:
         bound = spent + sum(declared_elsewhere.values()) + settings.privacy.epsilon
         total = f"the total is then at most ε = {bound:g}, and the runs' δ add up too"
     return Message(
-        f"this is a new budget, which adds to that of {counted(count, 'earlier run')} on your"
+        f"this is a new budget, which adds to that of {counted(earlier_count, 'earlier run')} on your"
         " records",
         total,
-        own_limit,
+        limit_text,
     )
 
 
 def _sum_of_epsilons(store: JobStore, runs: set[str]) -> float | None:
-    """Add up the ε of private runs (basic composition); None if that of one is not recorded.
+    """Add up the ε of private runs (basic composition). Returns None if the ε of any run is not
+    recorded.
 
-    The accountant's total is lower, but it needs PyTorch and takes seconds."""
+    The accountant's total is lower, but it needs PyTorch and takes seconds.
+    """
     epsilons = {}
-    continued = set()  # the ε of a run includes that of the run whose model it continues
+    # The runs that another run continues. Their ε is already included in that run's ε.
+    continued = set()
     for run in runs:
         tally = read_tally(store, run)
         if tally is None or tally.epsilon is None:
@@ -71,13 +84,18 @@ def _sum_of_epsilons(store: JobStore, runs: set[str]) -> float | None:
 
 
 def unlimited(job: LocalJob) -> Message | None:
-    """Warn if later versions of a private job would spend more ε without an approval or a limit."""
+    """Return a warning if later versions of a private job would each spend more ε, without a new
+    approval and without a limit; otherwise None.
+    """
     board = job.board
     posted = job.posted
     if posted is None or not posted.job.privacy.active or job.config.privacy.epsilon:
         return None
+    # A job that trains on a public data set needs no warning.
     if not (board.private_data(posted.job) or posted.job.trains_script):
         return None
+    # No warning if the owner is asked about each version. `approval.kind` is set if the owner has
+    # approved later versions in advance.
     if board.asks(posted.job) and not (board.approval.kind and board.is_approved(posted)):
         return None
     warning = (

@@ -1,12 +1,14 @@
-"""Notifies the owner when something needs attention, by running the command `node.notify`.
+"""Notifies the owner (the person who runs this peer) when something needs attention, by running the
+shell command in the setting `node.notify`.
 
-An *occasion* is a kind of problem (`OCCASIONS`) together with the job that has it.
+An *occasion* is a kind of problem (`OCCASIONS`) together with the job that has it. Its description
+is a `Finding`, the result of a check of `gossipctl doctor`.
 
 Rules kept here:
-- the owner is called once when an occasion has lasted for LASTS_S, and again only after it was
-  over;
-- what happened goes to the command's standard input as JSON, never into the command, because names
-  come from other members;
+- the command runs once when an occasion has lasted for LASTS_S. It runs again only if the occasion
+  ends and comes back;
+- the description goes to the command's standard input as JSON. It never becomes part of the command
+  line, because it contains names that other members have chosen;
 - a command that fails or hangs is reported, and disturbs nothing else.
 """
 
@@ -40,9 +42,9 @@ from gossipd.messages import Message
 from gossipd.system import processes, shell
 from learner.job.reasons import APPROVAL
 
-LOOK_S = 10.0  # between two checks
+LOOK_S = 10.0  # the time between two checks
 LASTS_S = 60.0
-LIMIT_S = 60.0  # for one call of the command
+LIMIT_S = 60.0  # the time limit for one run of the command
 APPROVE, LEFT_OUT, CUT_OFF, WORSE, CERTIFICATE = OCCASIONS
 
 
@@ -78,21 +80,21 @@ def _occasions_of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
 
 
 async def call_owner(node: Node) -> None:
-    """Watch for occasions and call the owner, for ever."""
-    since: dict[Occasion, float] = {}
-    called: set[Occasion] = set()
+    """Watch for occasions, and run the command for each new occasion. Runs until cancelled."""
+    first_seen_at: dict[Occasion, float] = {}
+    notified: set[Occasion] = set()
     while True:
         now = trio.current_time()
         current = dict(occasions(node))
-        since = {occasion: since.get(occasion, now) for occasion in current}
-        called &= since.keys()
+        first_seen_at = {occasion: first_seen_at.get(occasion, now) for occasion in current}
+        notified &= first_seen_at.keys()
         command = node.config.node.notify
-        wanted = node.config.node.notify_about
+        wanted_kinds = node.config.node.notify_about
         for occasion, finding in current.items():
-            lasts = now - since[occasion] >= LASTS_S
+            has_lasted = now - first_seen_at[occasion] >= LASTS_S
             (kind, job) = occasion
-            if command and lasts and kind in wanted and occasion not in called:
-                called.add(occasion)
+            if command and has_lasted and kind in wanted_kinds and occasion not in notified:
+                notified.add(occasion)
                 await _call(node, command, kind, finding, job)
         await trio.sleep(LOOK_S)
 
@@ -117,8 +119,10 @@ async def _call(node: Node, command: str, occasion: str, finding: Finding, job: 
                 capture_stderr=True,
                 **options,
             )
-            last = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-            reason = f"exit code {done.returncode}: {last[:200]}" if done.returncode else ""
+            last_error_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+            reason = (
+                f"exit code {done.returncode}: {last_error_line[:200]}" if done.returncode else ""
+            )
         except (OSError, ValueError) as error:
             reason = str(error)
     node.report("owner.called", {"occasion": occasion, "failed": reason})

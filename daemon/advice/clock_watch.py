@@ -1,7 +1,7 @@
-"""Detect that this machine's clock is wrong, and warn the owner.
+"""Detect that this machine's clock is wrong, and warn the *owner* (the person who runs this peer).
 
-Certificates, tickets and jobs depend on the clock. If it is wrong by a day, the peer loses its
-links, and without this warning the owner would not know why.
+Certificates, tickets (invitations to the network) and signed jobs depend on the clock. If it is
+wrong by a day, the peer loses its links, and without this warning the owner would not know why.
 
 Rules kept here:
 - the clock is compared with the neighbours' clocks (`overlay.clocks`). If it is so far behind that
@@ -30,15 +30,19 @@ SET_CLOCK = f"set it, or have the network set it ({shell.command('set clock')})"
 
 @dataclass(frozen=True, slots=True)
 class ClockState:
-    """How many seconds this machine's clock is ahead (None if unknown), and that `difference` in
-    words if it is too large."""
+    """The error of this machine's clock.
+
+    | `ahead_s`: by how many seconds the clock is ahead; negative if it is behind, None if that is
+    unknown.
+    - `difference`: that error in words if it is too large; otherwise ''.
+    """
 
     ahead_s: float | None
     difference: str = ""
 
     @property
     def problem(self) -> str:
-        """The difference with its remedy, '' if the clock is right."""
+        """The difference in words, with advice on how to correct it; '' if the clock is right."""
         return f"{self.difference}: {SET_CLOCK}" if self.difference else ""
 
     def to_json(self) -> ClockOffset:
@@ -47,7 +51,9 @@ class ClockState:
 
 
 def look_at_clock(node: Node) -> ClockState:
-    """The current state of this machine's clock."""
+    """Compare this machine's clock with the neighbours' clocks or, without neighbours, with the
+    start of this peer's certificate.
+    """
     ahead_s = node.overlay.clock_ahead_s()
     if ahead_s is None and node.signer is not None:
         early_s = node.signer.certified.begins_at - time.time()
@@ -56,13 +62,15 @@ def look_at_clock(node: Node) -> ClockState:
             return ClockState(-early_s, text)
     if ahead_s is None or abs(ahead_s) <= TOLERATED_S:
         return ClockState(ahead_s)
-    where = "ahead of" if ahead_s > 0 else "behind"
-    text = f"{_duration(abs(ahead_s))} {where} the clocks of its neighbours"
+    direction = "ahead of" if ahead_s > 0 else "behind"
+    text = f"{_duration(abs(ahead_s))} {direction} the clocks of its neighbours"
     return ClockState(ahead_s, text)
 
 
 async def watch_clock(node: Node) -> None:
-    """Warn once if the clock stays wrong, and again only after it was right. Runs for ever."""
+    """Warn once if the clock stays wrong, and warn again only after it has been right in between.
+    Runs until cancelled.
+    """
     wrong_since = None
     warned = False
     while True:
@@ -81,5 +89,9 @@ async def watch_clock(node: Node) -> None:
 
 
 def _duration(seconds: float) -> str:
-    """Rounded to minutes: clocks are compared by messages, which take time and tell seconds."""
+    """Format a duration, rounded to minutes.
+
+    Seconds would be misleading: clocks are compared by messages, which take time and carry only
+    whole seconds.
+    """
     return str(timedelta(minutes=round(seconds / 60)))

@@ -1,9 +1,18 @@
-"""Builds the details that an owner reads before approving a job, in a terminal and on the page.
+"""Builds the details that a peer's *owner* (the person who runs it) reads before approving a job.
+They are shown in the terminal, and on the peer's web *page*.
 
-These details follow the short text of `consent_summary`. The functions take an `answer` of the
-API's method `job.show`, which may come from an earlier release. *Secure sums* are secure
-aggregation. *Totals* are a study's exact sums over all sites. The *threshold* is the fewest records
-on which a shared figure may rest, and a study can ask for a lower one.
+These details follow the short text of `consent_summary`. Most functions take an `answer`: the reply
+of the API method `job.show`. It may come from a daemon of an earlier release, so some keys may be
+missing.
+
+Terms:
+- *secure sums* are secure aggregation: others see only a sum of *masked* updates;
+- a *study* is a job that lists the institutions that take part, its *sites*. In a *closed* study,
+  only they get results;
+- *totals* are a study's exact sums over the records of all sites;
+- the *threshold* is the minimum number of records behind a shared statistic. A study can ask for a
+  lower threshold;
+- a *base* is a pretrained model.
 """
 
 from __future__ import annotations
@@ -32,9 +41,10 @@ if TYPE_CHECKING:
     )
 
 
-Lines = list[tuple[str, str | None]]  # labels and texts; one without a text is not shown
+# Pairs of a label and a text. A pair whose text is None is not shown.
+Lines = list[tuple[str, str | None]]
 
-SHORT = 8  # characters of an id
+SHORT = 8  # an id is shortened to this many characters
 GRADIENTS = "with it, the mean gradient of your records in that round, which tells at least as much"
 OPTIMIZER = "the settings in which your optimizer differs from the submitter's, if there are any"
 ASKS_JOB = "Train this job on your data?"
@@ -49,7 +59,8 @@ CODE = (
     " in the model, which others get."
 )
 TRUST = "Approve it only if you understand it or trust its author."
-NOT_CONFINED = "your files"  # in `not_prevented`
+# The entry of `not_prevented` which says that the job's code is not sandboxed at all.
+NOT_CONFINED = "your files"
 CAN_READ = (
     "It can read the system's software, Python with its packages, and the following, also where"
     " links in them lead:"
@@ -76,20 +87,25 @@ SUM_ONLY = "no differential privacy: nothing limits what the sums tell about sin
 
 
 def waits_for_owner(answer: ShownJob) -> bool:
-    """Whether an answer of `job.show` has a job or members to approve."""
+    """Whether the owner has anything to approve: the job itself, or members for its secure sums."""
     sums = answer.get("sums")
     return bool(answer.get("unapproved") or (sums and sums.get("question")))
 
 
 def on_growth(answer: ShownJob) -> str:
-    """Say what an approval of later versions lets a closed study show; '' for other jobs. In an
-    open study, it covers any change."""
+    """Return the warning about what an approval of later versions lets a closed study reveal when
+    records are added; '' for other jobs.
+
+    In an open study, such an approval covers any change of the records.
+    """
     is_closed = answer["job"].get("study", {}).get("closed")
     return GROWTH if answer.get("totals") and is_closed else ""
 
 
 def what_was_read(answer: ShownJob) -> ApprovalParams:
-    """The arguments of `job.approve` for an owner who has read all of this."""
+    """Return the arguments of `job.approve` that name exactly what the owner was shown: members,
+    data and code.
+    """
     params = shown_members(answer) | shown_data(answer)
     if code := answer.get("code"):
         params["code"] = code["hash"]
@@ -97,7 +113,9 @@ def what_was_read(answer: ShownJob) -> ApprovalParams:
 
 
 def shown_data(answer: ShownJob) -> ApprovalParams:
-    """Name the change of the data that was shown, so that a later one is not approved with it."""
+    """Return the argument that names the change of the data that was shown, so that a later change
+    is not approved with it.
+    """
     if not has_key(answer, "data_change"):
         return {}
     change = answer["data_change"]
@@ -105,13 +123,17 @@ def shown_data(answer: ShownJob) -> ApprovalParams:
 
 
 def shown_members(answer: ShownJob) -> ApprovalParams:
-    """Name the members that were shown, so that one that joins meanwhile is not approved."""
+    """Return the argument that lists the members that were shown, so that a member that joins
+    meanwhile is not approved.
+    """
     sums = answer.get("sums")
     return {"members": [member["peer"] for member in sums["members"]]} if sums else {}
 
 
 def open_threshold(answer: ShownJob) -> LowerThreshold | None:
-    """Return the `lower_threshold` if the owner is to be asked about it, apart from the job."""
+    """Return the study's request for a lower threshold, if the owner still has to decide on it;
+    otherwise None.
+    """
     request = answer.get("lower_threshold")
     return request if request and answer["unapproved"] and not request["is_too_late"] else None
 
@@ -122,7 +144,9 @@ def threshold_choice(request: LowerThreshold) -> str:
 
 
 def on_threshold(request: LowerThreshold, *, is_open: bool = False) -> str:
-    """Say what a `lower_threshold` reveals, and what the owner has decided, unless it `is_open`."""
+    """Say what a lower threshold reveals, and what the owner has decided. If `is_open` is true, the
+    owner has not decided yet.
+    """
     if is_open:
         return f"{request['text']} You can also take part and keep {request['own']}."
     if request["is_approved"]:
@@ -131,38 +155,51 @@ def on_threshold(request: LowerThreshold, *, is_open: bool = False) -> str:
 
 
 def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
-    """The whole code, the `risk` of running it, and its limits. Lines that are new since the last
-    version begin with +, and those that are gone with -."""
+    """Format the code that a job brings, followed by the warning `risk` and the limits of the
+    sandbox.
+
+    Lines that are new since the last approved version begin with +, and removed lines begin with -.
+    """
     assert brought["text"] is not None
-    now = brought["text"].splitlines()
+    code_lines = brought["text"].splitlines()
     if brought["before"] is None:
         changed = ""
-        shown = [f"  {line}" for line in now]
+        shown = [f"  {line}" for line in code_lines]
     else:
         before = brought["before"].splitlines()
-        diff = unified_diff(before, now, n=len(before) + len(now), lineterm="")
-        marked = list(diff)[3:] or [f" {line}" for line in now]
+        diff = unified_diff(before, code_lines, n=len(before) + len(code_lines), lineterm="")
+        # Skip the three header lines of the diff. The diff is empty if nothing has changed.
+        marked = list(diff)[3:] or [f" {line}" for line in code_lines]
         shown = [f"{line[0]} {line[1:]}" for line in marked]
         count = sum(line[0] != " " for line in shown)
         changed = f", {count} lines changed (+ and -) since the code that you approved"
-    head = f"{brought['file']}, {len(now)} lines{changed}:"
+    head = f"{brought['file']}, {len(code_lines)} lines{changed}:"
     return "\n".join([head, "", *shown, "", risk, *_sandbox_lines(brought), TRUST])
 
 
 def _sandbox_lines(brought: BroughtCode) -> list[str]:
     """Lines that say what the code can do on this machine, and what it cannot."""
-    free = brought["not_prevented"]
-    gaps = f"This machine cannot keep it from {' and '.join(free)}."
-    if NOT_CONFINED in free:
-        return [f"{gaps} It can do all that you can."]
+    not_prevented = brought["not_prevented"]
+    gaps_sentence = f"This machine cannot keep it from {' and '.join(not_prevented)}."
+    if NOT_CONFINED in not_prevented:
+        return [f"{gaps_sentence} It can do all that you can."]
     if not has_key(brought, "reads"):
-        return [gaps if free else CLOSED, OLD_LIMITS]
+        return [gaps_sentence if not_prevented else CLOSED, OLD_LIMITS]
     places = [f"  {printable(place)}" for place in brought["reads"]]
-    return [CAN_READ, *places, gaps if free else f"{CLOSED} {UNCHANGED}", STILL_OPEN]
+    return [
+        CAN_READ,
+        *places,
+        gaps_sentence if not_prevented else f"{CLOSED} {UNCHANGED}",
+        STILL_OPEN,
+    ]
 
 
 def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[str, Lines]:
-    """Return the labelled lines that the owner is asked to approve, by the title of each part."""
+    """Return the labelled lines that the owner is asked to approve, by the title of each section.
+
+    `neighbours` is this peer's current number of neighbours. `on_page` selects the wording for the
+    web page.
+    """
     job = answer["job"]
     training = job["training"]
     privacy = job["privacy"]
@@ -192,9 +229,9 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     if has_no_model := job.get("statistics", {}).get("only"):
         trains = "no model"
         sends = "your part of the totals, to the study's sites"
-    unlimited = OPEN if on_page else f"{OPEN} (gossipd manual privacy)"
+    no_privacy_text = OPEN if on_page else f"{OPEN} (gossipd manual privacy)"
     if sums or has_no_model:
-        unlimited = SUM_ONLY
+        no_privacy_text = SUM_ONLY
     most_columns = sys.maxsize if on_page else MAX_COLUMNS
     totals = enumerate(answer.get("totals", ()))
     return {
@@ -222,7 +259,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
         ],
         "How your records are protected": [
-            ("privacy", limit if privacy["mechanism"] != "none" else unlimited),
+            ("privacy", limit if privacy["mechanism"] != "none" else no_privacy_text),
             ("budget", answer.get("budget")),
         ],
         "What the totals over all sites reveal": [
@@ -245,7 +282,9 @@ def _starting_weights(answer: ShownJob) -> str | None:
 
 
 def _base_lines(base: BaseDescription | None) -> Lines:
-    """Describe the pretrained model. Only its files are checked; the rest is the author's claim."""
+    """Describe the pretrained model. Only its files are verified; its licence and origin are claims
+    of the job's author.
+    """
     if base is None:
         return []
     sources = ", else ".join(base["sources"])
@@ -273,34 +312,39 @@ def _column_lines(columns: dict[str, dict[str, Any]], most: int, unmeasured: lis
     """List the columns that the model predicts, and at most `most` of its inputs."""
     used = {name: column for name, column in columns.items() if column.get("kind") not in UNSEEN}
     predicted = [name for name, column in used.items() if column.get("predict")]
-    read = [name for name in used if name not in predicted and name not in unmeasured]
-    if len(read) > most:
-        read[most:] = [f"and {len(read) - most} more (gossipctl job show)"]
-    return [("predicts", ", ".join(predicted) or None), ("from", ", ".join(read) or None)]
+    input_names = [name for name in used if name not in predicted and name not in unmeasured]
+    if len(input_names) > most:
+        input_names[most:] = [f"and {len(input_names) - most} more (gossipctl job show)"]
+    return [("predicts", ", ".join(predicted) or None), ("from", ", ".join(input_names) or None)]
 
 
 def lacking(answer: ShownJob) -> str | None:
-    """Name the job's inputs that the owner has not measured, and say what follows from that."""
+    """Name the job's input columns that this owner's data lack, and say what follows from that.
+    Returns None if no column is missing.
+    """
     columns = answer["job"]["data"].get("columns") or {}
-    asked = answer["job"].get("statistics", {})
+    statistics = answer["job"].get("statistics", {})
     inputs = {
         name: column.get("kind", "number")
         for name, column in columns.items()
         if not column.get("predict")
     }
-    terms = asked.get("terms") or [name for name, kind in inputs.items() if kind in KINDS]
+    terms = statistics.get("terms") or [name for name, kind in inputs.items() if kind in KINDS]
     if not (names := [n for n in answer.get("unmeasured", ()) if n in inputs or n in terms]):
         return None
-    is_out = asked.get("regression", "none") != "none" and not {*names}.isdisjoint(terms)
+    lacks_regression_term = statistics.get("regression", "none") != "none" and not {
+        *names
+    }.isdisjoint(terms)
     text = f"{', '.join(names)}: not measured here"
-    if is_out:
+    if lacks_regression_term:
         text += f", so {without_complete_rows(is_secure=bool(answer.get('sums')))}"
     return text
 
 
 def _changes_since_approval(answer: ShownJob) -> str | None:
-    """Say what has changed since the owner's last approval in this network; None if there was
-    none."""
+    """Say what has changed since the owner's last approval in this network; None if there was no
+    such approval.
+    """
     if amendments := answer.get("amendments"):
         return " ".join(amendments)
     changes = answer.get("changes")

@@ -1,8 +1,19 @@
 """Builds the short text that an owner reads first when asked to approve a job: its warnings, and
 who gets what.
 
-The terminal and the page show these same sentences, and fold the details of `consent.terms`. The
-functions take an answer of `job.show`, which may be that of an earlier release.
+The terminal and the peer's web page show these same sentences. The details from `consent.terms`
+follow in a collapsed section. The functions take an `answer`: the reply of the API method
+`job.show`. It may come from a daemon of an earlier release, so some keys may be missing.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- the *author* of a job is the member that submitted it;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- in a *secure sum*, peers add random *masks* that cancel in the sum, so that no peer sees another's
+  update;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *base* is a pretrained model that a job builds on.
 
 Rules kept here:
 - no sentence says that records stay secret, because models and totals can reveal them;
@@ -34,10 +45,12 @@ if TYPE_CHECKING:
     from gossipd.api.approval import SecureSums, ShownJob
 
 
-MAX_LISTED = 5  # columns or changes: about one line of a terminal
-MAX_PURPOSE = 200  # characters: a sentence or two, so that an author cannot bury the rest
+MAX_LISTED = 5  # the maximum number of columns or changes in a list: about one line of a terminal
+# The study's purpose is cut to this many characters, so that an author cannot bury the other
+# sentences.
+MAX_PURPOSE = 200
 SITE_KEYS = {"study.sites", "study.without", "model.site_intercepts"}
-# Changes in these sections decide what leaves, so they are listed first.
+# Changes in these sections of the job decide what leaves this machine, so they are listed first.
 DECISIVE_SECTIONS = ("privacy.", "study.closed", "statistics.", "data.")
 
 UNMASKED = "With only two sites, totals are not masked: the other site learns your counts and sums."
@@ -58,7 +71,9 @@ WITHDRAWING = "You can withdraw at any time, but you cannot take back what was s
 
 
 def warnings(answer: ShownJob) -> list[str]:
-    """Return what the owner must read before all else, a change of the data first."""
+    """Return the warnings that the owner must read before all else. A change of the data comes
+    first.
+    """
     job = answer["job"]
     change = answer.get("data_change")
     sentences = [change["text"] if change else None]
@@ -87,7 +102,9 @@ def warnings(answer: ShownJob) -> list[str]:
 
 
 def summary(answer: ShownJob) -> list[str]:
-    """Return who gets what, then what has changed and what the data are used for."""
+    """Return the sentences of the summary: who gets what, what has changed, and what the data are
+    used for.
+    """
     sentences = [
         _recipients(answer),
         _weights(answer),
@@ -115,13 +132,15 @@ def _stored_hashes(answer: ShownJob) -> str:
 
 
 def _experiment(job: dict[str, Any]) -> str:
-    """Give all values that the owner's script would get: a list of changes may be shortened."""
+    """List all hyperparameters that the owner's script would get, because the list of changes may
+    be shortened.
+    """
     config = job.get("experiment", {}).get("config")
     return f"Your script gets these values: {config_in_words(config)}." if config else ""
 
 
 def _optimizer(job: dict[str, Any]) -> str:
-    """Say what `daemon.job.scripts.optimizers` sends."""
+    """Say which optimizer settings are sent to the others (`daemon.job.scripts.optimizers`)."""
     if job["model"]["name"] != "script" or not _trains(job):
         return ""
     learnt = "their values" if job["privacy"]["mechanism"] == "none" else "their names"
@@ -140,6 +159,7 @@ def _expected_sites(job: dict[str, Any]) -> list[str]:
 
 
 def _recipients(answer: ShownJob) -> str:
+    """Say who can get models and results from this peer."""
     job = answer["job"]
     study = job.get("study", {})
     sites = ", ".join(study.get("sites", ()))
@@ -156,6 +176,7 @@ def _recipients(answer: ShownJob) -> str:
 
 
 def _weights(answer: ShownJob) -> str:
+    """Say what the model updates that this peer sends can reveal."""
     job = answer["job"]
     if not _trains(job):
         return ""
@@ -208,6 +229,7 @@ def _totals(answer: ShownJob) -> str:
 
 
 def _figures_of_site(job: dict[str, Any]) -> str:
+    """Say which facts about this site as a whole the recipients can see."""
     statistics = job.get("statistics", {})
     figures = []
     if _trains(job) and job["privacy"]["mechanism"] == "none":
@@ -227,7 +249,7 @@ def _budget(answer: ShownJob) -> str:
 
 
 def _free_text(job: dict[str, Any]) -> str:
-    """Warn of words as inputs, also where the job does not show what its inputs are."""
+    """Warn if the model reads free text, or if the job does not show whether it does."""
     if not _trains(job):
         return ""
     columns = job["data"].get("columns") or {}
@@ -251,7 +273,7 @@ def _changes(answer: ShownJob) -> list[str]:
             return [*amendments, "The study is run again; nothing else in its plan has changed."]
         return list(amendments)
     changes = answer.get("changes")
-    # If only the records wait, the last job that the owner has approved may be this one.
+    # If only changed records wait for approval, the last approved job may be the current job.
     if changes is None or (not changes and answer.get("data_change")):
         return []
     by_key = dict(zip(answer.get("changed_keys") or changes, changes, strict=True))

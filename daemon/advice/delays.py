@@ -1,5 +1,18 @@
 """Tells the owner what delays training: a peer without progress, a long wait, slower peers, or slow
-network connections (*lines*)."""
+network connections (*lines*).
+
+The functions return a `Finding`, as `gossipctl doctor` and the job's status show it: a text, with
+*remedies* that say what to do.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *author* of a job is the member that submitted it;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
+- a peer is *stalled* if its training makes no progress.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +28,8 @@ from gossipd.api.training import TimeUse, Waiting
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.quantities import duration
 
-# A wait is long after LONG_ROUNDS times a usual round, but not before MIN_LONG_S.
+# A wait counts as long after LONG_ROUNDS times the usual duration of a round, but not before
+# MIN_LONG_S.
 LONG_ROUNDS = 2
 MIN_LONG_S = 5.0
 
@@ -25,7 +39,9 @@ ASK_THERE = Remedy(
 
 
 def hold_up(job: LocalJob) -> Finding | None:
-    """Report a stalled peer (this one or another), or a round that has waited unusually long."""
+    """Report a stalled peer (this peer or another), or a round that has waited unusually long.
+    Returns None if there is neither.
+    """
     local = job.local
     progress = local.progress
     if progress.health.stall is not None:
@@ -50,16 +66,19 @@ def hold_up(job: LocalJob) -> Finding | None:
     waited_s = trio.current_time() - waits.since
     if waited_s < max(MIN_LONG_S, LONG_ROUNDS * progress.waits.usual_round_s):
         return None
-    what = "the round" if progress.results.merged is None else "the final averaging"
-    text = f"{what} has waited {duration(waited_s)} for {local.names_of(waits.awaited)}"
+    waiting_step = "the round" if progress.results.merged is None else "the final averaging"
+    text = f"{waiting_step} has waited {duration(waited_s)} for {local.names_of(waits.awaited)}"
     return Finding("progress", "note", Message(text, ASK_THERE))
 
 
 def _is_needed(job: LocalJob) -> bool:
-    """Whether rounds would lack the job's `min_peers` without the stalled members."""
+    """Whether too few peers would be left for the job's `training.min_peers` without the stalled
+    members.
+    """
     local = job.local
     if job.posted is None or local.progress.results.merged is not None:
         return False
+    # Stalled members that the rounds do not skip yet are still counted as ready.
     still_counted = local.members.stalled - local.members.left_out
     return local.trainers.count_ready() - len(still_counted) < job.posted.job.peers_needed
 
@@ -82,7 +101,9 @@ def _own_stall(job: LocalJob, since: float) -> Message:
 
 
 def slower_peers(job: LocalJob) -> Finding | None:
-    """Name the peer for which this one waits much of its time, and the setting that helps."""
+    """Name the peer for which this peer waits much of its time, and the setting that would help.
+    Returns None if there is no such peer.
+    """
     progress = job.local.progress
     waits = progress.waits
     is_training = progress.state is State.TRAINING and progress.results.merged is None
@@ -93,14 +114,16 @@ def slower_peers(job: LocalJob) -> Finding | None:
     slowest = job.local.name_of(next(iter(waits.shares_by_peer())))
     text = f"waits {100 * (waits.share or 0):.0f} % of its time, mostly for {slowest}"
     change = shorter_waits(job.posted.job)
-    who = progress.author or "you"
-    remedy = Remedy(f"to wait less, {who} can submit the job with {change}", page="")
+    submitter = progress.author or "you"
+    remedy = Remedy(f"to wait less, {submitter} can submit the job with {change}", page="")
     message = Message(f"this peer {text}", remedy, page=f"this site {text}")
     return Finding("waiting", "note", message)
 
 
 def slow_transfers(job: LocalJob) -> Finding | None:
-    """Report a connection that is too slow for mixing or takes most of the time, and what helps."""
+    """Report a connection that is too slow for a round, or transfers that take most of the time,
+    and say what would help.
+    """
     progress = job.local.progress
     is_training = progress.state is State.TRAINING and progress.results.merged is None
     if not is_training or (time := time_to_json(job)) is None:
@@ -120,7 +143,7 @@ def slow_transfers(job: LocalJob) -> Finding | None:
 
 
 def time_to_json(job: LocalJob) -> TimeUse | None:
-    """Return the key `time` of the training's status."""
+    """Return the value of the key `time` in the job's status; None without a job."""
     if (posted := job.posted) is None:
         return None
     report = TimeReport(job.local, posted.job, has_plan=has_plan(job.notices, posted))
@@ -129,7 +152,7 @@ def time_to_json(job: LocalJob) -> TimeUse | None:
 
 
 def waiting_to_json(job: LocalJob) -> Waiting:
-    """Return the key `waiting` of the training's status."""
+    """Return the value of the key `waiting` in the job's status."""
     local = job.local
     progress = local.progress
     slower = slower_peers(job)

@@ -1,5 +1,10 @@
-"""Runs all checks of the *doctor*, which tells the owner what is wrong at this daemon, and what to
-do about it."""
+"""Runs all checks of the *doctor*. The command `gossipctl doctor` shows their results: what is
+wrong at this daemon, and what to do about it.
+
+Each check yields `Finding` objects, which have a severity, a text and remedies. The checks
+themselves are in the neighbouring modules. `node` is the whole running daemon, and `job` is one of
+its training jobs.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +29,14 @@ from daemon.node import Node
 
 
 def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """Look at everything that often keeps a peer from training a job."""
+    """Check everything that often keeps a peer from training a job."""
+    # If this peer was revoked from the network, no other finding matters.
     if (excluded := exclusion(node)) is not None:
         yield excluded
         return
     if (other_daemon := duplicate(node)) is not None:
         yield other_daemon
+    # `about_job` adds the option --job to the suggested commands, where that is needed.
     yield from about_job(examine_job(node, job), job)
     yield membership(node)
     yield from examine_absent(node)

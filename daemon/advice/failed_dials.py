@@ -1,4 +1,10 @@
-"""Explains why this peer cannot open the links that it needs. These are findings of the doctor."""
+"""Explains why this peer cannot open the links that it needs. `gossipctl doctor` shows these
+results, as `Finding` objects.
+
+To *dial* is to open a connection. The *target* of a dial is either a member's id, or a bare address
+such as a *seed* (an address through which a peer joins the network). A *relay* is a member that
+forwards the connections of peers that cannot reach each other directly.
+"""
 
 from __future__ import annotations
 
@@ -10,29 +16,37 @@ from gossipd.messages import Message
 from overlay.identity.ids import is_id, short
 from overlay.wire.records import State
 
-MAX_FINDINGS = 5  # the further targets are counted
+MAX_FINDINGS = 5  # further targets are only counted
 
 
 def examine_dials(node: Node) -> Iterator[Finding]:
-    """Give the cause of the last failed dial for each relay, neighbour or seed that has no link."""
+    """Yield the cause of the last failed dial, for each relay, neighbour or seed that has no link.
+    Relays come first.
+    """
     table = node.overlay.table
     failures = node.overlay.dial_failures()
-    missed = [target for target in failures if _is_link_wanted(node, target)]
-    missed.sort(key=lambda target: (target not in table.relays, target))
-    for target in missed[:MAX_FINDINGS]:
+    unlinked_targets = [target for target in failures if _is_link_wanted(node, target)]
+    unlinked_targets.sort(key=lambda target: (target not in table.relays, target))
+    for target in unlinked_targets[:MAX_FINDINGS]:
         record = table.get(target)
         name = f"{record.name} ({short(target)})" if record else target
         yield Finding("dial", "note", Message(f"no link to {name}: {failures[target].cause}"))
-    if further := missed[MAX_FINDINGS:]:
-        yield Finding("dial", "note", Message(f"{len(further)} more could not be dialled"))
+    if remaining_targets := unlinked_targets[MAX_FINDINGS:]:
+        yield Finding(
+            "dial", "note", Message(f"{len(remaining_targets)} more could not be dialled")
+        )
 
 
 def _is_link_wanted(node: Node, target: str) -> bool:
-    """Whether a link to this member or address is wanted. Members that have left are not."""
+    """Whether this peer still wants a link to this member or address. It wants no link to a member
+    that has left.
+    """
     overlay = node.overlay
     if not is_id(target):
         relays = filter(None, map(overlay.table.get, overlay.table.relays))
-        is_relay = any(target in relay.own_addresses for relay in relays)  # named by its id
+        # A relay's address is not reported, because the relay is reported by its id.
+        is_relay = any(target in relay.own_addresses for relay in relays)
+        # A seed matters only while this peer has no link at all.
         return not overlay.all_links and not is_relay
     if target in overlay.all_links or node.is_revoked(target) or not overlay.table.get(target):
         return False

@@ -1,8 +1,10 @@
-"""Defines the two forms of advice to the owner.
+"""Defines the two forms of advice that the daemon gives to its user.
 
-A *finding* is the result of one check by the doctor (`daemon.advice.doctor`). A *headline* is the
-one sentence with which the status begins. Both hold a `Message`: a text, and *remedies* that say
-what to do, each worded for the terminal and for the page in the browser.
+| A `Finding` is the result of one check of `gossipctl doctor` (`daemon.advice.doctor`).
+- A `Headline` is the sentence with which a job's status begins.
+
+Both hold a `Message`: a text, and *remedies* that say what to do. Each text and remedy has one
+wording for the terminal, and can have another (`page=`) for the peer's web page.
 """
 
 from __future__ import annotations
@@ -21,7 +23,9 @@ SEE_UPGRADING = Remedy("see gossipd manual upgrading", page="see Upgrading in th
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `subject` names what was checked."""
+    """The result of one check. `subject` names what was checked, such as "disk", and `state` says
+    how serious the result is.
+    """
 
     subject: str
     state: Severity
@@ -29,12 +33,12 @@ class Finding:
 
     @property
     def found(self) -> str:
-        """What was found, for the terminal."""
+        """The text of the result, worded for the terminal."""
         return self.message.text
 
     @property
     def remedy(self) -> str:
-        """What to do in the terminal, '' if nothing."""
+        """What to do, worded for the terminal; '' if there is nothing to do."""
         return self.message.advice
 
     def to_json(self) -> DoctorFinding:
@@ -49,20 +53,23 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Headline:
-    """A message in whole sentences. `tone`: good, quiet (nothing happens, as wanted), or
-    attention."""
+    """The first sentence of a job's status, with advice.
+
+    `tone` is "good" if all goes well, "quiet" if nothing happens and that is intended, and
+    "attention" if the user should look.
+    """
 
     tone: Tone
     message: Message
 
     @property
     def sentence(self) -> str:
-        """How training goes."""
+        """The sentence that says how training goes."""
         return self.message.text
 
     @property
     def advice(self) -> str:
-        """What to do, '' if nothing."""
+        """What to do; '' if there is nothing to do."""
         return self.message.advice
 
     def to_json(self) -> StatusHeadline:
@@ -71,13 +78,15 @@ class Headline:
 
 
 def as_sentences(message: Message) -> Message:
-    """Make one sentence of a message's text, and one of its remedies."""
+    """Turn a message's text into one sentence, and all its remedies into a second sentence."""
     advice = Remedy(_sentence(message.advice), page=_sentence(message.for_page().advice))
     return Message(_sentence(message.text), advice, page=_sentence(message.page))
 
 
 def as_sentence(message: Message) -> Remedy:
-    """Make one sentence of a whole message, to stand as the advice below a headline."""
+    """Turn a whole message (text and remedies) into one sentence, to be shown as the advice below a
+    headline.
+    """
     return Remedy(_sentence(str(message)), page=_sentence(str(message.for_page())))
 
 

@@ -1,7 +1,12 @@
-"""The weights and the spectral properties of a mixing graph, for display.
+"""Computes the weights and the spectral properties of a mixing graph, for display.
 
-They are computed in a separate process, which runs this file and ends after its answer: numpy and
-networkx need 25 MB, and the eigenvalues of a large graph take seconds.
+The *mixing graph* says which peers average their models with each other. It can change from round
+to round, and repeats after its *period*. A graph is given as `Rows`: for each peer, its partners
+with their weights. A weight of None is computed by a *rule* (Metropolis or uniform).
+
+The daemon runs this file as a separate process, which reads JSON from stdin, prints its answer and
+ends. The reasons are that numpy and networkx need 25 MB, and that the eigenvalues of a large graph
+take seconds.
 """
 
 from __future__ import annotations
@@ -31,13 +36,18 @@ if TYPE_CHECKING:
 
 
 def describe(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
-    """The properties and weights of one graph of a period. `rounds` are the rows of all graphs of
-    the period, `at` the index of the one to describe, `me` the peer whose weights are returned."""
+    """Return the properties and weights of one graph of a period.
+
+    | `rounds`: all graphs of the period.
+    - `at`: the index of the graph to describe.
+    - `rule`: the job's rule for the weights.
+    - `me`: the peer whose weights are returned.
+    """
     graph = rows_graph(rounds[at])
     weights_by = _rule(rounds[at], rule)
     weight_of = _weight_function(graph, weights_by)
-    others = graph.predecessors if graph.is_directed() else graph.neighbors
-    own_weights = {peer: weight_of(me, peer) for peer in others(me)} if me in graph else {}
+    senders_of = graph.predecessors if graph.is_directed() else graph.neighbors
+    own_weights = {peer: weight_of(me, peer) for peer in senders_of(me)} if me in graph else {}
     edges = [(u, v, weight_of(v, u)) for u, v in graph.edges]
     if not graph.is_directed():
         edges = [(min(u, v), max(u, v), weight) for u, v, weight in edges]
@@ -61,24 +71,31 @@ def describe(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
 
 
 def _weight_function(graph: nx.Graph, by: Rule) -> Callable[[str, str], float]:
-    """weight_of(receiver, sender): the weight of the sender's model at the receiver."""
+    """Return a function `weight_of(receiver, sender)`, which gives the weight of the sender's model
+    at the receiver.
+    """
     if by == "explicit":
         return lambda receiver, sender: float(graph.edges[sender, receiver]["weight"])
-    received, sent = degrees(graph)
+    in_degrees, out_degrees = degrees(graph)
     rule = metropolis_row if by == "metropolis" else uniform_row
-    return lambda receiver, sender: rule(received[receiver], {sender: sent[sender]})[sender]
+    return lambda receiver, sender: rule(in_degrees[receiver], {sender: out_degrees[sender]})[
+        sender
+    ]
 
 
 def _period_gap(rounds: list[Rows], rule: str) -> float | None:
+    """Return the spectral gap of a whole period. Returns None if the graph does not change, is
+    empty, or is too large.
+    """
     if len(rounds) == 1 or len(rounds[0]) > MAX_DENSE or not rounds[0]:
         return None
     return period_gap([mixing_matrix(rows_graph(rows), _rule(rows, rule)) for rows in rounds])
 
 
 def _rule(rows: Rows, rule: str) -> Rule:
-    """`explicit` if the topology has its own weights, otherwise the job's rule."""
-    explicit = any(weight is not None for row in rows.values() for weight in row.values())
-    if explicit:
+    """Return "explicit" if the graph has its own weights, and otherwise the job's rule."""
+    has_own_weights = any(weight is not None for row in rows.values() for weight in row.values())
+    if has_own_weights:
         return "explicit"
     return "uniform" if rule == "uniform" else "metropolis"
 

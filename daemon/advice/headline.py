@@ -4,6 +4,16 @@ its owner can do about it.
 The most important thing comes first: this site's withdrawal, a collapse of the model (its metrics
 have dropped sharply), a serious finding of the doctor, a site that is missing from the finished
 model, and last the state of the job.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- the *doctor* is the command `gossipctl doctor`, which lists problems (*findings*) with their
+  remedies;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- a *base* is a pretrained model that a job builds on;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations
@@ -38,7 +48,7 @@ from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.system import shell
 from learner.job.reasons import NO_BASE, TURN
 
-# Findings of the doctor that concern the owner also while training goes on.
+# The subjects of the doctor's findings that are shown as the headline even while training goes on.
 SERIOUS = ("data", "clock", "disk", "database", "certificate", "versions", "other jobs", "base")
 ONCE = "This is done once. After a pause, a stop or a crash it goes on where it was."
 RESUMED = "Training starts when it is here. After a cut or a restart, the download goes on."
@@ -79,23 +89,23 @@ NO_LEARNER = Message(
 
 
 def headline(node: Node, job: LocalJob) -> Headline:
-    """Return the most important thing to know now."""
-    top = _most_important(node, job)
-    return Headline(top.tone, with_job(top.message, job.local.added_name))
+    """Return the headline for a job: the most important thing to know now."""
+    chosen = _most_important(node, job)
+    return Headline(chosen.tone, with_job(chosen.message, job.local.added_name))
 
 
 def _most_important(node: Node, job: LocalJob) -> Headline:
     if withdrawal := own_withdrawal(job):
         return Headline("quiet", withdrawal)
-    usual = _headline_without_collapse(node, job)
+    state_headline = _headline_without_collapse(node, job)
     collapse = next(collapsed(job), None)
     if collapse is None:
-        return usual
+        return state_headline
     progress = job.local.progress
     message = after_collapse(collapse.message, progress)
     # Append the other news, but no second statement on the model's quality.
     if progress.state not in (State.TRAINING, State.FINISHED) or _serious_problem(node, job):
-        message = message.with_remedies(as_sentence(usual.message))
+        message = message.with_remedies(as_sentence(state_headline.message))
     elif progress.state is State.FINISHED:
         message = message.with_remedies(other_models(job))
     elif partners := concern(job):
@@ -106,15 +116,18 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
 def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
     if problem := _serious_problem(node, job):
         return Headline("attention", as_sentences(problem))
-    usual = _job_headline(job)
+    state_headline = _job_headline(job)
     for caution in data_cautions(job):
-        usual = Headline(usual.tone, usual.message.with_remedies(as_sentence(caution.message)))
-    # A site that is not in a finished model comes first. What else needs attention follows.
+        state_headline = Headline(
+            state_headline.tone, state_headline.message.with_remedies(as_sentence(caution.message))
+        )
+    # The warning about a site that is missing from the finished model comes first. Anything else
+    # that needs attention follows it.
     message = left_out_of_model(job)
     if message is None:
-        return usual
-    if usual.tone != "good":
-        message = message.with_remedies(as_sentence(usual.message))
+        return state_headline
+    if state_headline.tone != "good":
+        message = message.with_remedies(as_sentence(state_headline.message))
     return Headline("attention", message)
 
 
@@ -136,7 +149,8 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
         return Message(str(error), "Training goes on; free some space.", page=error.page)
     if progress.state.is_active and (lost := lost_relays(node)):
         return lost
-    # A member with an old version may stay for the whole run, and must hide nothing else.
+    # A member with an old version may stay for the whole run, so that problem must not hide any
+    # other problem.
     if serious and not (
         progress.state is State.TRAINING and _job_headline(job).tone == "attention"
     ):
@@ -158,8 +172,8 @@ def _job_headline(job: LocalJob) -> Headline:
         if progress.state is State.TRAINING and job.posted and job.posted.job.peers_needed == 1:
             alone = alone.with_remedies("Meanwhile this site trains alone.")
         return Headline("attention", alone)
-    if lack := unapproved_members(job):
-        return Headline("attention", as_sentences(lack.message))
+    if unapproved := unapproved_members(job):
+        return Headline("attention", as_sentences(unapproved.message))
     if progress.state in (State.WAITING, State.OFF) and (awaited := awaited_sites(job)):
         return Headline("attention", awaited)
     if answer := study_headline(job):
@@ -190,8 +204,10 @@ def _job_headline(job: LocalJob) -> Headline:
         case State.NO_SCRIPT:
             return Headline("attention", Message("The training script does not run.", reason))
         case _:
-            fails = f"{_subject(job)} does not work at this"
-            return Headline("attention", Message(f"{fails} peer.", reason, page=f"{fails} site."))
+            failure_text = f"{_subject(job)} does not work at this"
+            return Headline(
+                "attention", Message(f"{failure_text} peer.", reason, page=f"{failure_text} site.")
+            )
 
 
 def _subject(job: LocalJob) -> str:
@@ -200,7 +216,9 @@ def _subject(job: LocalJob) -> str:
 
 
 def _needs_other_sites(job: LocalJob) -> bool:
-    """Whether this site does its part of a run that has not ended."""
+    """Whether this site has done or is doing its part of a run that has not ended, and so depends
+    on the other sites.
+    """
     stage = job.extension.stage().state
     if stage in ("done", "failed"):
         return False
@@ -209,7 +227,9 @@ def _needs_other_sites(job: LocalJob) -> bool:
 
 
 def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
-    """Name the sites that have declined or withdrawn, while the run or its totals lack them."""
+    """Name the sites that have declined or withdrawn, if the training or the study's totals still
+    lack them.
+    """
     progress = job.local.progress
     withdrawn = withdrawn_sites(job)
     if withdrawn is None or job.posted is None:
@@ -268,7 +288,7 @@ def _while_training(job: LocalJob) -> Headline:
 
 
 def _interrupted(job: LocalJob) -> Headline:
-    """Say who has paused or stopped training, and how it goes on."""
+    """Say who has paused or stopped training, and how to continue it."""
     local = job.local
     progress = local.progress
     if progress.state is State.PAUSED and local.paused:
@@ -289,7 +309,8 @@ def _interrupted(job: LocalJob) -> Headline:
         return Headline(
             "quiet", Message(f"{_subject(job)} is {progress.state} {progress.reason}.", resume)
         )
-    if progress.state is State.PAUSED:  # it was resumed, and the learner has yet to notice
+    # Training was resumed, and the learner has not noticed that yet.
+    if progress.state is State.PAUSED:
         return Headline("quiet", Message(f"{_subject(job)} is about to go on."))
     if progress.status.reason_code == TURN:
         return Headline("quiet", IN_TURN)

@@ -1,6 +1,10 @@
-"""Warn the owner if another daemon uses this peer's identity (`overlay.duplicates`).
+"""Warns the user if another daemon uses this peer's identity (`overlay.duplicates` detects that).
 
-Two daemons with the same `identity.pem` close each other's links, and no other message says why.
+A peer's identity is the private key in its file `identity.pem`. Two daemons with the same key, as
+after a copy of the data directory, close each other's links. No other message would say why.
+
+`page=` gives a message's wording for the peer's web page. A *ticket* is the secret text with which
+a new peer joins.
 """
 
 from __future__ import annotations
@@ -14,14 +18,16 @@ CHECK_S = 1.0
 
 
 def other_daemon(node: Node) -> Message:
-    """Which other daemon uses this peer's identity, and what to do; empty if there is none."""
+    """Return a message that says which other daemon uses this peer's identity, and what to do. It
+    is empty if there is no such daemon.
+    """
     record = node.overlay.duplicate()
     if record is None:
         return NO_MESSAGE
-    where = " ".join(record.addresses) or "an unknown address"
-    other = f"{record.name!r} at {where}."
+    addresses = " ".join(record.addresses) or "an unknown address"
+    other_description = f"{record.name!r} at {addresses}."
     return Message(
-        f"another daemon runs with this peer's identity: {other}",
+        f"another daemon runs with this peer's identity: {other_description}",
         Remedy(
             "Stop one of them, or start that one with a new --data-dir and --join TICKET (gossipctl"
             " invite).",
@@ -32,13 +38,14 @@ def other_daemon(node: Node) -> Message:
             " daemon",
             page=f"If you did not copy it, it was stolen: {ASK_OPERATOR} to replace the key",
         ),
-        page=f"another computer runs with this site's identity: {other}",
+        page=f"another computer runs with this site's identity: {other_description}",
     )
 
 
 async def watch_identity(node: Node) -> None:
-    """Warn once, and again if another duplicate appears after the last one has gone. Runs for
-    ever."""
+    """Warn once about a duplicate, and again if another duplicate appears after it has gone. Runs
+    until cancelled.
+    """
     warned = False
     while True:
         reason = other_daemon(node)

@@ -1,5 +1,10 @@
-"""Writes the mail that invites an owner, for `gossipctl invite --mail` and for the page, and reads
-names back from such a mail."""
+"""Writes the mail that invites a new participant to the network, and reads names back from such a
+mail when it is pasted in.
+
+`gossipctl invite --mail` and the peer's web page use it. The mail contains a *ticket*, the secret
+text with which a new peer joins. A *study* is a training job that lists the institutions that take
+part, its *sites*. The first site is the *founder*, who leads the study.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +19,7 @@ if TYPE_CHECKING:
     from gossipd.api.network import NewTicket
 
 
+# The mail lists at most this many columns.
 MAX_NAMES = 12
 CPU_BUILDS = "https://download.pytorch.org/whl/cpu"
 AS_SITE = " The others see you as {}."
@@ -52,32 +58,40 @@ On a machine without a browser, check your data and join with:
 
 
 def mail(answer: NewTicket, job: dict[str, Any] | None) -> str:
-    """Build the mail from an answer of `network.invite`, and the `job` of `job.show`."""
-    count = answer["uses"]
+    """Build the mail.
+
+    `answer` is the reply of the API method `network.invite`. `job` is the network's job, as
+    `job.show` returns it; None if there is no job yet.
+    """
+    uses = answer["uses"]
     study = (job or {}).get("study", {})
     labels = {"title": "Study", "purpose": "Purpose", "contact": "Contact"}
-    about = "".join(f"{label}: {study[key]}\n" for key, label in labels.items() if study.get(key))
+    study_lines = "".join(
+        f"{label}: {study[key]}\n" for key, label in labels.items() if study.get(key)
+    )
     if study.get("sites"):
-        about += f"{LED_BY}{study['sites'][0]}\n"
-    place, data = _describe_needed_data(job["data"] if job else {})
+        study_lines += f"{LED_BY}{study['sites'][0]}\n"
+    placeholder, data = _describe_needed_data(job["data"] if job else {})
     return MAIL.format(
-        study=about and "\n" + about.replace("\\n", "\n"),
+        study=study_lines and "\n" + study_lines.replace("\\n", "\n"),
         wheel=_pip_argument(job or {}),
         addresses=" or ".join(answer["addresses"]),
         version=VERSION,
         cpu=CPU_BUILDS,
-        formats=_on_formats(job["data"] if job else {}),
-        place=place,
+        formats=_describe_format_extras(job["data"] if job else {}),
+        place=placeholder,
         data=data,
         ticket=answer["ticket"],
         until=time.strftime("%Y-%m-%d %H:%M", time.localtime(answer["expires_at"])),
         name=AS_SITE.format(answer["site"]) if answer.get("site") else "",
-        uses="one peer" if count == 1 else f"{count} peers",
+        uses="one peer" if uses == 1 else f"{uses} peers",
     )
 
 
 def _pip_argument(job: dict[str, Any]) -> str:
-    """Return pip's argument, with the extras that the job needs at every site."""
+    """Return the argument for `pip install`: the wheel's file name, with the extras that the job
+    needs at every site.
+    """
     extras = []
     if job.get("model", {}).get("base"):
         extras.append("pretrained")
@@ -87,8 +101,8 @@ def _pip_argument(job: dict[str, Any]) -> str:
     return f"'{file}[{','.join(extras)}]'" if extras else file
 
 
-def _on_formats(data: dict[str, Any]) -> str:
-    """Return lines on the extras that depend on the receiver's own files."""
+def _describe_format_extras(data: dict[str, Any]) -> str:
+    """Return lines about the pip extras that are needed only for certain file formats."""
     columns = data.get("columns") or {}
     text = ""
     if columns or data.get("attached"):
@@ -99,7 +113,10 @@ def _on_formats(data: dict[str, Any]) -> str:
 
 
 def site_in(text: str, sites: Iterable[str]) -> str:
-    """The site that a mail addresses, or ''. Only the certificate proves it, after joining."""
+    """Return the site that a pasted mail addresses, or ''. This is only a hint: the certificate
+    proves the site, after joining.
+    """
+    # Undo line breaks and the > marks of a quoted mail.
     words = " ".join(word for word in text.split() if word.strip(">"))
     return max((site for site in sites if AS_SITE.format(site) in words), key=len, default="")
 

@@ -1,7 +1,24 @@
-"""Checks a job for the doctor: whether this peer and the others train it, and how well.
+"""Checks a training job for the *doctor*: whether this peer and the others train the job, and how
+well.
 
-Each check returns or yields `Finding`s. The *first* job is the one with which the network began; an
-*added* job came later, and commands name it with `--job`.
+The doctor is the command `gossipctl doctor`, which lists problems with their remedies
+(`daemon.advice.doctor` runs all checks). The headline of a job's status uses some of these checks
+too.
+
+Terms:
+- a `Finding` is the result of one check. Its `Message` has a text, and *remedies* that say what to
+  do;
+- `node` is the whole running daemon, and `job` is one of its jobs;
+- the *owner* is the person or organization that runs a peer;
+- the *author* of a job is the member that submitted it;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- a *base* is a pretrained model that a job builds on;
+- a *collapse* is a sudden, large drop of the model's metrics;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
+- the *first* job is the job with which the network began; its `job.id` is ''. An *added* job came
+  later, and commands name it with `--job`;
+- a *matching* says how the columns of the owner's table correspond to the job's columns.
 """
 
 from __future__ import annotations
@@ -41,13 +58,14 @@ READ_AGAIN = Remedy(
 
 
 def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """Check this peer's own training."""
+    """Yield the findings about this peer's own training."""
     yield training(job)
     delays = hold_up(job), slower_peers(job), slow_transfers(job)
     yield from filter(None, (*delays, _final_model_finding(job)))
     yield from _secure_sum_findings(job)
-    if (budget := unlimited(job)) is not None:
-        yield Finding("privacy", "note", budget)
+    # A warning if nothing limits the privacy budget that later versions of the job spend.
+    if (budget_warning := unlimited(job)) is not None:
+        yield Finding("privacy", "note", budget_warning)
     yield from data_cautions(job)
     yield from _base_findings(job)
     yield from collapsed(job)
@@ -58,7 +76,7 @@ def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 
 def data_cautions(job: LocalJob) -> Iterator[Finding]:
-    """Yield what the owner should know about the data, although the job runs on them."""
+    """Yield the warnings about the data that do not stop the job."""
     for subject, warning in job.extension.warnings().items():
         yield Finding(subject, "note", warning)
     if columns := unconfirmed(job.config.data.matchings.get(job.name, {})):
@@ -71,23 +89,27 @@ def data_cautions(job: LocalJob) -> Iterator[Finding]:
 
 
 def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """Check which other members cannot train the job, and what they do not get from this peer."""
+    """Yield the findings about other members: which of them cannot train the job, and which metrics
+    they do not get from this peer.
+    """
     yield from left_out(job)
     yield from _preprocessing_findings(job)
     yield from _older_members(node, job)
     yield from _silent_members(node, job)
-    yield from _not_shared(job)
+    yield from _withheld_metrics(job)
 
 
 def failing_learner(progress: Progress) -> Finding | None:
-    """Report a learner process that fails again and again, also while the next one runs."""
+    """Report a learner that fails again and again, even while a new learner is running. Returns
+    None otherwise.
+    """
     if not progress.health.failing or progress.state.is_at_rest:
         return None
     return Finding("training", "problem", progress.health.failing)
 
 
 def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """The problems of the other jobs that this peer trains."""
+    """Yield the problems of the other jobs that this peer trains."""
     for other in node.catalogue.trained():
         for finding in _training_findings(node, other) if other is not job else ():
             if finding.state == "problem":
@@ -105,20 +127,25 @@ def _training_findings(node: Node, job: LocalJob) -> list[Finding]:
 
 
 def in_job(finding: Finding, job: LocalJob) -> Finding:
-    """Name the job in a finding and in its commands, for an owner who looks at several jobs."""
+    """Add the job's name to a finding's text and to its commands, for an owner who has several
+    jobs.
+    """
     message = finding.message.prefixed(f"in {job.name!r}, ")
     return replace(finding, message=with_job(message, job.name))
 
 
 def about_job(findings: Iterable[Finding], job: LocalJob) -> Iterator[Finding]:
-    """Name an added job in the commands of its findings."""
+    """Add the option --job to the commands in the findings, if the job is an added job."""
     for finding in findings:
         yield replace(finding, message=with_job(finding.message, job.local.added_name))
 
 
 def read_again(job: LocalJob) -> Remedy | str:
-    """Say how to go on without an approval, if the job waits only because a known number of records
-    has changed."""
+    """Return the remedy "change the data and let gossipd read them again", or ''.
+
+    That remedy avoids an approval. It applies only if the job waits for no other reason than a
+    known number of changed records.
+    """
     change = job.extension.data_change
     if change is None or change["records"] is None or not job.board.waits_only_for_records:
         return ""
@@ -126,13 +153,16 @@ def read_again(job: LocalJob) -> Remedy | str:
 
 
 def training(job: LocalJob) -> Finding:
-    """Report whether this peer takes part in the job, and if not, why."""
+    """Return the main finding: whether this peer takes part in the job, and if not, why."""
     progress = job.local.progress
     if withdrawal := own_withdrawal(job):
         return Finding("training", "note", withdrawal)
+    # UNMASKED means that the owner's settings refuse the job, because it has no secure aggregation.
+    # An approval would not change that, so do not ask for it.
     if job.board.unapproved and job.board.refusal_code != UNMASKED:
         if job.posted and job.posted.job.brings_code and (why := job.board.refusal(job.posted.job)):
-            return Finding("training", "problem", why)  # an approval would not help
+            # The job is refused anyway, so an approval would not help.
+            return Finding("training", "problem", why)
         remedy = Remedy("look at it: gossipctl job approve", page="review it under Operations")
         text = "the job waits for your approval"
         if job.board.is_restored:
@@ -140,8 +170,8 @@ def training(job: LocalJob) -> Finding:
         return Finding("training", "problem", Message(text, remedy, read_again(job)))
     if (failing := failing_learner(progress)) is not None:
         return failing
-    if (lack := unapproved_members(job)) is not None:
-        return lack
+    if (members_finding := unapproved_members(job)) is not None:
+        return members_finding
     if progress.state.needs_repair or progress.status.reason_code == NO_BASE:
         return Finding("training", "problem", progress.reason)
     state: Severity = (
@@ -154,34 +184,43 @@ def training(job: LocalJob) -> Finding:
 
 
 def unapproved_members(job: LocalJob) -> Finding | None:
-    """Report that training waits until the owner has approved members that came later."""
+    """Report that training waits until the owner approves more members for secure aggregation.
+    Returns None if it does not.
+    """
     if not job.local.progress.state.is_under_way:
         return None
-    for is_needed, message in secure_sums.obstacles(job):
-        if is_needed:
+    for blocks_training, message in secure_sums.obstacles(job):
+        if blocks_training:
             return Finding("training", "problem", message)
     return None
 
 
 def _final_model_finding(job: LocalJob) -> Finding | None:
-    """Name the members that are not known to have ended with this peer's model."""
+    """Name the members that are not known to have ended with the same model as this peer."""
     differences = job.posted and job.final_models.differences(job.posted.job)
     return Finding("final model", "note", differences) if differences else None
 
 
 def _secure_sum_findings(job: LocalJob) -> Iterator[Finding]:
-    """What secure aggregation hides, and which members do not count."""
+    """Yield what secure aggregation hides in this job, and which members do not count for
+    its sums.
+    """
     if (sums := secure_sums.described(job)) is None:
         return
+    # A sum of fewer than HIDE_WELL members reveals much of each update.
     state: Severity = "note" if sums["smallest"] < secure_sums.HIDE_WELL else "ok"
     yield Finding("secure aggregation", state, Message(" ".join(sums["sentences"])))
-    for is_needed, message in secure_sums.obstacles(job):
-        if not is_needed:
+    for blocks_training, message in secure_sums.obstacles(job):
+        if not blocks_training:
             yield Finding("secure aggregation", "note", message)
 
 
 def _base_findings(job: LocalJob) -> Iterator[Finding]:
-    """The job's pretrained model. While it keeps this peer from training, `training` says so."""
+    """Yield the findings about the job's pretrained model.
+
+    While the missing model keeps this peer from training, the function `training` reports that
+    instead.
+    """
     if (arrival := job.base.arrival) is None:
         return
     if arrival.is_whole:
@@ -190,8 +229,9 @@ def _base_findings(job: LocalJob) -> Iterator[Finding]:
         )
     elif job.local.progress.state not in (State.STARTING, State.FAILED):
         message = arrival.problem or Message(progress_of(arrival))
-        is_awaited = arrival.problem and job.base.is_own  # the others may have no other source
-        yield Finding("base", "problem" if is_awaited else "note", message)
+        # This peer has submitted the job, so the others may have no other source for the model.
+        blocks_others = arrival.problem and job.base.is_own
+        yield Finding("base", "problem" if blocks_others else "note", message)
     for peer in sorted(arrival.neighbours.refused):
         name = job.local.name_of(peer)
         peer_id = job.local.sites.names().shortest_id(peer)
@@ -204,18 +244,23 @@ def _base_findings(job: LocalJob) -> Iterator[Finding]:
 
 
 def collapsed(job: LocalJob) -> Iterator[Finding]:
-    """Report a collapse of the model, also while no learner runs."""
+    """Yield a finding if the model has collapsed and not recovered. This also works while no
+    learner runs.
+    """
     progress = job.local.progress
     drops = progress.health.drops
     if drops is None:
         drops = decode_drops(job.local.store.get(DROPS_KEY), progress.run)
-    newest = metrics_of(progress.results.metrics)  # an import changes them without a round
-    if lasting := [drop for drop in drops if drop.lasts_at(newest.get(drop.name, drop.after))]:
-        yield Finding("model", "problem", collapse_warning(lasting))
+    # The newest metrics may show a recovery without any round, after an import of a model.
+    newest = metrics_of(progress.results.metrics)
+    if lasting_drops := [
+        drop for drop in drops if drop.lasts_at(newest.get(drop.name, drop.after))
+    ]:
+        yield Finding("model", "problem", collapse_warning(lasting_drops))
 
 
 def no_better(job: LocalJob) -> Iterator[Finding]:
-    """Report a model that does not beat the constant answer, a baseline that ignores the inputs."""
+    """Yield a finding if the model does not beat a baseline that ignores the inputs."""
     progress = job.local.progress
     if progress.shortfall:
         state: Severity = "problem" if progress.standing == "behind" else "note"
@@ -223,26 +268,33 @@ def no_better(job: LocalJob) -> Iterator[Finding]:
 
 
 def left_out(job: LocalJob) -> list[Finding]:
-    """Name the other members that do not train the job, and the slow ones that its author can
-    help."""
+    """Return a finding for each other member that does not train the job. The job's author also
+    gets a finding for each slow member.
+    """
     local = job.local
     messages = []
-    excused = not_awaited(job)
+    not_expected = not_awaited(job)
     for peer, why in sorted(job.left_out.members().items()):
-        if peer != local.overlay.my_id and peer not in excused:
+        if peer != local.overlay.my_id and peer not in not_expected:
             messages.append(Message(f"{local.name_of(peer)} does not train: {why}"))
     for peer, why in sorted(job.left_out.slow().items()):
         if peer != local.overlay.my_id:
-            is_slow = f"{local.name_of(peer)} is slow"
-            messages.append(Message(f"{is_slow}: {why}", CHANGE_JOB, page=is_slow))
+            slow_text = f"{local.name_of(peer)} is slow"
+            messages.append(Message(f"{slow_text}: {why}", CHANGE_JOB, page=slow_text))
     return [Finding("others", "note", message) for message in messages]
 
 
 def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """The members that cannot read the job. That is a problem while training lacks them: members
-    choose whether they train an added job, so only the first job expects all."""
-    lacking = (State.WAITING,) if job.id else (State.WAITING, State.TRAINING)
-    is_problem = job.local.progress.state in lacking and unapproved_members(job) is None
+    """Yield the members whose release is too old to read the job.
+
+    That is a problem while training lacks them. In the first job, all members are expected to
+    train. In an added job, members choose whether they train, so they are lacking only while it
+    waits.
+    """
+    states_that_lack_members = (State.WAITING,) if job.id else (State.WAITING, State.TRAINING)
+    is_problem = (
+        job.local.progress.state in states_that_lack_members and unapproved_members(job) is None
+    )
     for peer, why in too_old(node, job).items():
         name = job.local.name_of(peer)
         message = Message(f"{name} does not train: {why}", UPGRADE.format(name))
@@ -250,6 +302,7 @@ def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 
 def _silent_members(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """Yield the members that have not announced their release, and so may be too old."""
     for peer, why in perhaps_too_old(node, job).items():
         name = job.local.name_of(peer)
         text = f"{name} has not told its version; if that is {EARLIER_RELEASES}, {why}"
@@ -257,15 +310,20 @@ def _silent_members(node: Node, job: LocalJob) -> Iterator[Finding]:
         yield Finding("versions", "note", Message(text, remedy))
 
 
-def _not_shared(job: LocalJob) -> Iterator[Finding]:
-    """The figures that `share.metrics` allows, and that the neighbours still do not get."""
+def _withheld_metrics(job: LocalJob) -> Iterator[Finding]:
+    """Yield the reasons why the neighbours do not get a metric, although `share.metrics` allows
+    that.
+    """
     for reason in job.local.progress.results.not_shared.values():
         yield Finding("sharing", "note", reason)
 
 
 def _preprocessing_findings(job: LocalJob) -> Iterator[Finding]:
-    """Report the neighbours that preprocess their data by another version. There is nothing to
-    report while this peer has no trained model, because it then takes their version."""
+    """Yield the neighbours that preprocess their data by an incompatible version.
+
+    There is nothing to report while this peer has no trained model, because it then adopts their
+    version.
+    """
     local = job.local
     own_state = local.train_state()
     if not own_state.trained:

@@ -1,5 +1,11 @@
-"""Warns when a finished model lacks the records of a site. That site's owner is told, and so is the
-job's author."""
+"""Warns when a finished model was not trained on the data of some site. That site's own user is
+warned, and so is the *author*, who submitted the job.
+
+A *site* is an institution that takes part, and its *records* are its training examples. A *run* is
+one training of a job. It can continue the model of an earlier run, and then *inherits* that run's
+sites. A `Record` is something else: the signed evidence of which sites have trained a run's model.
+`page=` gives a message's wording for the peer's web page.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +16,15 @@ from daemon.job.record.statements import Record, unrecorded
 from daemon.results.contributions import is_in_model, not_in_model
 from gossipd.messages import Message, Remedy
 
+# A message names at most this many sites.
 NAMED = 3
 SAVE = Remedy("To save this model: gossipctl model export FILE.", page="")
 
 
 def left_out_of_model(job: LocalJob) -> Message | None:
-    """Return a sentence and the next step if a site is left out of a finished model."""
+    """Return a warning with the next step if a site's data are missing from the finished model;
+    otherwise None.
+    """
     progress = job.local.progress
     has_model = progress.state.is_finished
     if not has_model and not progress.state.is_halted:
@@ -23,30 +32,31 @@ def left_out_of_model(job: LocalJob) -> Message | None:
     record = job.record.current() if has_model else job.record.of_others()
     if not record.model_sha256:
         return None
-    ended = "Training is finished" if has_model else "The others have finished"
+    opening = "Training is finished" if has_model else "The others have finished"
     if progress.state is not State.OFF and is_in_model(job, record) is False:
+        # `progress.author` is the author's name, or '' if this peer has submitted the job.
         who = progress.author or "You"
         message = Message(
-            f"{ended}, but this site's records are not in the model.",
+            f"{opening}, but this site's records are not in the model.",
             Remedy(
                 f"{who} can train anew with all sites that are ready: gossipctl job repeat.",
                 page=f"{who} can repeat the study with all sites that are ready.",
             ),
         )
     elif not progress.author and (names := _missed(job, record)):
-        whose = ", ".join(names[:NAMED])
+        site_names = ", ".join(names[:NAMED])
         if len(names) > NAMED:
-            whose += f" and {len(names) - NAMED} more"
+            site_names += f" and {len(names) - NAMED} more"
         message = Message(
-            f"{ended}, but the records of {whose} are not in the model.",
+            f"{opening}, but the records of {site_names} are not in the model.",
             Remedy(
                 "To train anew with all sites: gossipctl job repeat.",
                 page="To train anew with all sites, repeat the study.",
             ),
         )
-    elif idle := _only_inherited(job, record):
+    elif inherited_only := _only_inherited(job, record):
         message = Message(
-            f"{ended}, but {', '.join(idle[:NAMED])} took no step in this run.",
+            f"{opening}, but {', '.join(inherited_only[:NAMED])} took no step in this run.",
             "The model has those records only from earlier runs.",
         )
     else:
@@ -55,15 +65,20 @@ def left_out_of_model(job: LocalJob) -> Message | None:
 
 
 def _missed(job: LocalJob, record: Record) -> list[str]:
-    """Name the sites that are not in the model, and that a repeat could bring in."""
-    excused = not_awaited(job) | job.local.progress.withdrawals.keys()
-    names = {job.local.name_of(peer) for peer in excused}
+    """Return the names of the sites that are not in the model, and that could take part if the job
+    were repeated.
+    """
+    not_expected = not_awaited(job) | job.local.progress.withdrawals.keys()
+    names = {job.local.name_of(peer) for peer in not_expected}
     return [name for name in not_in_model(job, record) if name not in names]
 
 
 def _only_inherited(job: LocalJob, record: Record) -> list[str]:
-    """Name the sites whose records are in the model only from earlier runs. The author is told of
-    all live ones; another owner only of this site."""
+    """Return the names of the sites whose data are in the model only through earlier runs.
+
+    The author is told about all such sites that are live. Any other user is told only about the own
+    site.
+    """
     local = job.local
     trained = {part.key for part in record.sites}
     if not trained or unrecorded(record.gaps):

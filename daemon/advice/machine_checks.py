@@ -1,6 +1,8 @@
 """Checks this machine for the doctor: its clock, disk, stored data and packages.
 
-The *doctor* tells the owner what is wrong (`gossipctl doctor`). Each check gives a `Finding`.
+The *doctor* is the command `gossipctl doctor`, which tells the user what is wrong. Each check gives
+a `Finding`: a subject, a severity, and a message with remedies. `page=` gives a wording for the
+peer's web page. `node` is the whole running daemon.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.system import shell
 from gossipd.system.folders import is_on_network_drive
 
+# Less free disk space than this is a problem.
 FREE_BYTES = 2_000_000_000
 
 
@@ -38,9 +41,11 @@ def _check_clock(node: Node) -> Finding:
     state = look_at_clock(node)
     if state.problem:
         return Finding("clock", "problem", Message(state.difference, SET_CLOCK))
-    known = state.ahead_s is not None
+    is_known = state.ahead_s is not None
     return Finding(
-        "clock", "ok", Message("as that of the neighbours" if known else "nobody to compare with")
+        "clock",
+        "ok",
+        Message("as that of the neighbours" if is_known else "nobody to compare with"),
     )
 
 
@@ -57,6 +62,7 @@ def _check_disk(node: Node) -> Finding:
 
 
 def _network_drive(node: Node) -> Iterator[Finding]:
+    """Warn if the data directory is on a network drive."""
     data_dir = node.config.data_dir
     try:
         is_remote = is_on_network_drive(data_dir)
@@ -80,10 +86,12 @@ def _check_permissions(node: Node) -> Finding:
 
 
 def _stored(node: Node) -> Iterator[Finding]:
-    """Report damaged databases and copies for other versions, which stay until the owner deletes
-    them."""
+    """Report the files that stay until the user deletes them: damaged databases, and the copies of
+    the data that were kept before an upgrade.
+    """
     data_dir = node.config.data_dir
     if files := damaged_files(data_dir):
+        # The tables that may have lost rows. If these hold only metrics, that is no problem.
         lost = node.store.get(LOST).split()
         state: Severity = "problem" if set(lost) - set(METRICS) else "note"
         remedy = f"then delete the damaged file: {shell.command('delete files', *files)}"
@@ -99,16 +107,18 @@ def _stored(node: Node) -> Iterator[Finding]:
 
 @functools.cache
 def _check_packages() -> tuple[Finding, ...]:
-    """Check that the installed torch is the release that torchvision needs."""
+    """Check that the installed torch is the release that torchvision requires. The result is empty
+    if either is not installed.
+    """
     try:
         torch = metadata.version("torch")
         vision = metadata.version("torchvision")
-        needs = " ".join(metadata.requires("torchvision") or ())
+        requirements = " ".join(metadata.requires("torchvision") or ())
     except metadata.PackageNotFoundError:
         return ()
-    wanted = re.search(r"\btorch *\(?==([\w.]+)", needs)
+    required_torch = re.search(r"\btorch *\(?==([\w.]+)", requirements)
     text = f"torch {torch}, torchvision {vision}"
-    if wanted is None or wanted[1] == torch.partition("+")[0]:
+    if required_torch is None or required_torch[1] == torch.partition("+")[0]:
         return (Finding("packages", "ok", Message(text)),)
-    remedy = f"install them together: pip install torch=={wanted[1]} torchvision=={vision}"
+    remedy = f"install them together: pip install torch=={required_torch[1]} torchvision=={vision}"
     return (Finding("packages", "problem", Message(f"{text} do not fit", remedy)),)

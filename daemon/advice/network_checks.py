@@ -1,7 +1,17 @@
 """Checks this peer's identity, its membership and its connections for the doctor.
 
-The *doctor* tells the owner what is wrong (`gossipctl doctor`). Each check gives a `Finding`. A
-peer is *hidden* if others cannot dial it, as behind a NAT. They then reach it through a relay.
+The *doctor* tells the owner what is wrong (`gossipctl doctor`). Each check gives a `Finding`: a
+subject, a severity, and a message with remedies. A peer is *hidden* if others cannot dial it, as
+behind a NAT. They then reach it through a relay.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- a *relay* forwards the connections of members that cannot reach each other directly;
+- an *issuer* is a member that may invite others and sign their certificates;
+- the *founder* is the member that created the network;
+- a *ticket* is a secret text with which a new peer joins the network;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
+- `node` is the whole running daemon.
 """
 
 from __future__ import annotations
@@ -19,8 +29,8 @@ from overlay.addresses import NOWHERE, is_loopback, split_address
 from overlay.transport import proxy
 from overlay.transport.congestion import RESTART_SETTING, cold_round_trip_s
 
-CERTIFICATE_S = 2 * 86400.0  # a certificate with less time left is a problem
-FAR_S = 0.01  # from this round trip on, TCP's slow start is worth a note
+CERTIFICATE_S = 2 * 86400.0  # a certificate with less time left than this is a problem
+FAR_S = 0.01  # from this round-trip time on, TCP's slow start is worth a note
 
 
 def examine_connections(node: Node) -> Iterator[Finding]:
@@ -133,11 +143,11 @@ def membership(node: Node) -> Finding:
         return Finding("members", "note", message)
     if lost := lost_relays(node):
         return Finding("members", "problem", lost)
-    others = len(overlay.members.live()) - 1
-    missing = len(overlay.graph.wanted - overlay.links.keys())
-    if not others and any(overlay.table.absent()):
+    other_count = len(overlay.members.live()) - 1
+    missing_count = len(overlay.graph.wanted - overlay.links.keys())
+    if not other_count and any(overlay.table.absent()):
         return Finding("members", "note", Message("this peer is alone: all others are away"))
-    if not others:
+    if not other_count:
         return Finding(
             "members",
             "note",
@@ -146,19 +156,23 @@ def membership(node: Node) -> Finding:
                 Remedy("invite others (gossipctl invite), or wait", page="invite others, or wait"),
             ),
         )
-    if missing:
-        text = f"{others} other members; links to {missing} of them are missing"
+    if missing_count:
+        text = f"{other_count} other members; links to {missing_count} of them are missing"
         hint = "" if overlay.all_links else "behind a proxy, set HTTPS_PROXY at every start"
         return Finding("members", "problem", Message(text, "wait a minute", hint, SEE_OPERATIONS))
-    return Finding("members", "ok", Message(f"{others} other members, {len(overlay.links)} links"))
+    return Finding(
+        "members", "ok", Message(f"{other_count} other members, {len(overlay.links)} links")
+    )
 
 
 def _check_relays(node: Node) -> Iterator[Finding]:
-    """Name the relays that are off, before the last one fails too."""
+    """Name the relays that cannot be reached, so that the owner can act before the last relay fails
+    too.
+    """
     table = node.overlay.table
     absent = [p for p in sorted(table.relays) if not table.is_live(p) and not node.is_revoked(p)]
     if records := [record for record in map(table.get, absent) if record]:
-        # With ids, because a relay that was set up anew may have the same name.
+        # Show ids too, because a relay that was set up again may have the same name.
         names = node.catalogue.member_names(with_relays=True)
         ids = {names.shortest_id(record.peer_id): record.name for record in records}
         listed = ", ".join(f"{name} ({peer})" for peer, name in ids.items())
@@ -175,6 +189,7 @@ def _check_relays(node: Node) -> Iterator[Finding]:
 
 
 def _check_router(node: Node) -> Finding:
+    """Report whether the local router forwards a port to this peer."""
     router = node.router
     port = split_address(node.overlay.address)[1]
     if not port:
@@ -207,13 +222,15 @@ def _check_port(node: Node) -> Finding:
 
 
 def _slow_starts(node: Node) -> Iterator[Finding]:
-    """Report links to distant peers that lose their speed in the pause between two rounds."""
+    """Report links to distant peers on which TCP falls back to slow start in the pause between two
+    training rounds.
+    """
     links = node.overlay.links.values()
-    cold = sum(cold_round_trip_s(link.socket.stream) >= FAR_S for link in links)
-    if not cold:
+    slow_start_count = sum(cold_round_trip_s(link.socket.stream) >= FAR_S for link in links)
+    if not slow_start_count:
         return
     why = "the system refuses BBR" if node.config.overlay.bbr else "overlay.bbr is false"
-    text = f"TCP starts slowly in every round on {cold} of {len(links)} links: {why}"
+    text = f"TCP starts slowly in every round on {slow_start_count} of {len(links)} links: {why}"
     remedy = (
         f"sudo sysctl -w {RESTART_SETTING}=0, and keep that in /etc/sysctl.d; in a container:"
         f" docker run --sysctl {RESTART_SETTING}=0"
@@ -222,7 +239,7 @@ def _slow_starts(node: Node) -> Iterator[Finding]:
 
 
 def certificate(node: Node) -> Finding:
-    """How long this peer's certificate is valid."""
+    """Report for how long this peer's certificate is still valid."""
     assert node.signer is not None
     left_s = node.signer.certified.expires_at - time.time()
     days = f"valid for {left_s / 86400:.0f} days"

@@ -2,6 +2,10 @@
 
 Such a member cannot say so itself: it only sees that there is no job. So this peer concludes it
 from the member's version (`daemon.job.posting.member_versions`).
+
+A member's *protocol version* is a number that rises with the releases. The *learners* are the
+members that train. A network has a *first* job, whose `job.id` is '', and can have further jobs
+that members join one by one. `node` is the whole running daemon.
 """
 
 from __future__ import annotations
@@ -16,11 +20,13 @@ from overlay.wire.messages import PROTOCOL_VERSION
 
 
 def too_old(node: Node, job: LocalJob) -> dict[str, str]:
-    """The live members with a learner that cannot read the job, with the reason, by id."""
+    """Return the live learners whose release cannot read the job, each with the reason, by id."""
     protocols = node.catalogue.versions.protocols()
-    reasons = {protocol: _reason(job, protocol) for protocol in set(protocols.values())}
+    reason_by_protocol = {protocol: _reason(job, protocol) for protocol in set(protocols.values())}
     outdated = {
-        peer: reasons[protocol] for peer, protocol in protocols.items() if reasons[protocol]
+        peer: reason_by_protocol[protocol]
+        for peer, protocol in protocols.items()
+        if reason_by_protocol[protocol]
     }
     return (
         {peer: outdated[peer] for peer in _learners(node, job) if peer in outdated}
@@ -30,8 +36,10 @@ def too_old(node: Node, job: LocalJob) -> dict[str, str]:
 
 
 def perhaps_too_old(node: Node, job: LocalJob) -> dict[str, str]:
-    """Like `too_old`, for the members that have not announced their version. They are listed if no
-    release from before such announcements can read the job."""
+    """Like `too_old`, but for the members that have not announced their version.
+
+    They are listed if the job cannot be read by the releases that did not announce versions yet.
+    """
     silent = node.catalogue.versions.silent()
     if not silent or not (reason := _reason(job, ANNOUNCED_SINCE - 1)):
         return {}
@@ -39,20 +47,27 @@ def perhaps_too_old(node: Node, job: LocalJob) -> dict[str, str]:
 
 
 def _learners(node: Node, job: LocalJob) -> list[str]:
-    """Return the learners of this job, and those of the first job, which could join this one."""
+    """Return the learners of this job, and the learners of the first job, which could join this
+    job.
+    """
     records = (*node.overlay.members.live(), *job.local.overlay.members.live())
     return sorted({record.peer_id for record in records if record.learner})
 
 
 def _reason(job: LocalJob, protocol: int) -> str:
-    """Why a member with this protocol version does not train the job, '' if it can."""
+    """Say why a member with this protocol version cannot train the job; '' if it can."""
     if _can_read(job, protocol):
         return ""
-    needed = next((name for name, version in PROTOCOLS.items() if _can_read(job, version)), VERSION)
-    return f"its gossipd is too old for this job, which needs an upgrade to {needed} or later"
+    needed_release = next(
+        (name for name, version in PROTOCOLS.items() if _can_read(job, version)), VERSION
+    )
+    return (
+        f"its gossipd is too old for this job, which needs an upgrade to {needed_release} or later"
+    )
 
 
 def _can_read(job: LocalJob, protocol: int) -> bool:
+    """Whether this protocol version has all that the job uses."""
     if job.posted is None or protocol >= PROTOCOL_VERSION:
         return True
     return not (job.id and protocol < JOBS_SINCE) and not unknown_to(protocol, job.posted.job)

@@ -1,5 +1,15 @@
 """Builds the status *headline* (its first sentence) for problems with other peers: who is away, who
-does not train, and whose model harms this peer's."""
+does not train, and whose model harms this peer's.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
+- `job.local` is this peer's state in the job;
+- to *mix* models is to average them;
+- an `Absence` is a member that is away, with the time at which it went.
+"""
 
 from __future__ import annotations
 
@@ -17,49 +27,52 @@ from daemon.job.monitors.evaluator import harmful
 from gossipd.messages import Message, Remedy
 from gossipd.quantities import counted
 
-NAMED = 2  # absent members
+NAMED = 2  # a sentence names at most this many absent members
 CALL_THEM = "Ask their owners to start gossipd again."
 UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
 
 
 def cut_off(job: LocalJob) -> Headline | None:
-    """Tell the owner if this peer has lost its links to all others."""
-    lost = job.local.events.since(0, prefix="link.down")
-    if job.local.trainers.count_others() < 2 or job.local.overlay.links or not lost:
+    """Return a headline if this peer has lost its links to all other peers; otherwise None."""
+    lost_link_events = job.local.events.since(0, prefix="link.down")
+    if job.local.trainers.count_others() < 2 or job.local.overlay.links or not lost_link_events:
         return None
-    since = time.strftime("%H:%M on %d %B", time.localtime(lost[-1].at))
-    is_cut_off = f"has been cut off since {since}, or all others are away."
+    since = time.strftime("%H:%M on %d %B", time.localtime(lost_link_events[-1].at))
+    cut_off_text = f"has been cut off since {since}, or all others are away."
     meanwhile = f"{_without_others(job)} until then, and goes on with them afterwards."
     message = Message(
-        f"This peer {is_cut_off}",
+        f"This peer {cut_off_text}",
         Remedy(
             "Check this machine's connection: gossipctl doctor.",
             page="Check this machine's connection.",
         ),
         "If it works, ask the other owners to start gossipd again.",
         Remedy(f"This peer {meanwhile}", page=f"This site {meanwhile}"),
-        page=f"This site {is_cut_off}",
+        page=f"This site {cut_off_text}",
     )
     return Headline("attention", message)
 
 
 def _without_others(job: LocalJob) -> str:
-    """What this peer does while it is alone."""
+    """Say what this peer does while it is alone, as a verb phrase."""
     posted = job.posted
     return "waits" if posted and posted.job.privacy.secure_aggregation else "trains alone"
 
 
 def concern(job: LocalJob) -> Headline | None:
-    """Return the most important problem with other peers while training goes on."""
+    """Return the most important problem with other peers while training goes on; None if there is
+    no problem.
+    """
     if separation := cut_off(job):
         return separation
     delay = hold_up(job)
     absent = as_sentences(delay.message) if delay else None
     progress = job.local.progress
-    if progress.results.merged is not None:  # all have stopped training
+    # The rounds are over, and the peers only average their final models.
+    if progress.results.merged is not None:
         return Headline("attention", absent) if absent else None
     absent = absent or _left_out(job)
-    # A member may be absent for the whole run, and must not hide this peer's own warning.
+    # A member may be absent for the whole run, and that must not hide this peer's own warning.
     if absent and progress.warnings and not progress.health.alone_rounds:
         absent = absent.with_remedies(as_sentence(progress.warnings[0]))
     message = _many_away(job) or _incompatible_neighbour(job) or _harmful_neighbour(job) or absent
@@ -72,9 +85,13 @@ def _many_away(job: LocalJob) -> Message | None:
     others = job.local.trainers.count_others()
     away = absences(job.local)
     if away and job.local.trainers.count() == 1:
-        who = _away(away)
-        alone = _without_others(job)
-        return Message(f"{who} This peer {alone}.", CALL_THEM, page=f"{who} This site {alone}.")
+        away_sentence = _away(away)
+        activity = _without_others(job)
+        return Message(
+            f"{away_sentence} This peer {activity}.",
+            CALL_THEM,
+            page=f"{away_sentence} This site {activity}.",
+        )
     if len(away) > 1 and 2 * len(away) >= others:
         return Message(
             f"{len(away)} of {others} other peers are away. {_away(away)}",
@@ -85,7 +102,9 @@ def _many_away(job: LocalJob) -> Message | None:
 
 
 def _incompatible_neighbour(job: LocalJob) -> Message | None:
-    """Name a neighbour whose model is mixed although it has other columns or frozen weights."""
+    """Name a neighbour whose model is mixed with this peer's although it has other input columns or
+    other frozen weights.
+    """
     own_state = job.local.train_state()
     for peer, state in sorted(job.local.view.states().items()):
         if state.run != own_state.run or not own_state.fits(state):
@@ -138,7 +157,8 @@ def _left_out(job: LocalJob) -> Message | None:
 
 def _harmful_neighbour(job: LocalJob) -> Message | None:
     """Name a neighbour whose model makes this peer's worse."""
-    neighbours = job.local.view.states()  # without blocked ones
+    # These do not include the neighbours that the owner has blocked.
+    neighbours = job.local.view.states()
     judged = {peer: effect for peer, effect in job.local.influence.items() if peer in neighbours}
     for peer in harmful(judged):
         name = job.local.name_of(peer)
@@ -162,8 +182,8 @@ def waiting(job: LocalJob) -> Headline:
     posted = job.board.posted
     assert posted is not None
     missing = posted.job.peers_needed - job.local.trainers.count_ready()
-    is_named = bool(job.local.progress.waits.awaited)
-    if missing <= 0 or is_named:  # the reason says what else it needs
+    has_awaited_members = bool(job.local.progress.waits.awaited)
+    if missing <= 0 or has_awaited_members:  # the state's reason says what else training waits for
         waits = as_sentences(job.local.progress.reason.prefixed("Training waits: "))
     else:
         waits = Message(
@@ -172,14 +192,14 @@ def waiting(job: LocalJob) -> Headline:
         )
     if away := absences(job.local):
         return Headline("attention", waits.prefixed(f"{_away(away)} ").with_remedies(CALL_THEM))
-    if is_named:
+    if has_awaited_members:
         return Headline("quiet", waits)
     if others := left_out(job)[:NAMED]:
-        who = Remedy(
+        away_sentence = Remedy(
             "; ".join(other.message.text for other in others) + ".",
             page="; ".join(other.message.page for other in others) + ".",
         )
-        return Headline("attention", waits.with_remedies(who))
+        return Headline("attention", waits.with_remedies(away_sentence))
     for _, obstacle in secure_sums.obstacles(job):
         return Headline("attention", waits.with_remedies(as_sentence(as_sentences(obstacle))))
     if missing <= 0:

@@ -4,6 +4,12 @@ and what the study has found.
 A study's *totals* are exact sums over all sites. A *collapse* is a sharp drop of the model's
 metrics. `progress.standing` compares the model with the constant answer, a baseline that ignores
 the inputs, and `progress.shortfall` is the message if the model does not beat it.
+
+Terms:
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- *held-out* records are used for evaluation, and not for training;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations
@@ -15,18 +21,23 @@ from daemon.job.state.progress import Progress
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from learner.job.merging import why_models_differ
 
-FEW_FOUND = 0.5  # a sensitivity below which the owner is told of the threshold
+# If the model's sensitivity is below this, the user is advised to lower the decision threshold.
+FEW_FOUND = 0.5
 BEST = "The best model is kept, too: gossipctl model export --best FILE."
 BEST_IS_KEPT = Remedy(BEST, page=f"The best model is kept, too: {ASK_OPERATOR} for it.")
-# The page has the figures, and a button for the model.
+# These two remedies are not shown on the web page, which has the metrics and a button for the
+# model.
 SAVE = Remedy("To save the model: gossipctl model export FILE.", page="")
 ALL_FIGURES = Remedy("All figures: gossipctl results.", page="")
 
 
 def study_headline(job: LocalJob) -> Headline | None:
-    """Report a study's answer, or how far it is; None if the job has none, or still trains.
+    """Return the headline with a study's result, or with how far its computation is. Returns None
+    if the job has no such result, or still trains.
 
-    All sites' records say more than the few that this site has held out."""
+    The study's result is preferred to this site's own evaluation, because it rests on the records
+    of all sites.
+    """
     progress = job.local.progress
     if job.posted is None or progress.state not in (State.FINISHED, State.WAITING):
         return None
@@ -40,45 +51,50 @@ def study_headline(job: LocalJob) -> Headline | None:
         if trains:
             message = message.prefixed("Training is finished. ")
         return Headline("attention" if stage.state in ("waiting", "failed") else "quiet", message)
-    # Cross-validation judges other models, so it must not hide what is known of this one.
+    # The study's cross-validation evaluates other models than the final model. So it must not hide
+    # a warning about the final model, or an early end.
     is_usual_end = not (progress.health.worse or progress.ending.last_round)
     if trains and not (verdict.judges_model and is_usual_end):
-        usual = finished(job)
-        return Headline(usual.tone, usual.message.with_remedies(ALL_FIGURES))
+        model_headline = finished(job)
+        return Headline(model_headline.tone, model_headline.message.with_remedies(ALL_FIGURES))
     remedies = [ALL_FIGURES, SAVE] if trains else [ALL_FIGURES]
     beyond = str(beyond_totals(job))
     return Headline(verdict.tone, verdict.message.with_remedies(beyond, *remedies))
 
 
 def beyond_totals(job: LocalJob) -> Message:
-    """Name the sites that have trained the model, but are not counted in the study's totals."""
-    counted = job.posted.job.study.expected if job.posted else ()
-    trained = job.record.current().sites
-    is_plain = not job.local.overlay.members.me.chain
+    """Return a message that names the sites that have trained the model, but are not counted in the
+    study's totals. It is empty if there are none.
+    """
+    counted_sites = job.posted.job.study.expected if job.posted else ()
+    trained_sites = job.record.current().sites
+    has_no_certificates = not job.local.overlay.members.me.chain
     others = [
         part.name
-        for part in trained
-        if part.name not in counted or not (part.is_certified or is_plain)
+        for part in trained_sites
+        if part.name not in counted_sites or not (part.is_certified or has_no_certificates)
     ]
     if not others:
         return Message()
     return Message(
-        f"{len(trained)} sites have trained the model; the figures leave out {', '.join(others)}."
+        f"{len(trained_sites)} sites have trained the model; the figures leave out {', '.join(others)}."
     )
 
 
 def finished(job: LocalJob) -> Headline:
-    """Judge the finished model by this site's held-out records."""
+    """Return the headline for a finished model, judged by this site's held-out records."""
     progress = job.local.progress
-    usual = _with_other_models(job, _model_headline(progress))
-    if usual.tone != "good" or not (job.posted and job.posted.job.study.sites):
-        return usual
-    sentences = " ".join([usual.sentence, *job.extension.own_figure()])
-    return Headline(usual.tone, Message(sentences, *usual.message.remedies))
+    model_headline = _with_other_models(job, _model_headline(progress))
+    if model_headline.tone != "good" or not (job.posted and job.posted.job.study.sites):
+        return model_headline
+    sentences = " ".join([model_headline.sentence, *job.extension.own_figure()])
+    return Headline(model_headline.tone, Message(sentences, *model_headline.message.remedies))
 
 
 def after_collapse(collapse: Message, progress: Progress) -> Message:
-    """Word a collapse as a headline, and point to the best model if one is kept."""
+    """Word the warning about a collapse as a headline, and point to the best model if that was
+    saved.
+    """
     if progress.state is State.FINISHED:
         collapse = collapse.prefixed("Training is finished, but ")
     message = as_sentences(collapse)
@@ -88,12 +104,14 @@ def after_collapse(collapse: Message, progress: Progress) -> Message:
 
 
 def other_models(job: LocalJob) -> Remedy:
-    """Say in a sentence whether the others have ended with this peer's model."""
+    """Say in one sentence whether the other peers have ended with the same model as this peer."""
     return as_sentence(job.final_models.verdict(job.posted.job) if job.posted else Message())
 
 
 def _with_other_models(job: LocalJob, usual: Headline) -> Headline:
-    """Add the comparison of the final models. It needs attention if a merge has failed."""
+    """Add the comparison of the peers' final models to a headline. The tone becomes "attention" if
+    the merge has left different models.
+    """
     if usual.tone != "good" or job.posted is None:
         return Headline(usual.tone, usual.message.with_remedies(other_models(job)))
     text = usual.message
@@ -107,7 +125,8 @@ def _with_other_models(job: LocalJob, usual: Headline) -> Headline:
 
 def _model_headline(progress: Progress) -> Headline:
     has_best = progress.results.best is not None and not progress.results.not_chosen
-    # As one text, so that the figures of now and of before stand in the same sentence.
+    # Join the warning into one text, so that the current and the earlier metric are in the same
+    # sentence.
     if flaw := progress.shortfall or Message(str(progress.health.worse)):
         message = as_sentences(flaw.prefixed("Training is finished, but "))
         if progress.health.worse and has_best:
@@ -124,7 +143,9 @@ def _model_headline(progress: Progress) -> Headline:
 
 
 def _missed_events(progress: Progress) -> Remedy | None:
-    """Point to the threshold: a good model seldom gives a rare event more than 50 %."""
+    """Advise a lower decision threshold if a good model finds few of the events. Such a model
+    seldom gives a rare event a probability above 50 %.
+    """
     sensitivity = (progress.results.metrics.get("reported") or {}).get("sensitivity")
     if sensitivity is None or sensitivity >= FEW_FOUND or progress.standing != "ahead":
         return None

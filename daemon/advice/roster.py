@@ -1,7 +1,15 @@
 """Tells the owner for which sites a study waits, and what to do about it.
 
-The *roster* is the study's list of sites, each with its state (`Standing`). Its first site is the
-founder.
+A *study* is a training job that lists the institutions that take part, its *sites*. The *roster* is
+that list, with each site's state (`Standing`). Its first site is the *founder*; the other sites are
+its *partners*.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- a *ticket* is a secret text with which a new peer joins the network;
+- in a *closed* study, only the listed sites train and get results;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
+- `progress.author` is the name of the member that submitted the job, or '' if this peer did.
 """
 
 from __future__ import annotations
@@ -21,7 +29,7 @@ NO_SITE = Remedy(
 
 
 def awaited_sites(job: LocalJob) -> Message | None:
-    """Say for which sites of its roster the job waits; None if it waits for none."""
+    """Say for which sites of its roster the job waits; None if it waits for no site."""
     progress = job.local.progress
     me = job.local.overlay.members.me
     sites = missing(progress.start.roster)
@@ -30,7 +38,7 @@ def awaited_sites(job: LocalJob) -> Message | None:
     sentence = f"The study waits for {in_words(sites)}."
     if me.chain and me.learner and all(site.peer != me.peer_id for site in progress.start.roster):
         return Message(sentence, NO_SITE)
-    # A site whose owner has to act comes before one that only needs a moment.
+    # Prefer a site whose owner has to act to a site that only needs a moment.
     first = next((site for site in sites if remedy_for(site)), sites[0])
     remedies: list[Remedy | str] = []
     if first.detail:
@@ -43,10 +51,12 @@ def awaited_sites(job: LocalJob) -> Message | None:
 
 
 def disconnected(job: LocalJob) -> Message | None:
-    """Tell a partner that it reaches no other site; None if it does, or is the study's first site.
+    """Tell a partner that it cannot reach any other site. Returns None if it can, or if this peer
+    is the founder.
 
     Partners usually reach each other through the founder. Without it they all seem absent, although
-    they may be running."""
+    they may be running.
+    """
     roster = job.local.progress.start.roster
     if len(roster) < 2 or roster[0].state is not Standing.AWAY or job.local.overlay.links:
         return None
@@ -76,9 +86,13 @@ def not_awaited(job: LocalJob) -> set[str]:
 
 
 def could_begin(job: LocalJob, without: list[Site]) -> bool:
-    """Whether the study could begin `without` these sites: enough would be left, and none of them
-    is this site or will be ready in a moment."""
-    me = "" if job.board.withdrawal else job.local.overlay.my_id  # then it may be left out
+    """Whether the study could begin without the sites in `without`.
+
+    Enough sites must be left. None of the omitted sites may be this peer's own site, or about to be
+    ready.
+    """
+    # If this peer's owner has withdrawn, its own site may be left out too.
+    me = "" if job.board.withdrawal else job.local.overlay.my_id
     posted = job.posted
     if posted is None or any(site.peer == me or site.state in MOMENTARY for site in without):
         return False
@@ -86,7 +100,9 @@ def could_begin(job: LocalJob, without: list[Site]) -> bool:
 
 
 def remedy_for(site: Site, *, is_certified: bool = True) -> Remedy | str:
-    """Say what makes a site ready; '' if no owner has to act."""
+    """Return the advice that would make a site ready; '' if no owner has to act. `is_certified` is
+    false in a network without certificates.
+    """
     name = site.name
     match site.state:
         case Standing.NOT_INVITED:

@@ -1,7 +1,8 @@
 """Explains to the owner what secure aggregation hides in a job, and what it does not.
 
-The approval, the status, `gossipctl privacy`, the report, the dashboard and the doctor all show
-these sentences, and have none of their own.
+The approval, the status, `gossipctl privacy`, the report, the dashboard and the doctor (`gossipctl
+doctor`) all show these same sentences. The *owner* is the person who runs this peer. `page=` gives
+a wording for the peer's web page.
 
 Terms (`daemon.job.posting.approval_keeper` has the rules):
 - an *update* is the change that a member's training makes to the model in one round. With secure
@@ -9,7 +10,7 @@ Terms (`daemon.job.posting.approval_keeper` has the rules):
 - a member *counts* if this peer's owner has approved it. A sum needs a minimum number of members
   that count: the *smallest group*, which is the job's `peers_needed`;
 - the *origin* of an approval says how it came about: the owner approved, or was not asked. In the
-  second case it is *open* until the first sum, and members that arrive still count;
+  second case the approval is *open* until the first sum, and members that arrive still count;
 - the *shown* members are those that an approval would name now;
 - an update *repeats* if each round covers about all records, so that training again gives the same
   values. Two sums that differ by one member then reveal that member's update;
@@ -30,7 +31,8 @@ from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from overlay.identity.ids import short
 
-HIDE_WELL = 5  # a sum of fewer members shows much of each update (docs/measurements.md)
+# A sum of fewer members than this reveals much of each update (docs/measurements.md).
+HIDE_WELL = 5
 OPEN = "open"  # the origin of an approval that is not closed yet
 APPROVE = Remedy(
     "if you know who runs them: gossipctl job approve",
@@ -103,15 +105,18 @@ def promises(
 ) -> list[str]:
     """Return the sentences that say what a job with secure aggregation hides, and what not.
 
-    `records` has the number of records of each member that counts, by name, as far as it is known.
-    `me` is this peer's name, and `trains` says whether it has a learner. `repeats_among` is the
-    number of members that count if this peer's update repeats. It is 0 if the update does not
-    repeat, and None before the first round, when that is not known."""
+    | `records`: the number of training records of each member that counts, by name, as far as it is
+    known.
+    - `me`: this peer's name.
+    - `repeats_among`: if this peer's update repeats, the number of members that count. It is 0 if
+      the update does not repeat, and None before the first round, when that is not known.
+    - `trains`: whether this peer trains at all.
+    """
     smallest = job.peers_needed
-    seen = "yours" if trains else "another member's update"
+    visible_update = "yours" if trains else "another member's update"
     sentences = [
         f"Others see only the sum of at least {smallest} members' updates.",
-        f"{smallest - 1} members together could see {seen}.",
+        f"{smallest - 1} members together could see {visible_update}.",
     ]
     if smallest < HIDE_WELL:
         sentences.append(FEW)
@@ -139,6 +144,8 @@ def _warn_of_possible_repeats(job: Job) -> list[str]:
     training = job.training
     if job.privacy.active or job.trains_script or training.round_s:
         return []
+    # MAX_RECORDS is the fraction of the records in one round from which an update counts as
+    # repeating.
     if training.local_epochs or training.passes >= MAX_RECORDS * training.rounds:
         return [REPEATS, f"So {HALTS}"]
     records = int(training.local_steps * training.batch_size / MAX_RECORDS)
@@ -223,7 +230,7 @@ def _repeats_among(job: LocalJob, counting: frozenset[str]) -> int | None:
 
 
 def described_run(job: LocalJob, run: str, settings: Job) -> SecureSums | None:
-    """Like `described`, for an earlier run, as far as it is stored."""
+    """Like `described`, for an earlier run, as far as its approval is stored."""
     if not settings.privacy.secure_aggregation:
         return None
     members, origin = job.local.approvals.stored(run) or (frozenset(), OPEN)
@@ -308,8 +315,11 @@ def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> st
 
 
 def obstacles(job: LocalJob) -> Iterator[tuple[bool, Message]]:
-    """Yield a message for each reason why members do not count in the job's sums. The flag before
-    it says whether training waits for this peer's owner."""
+    """Yield each reason why members do not count in the job's sums, as a pair.
+
+    The first item is true if training waits for this peer's owner because of it. The second item is
+    the message.
+    """
     posted = job.posted
     local = job.local
     if posted is None or not posted.job.privacy.secure_aggregation:

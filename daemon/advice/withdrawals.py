@@ -1,5 +1,10 @@
-"""Builds the messages for an owner whose own site, or another one, has declined a job or has
-withdrawn from it."""
+"""Builds the messages that say that a site has declined a job, or has withdrawn from it.
+
+A *study* is a training job that lists the institutions that take part, its *sites*. The *owner* is
+the person who runs a site's peer, and the *founder* leads the study. A `Message` has a text and
+*remedies*, which say what to do. `page=` gives their wording for the peer's web page, in place of
+that for the terminal.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,9 @@ TOO_FEW = Remedy(
 
 
 def own_withdrawal(job: LocalJob) -> Message | None:
-    """Tell an owner who has declined or withdrawn what that means."""
+    """If this peer's owner has declined or withdrawn, say what that means; otherwise
+    return None.
+    """
     kind = job.board.withdrawal
     if not kind:
         return None
@@ -33,30 +40,33 @@ def own_withdrawal(job: LocalJob) -> Message | None:
 
 
 def withdrawn_sites(job: LocalJob) -> Message | None:
-    """Name the expected sites that have declined or withdrawn, with the founder's next step."""
+    """Name the expected sites that have declined or withdrawn, and say what the founder can do
+    next. Returns None if there are no such sites.
+    """
     progress = job.local.progress
-    kinds = {
+    kind_by_site = {
         site.name: progress.withdrawals[site.peer]
         for site in progress.start.roster
         if site.expected and site.peer in progress.withdrawals
     }
-    if job.posted is None or not kinds:
+    if job.posted is None or not kind_by_site:
         return None
     sentences = []
     for kind in (DECLINED, WITHDRAWN):
-        if names := [name for name in kinds if kinds[name] == kind]:
+        if names := [name for name in kind_by_site if kind_by_site[name] == kind]:
             sentences.append(f"{', '.join(names)} {'have' if len(names) > 1 else 'has'} {kind}.")
 
     settings = job.posted.job
+    # `progress.author` is '' if this peer's owner has submitted the job.
     who = "The founder" if progress.author else "You"
-    without = f"without {', '.join(kinds)}"
-    if len(settings.study.expected) - len(kinds) < min_sites(settings):
+    without = f"without {', '.join(kind_by_site)}"
+    if len(settings.study.expected) - len(kind_by_site) < min_sites(settings):
         remedy = TOO_FEW
     elif progress.start.has_begun:
         step = f"{who} can repeat the study {without}"
         remedy = Remedy(f"{step}: gossipctl job repeat.", page=f"{step}.")
     else:
         step = f"The study waits. {who} can begin {without}"
-        command = f"gossipctl job begin --without {shell.quote(','.join(kinds))}"
+        command = f"gossipctl job begin --without {shell.quote(','.join(kind_by_site))}"
         remedy = Remedy(f"{step}: {command}.", page=f"{step}.")
     return Message(" ".join(sentences), remedy)

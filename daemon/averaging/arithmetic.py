@@ -1,9 +1,10 @@
-"""Runs the child process that computes for `average` (`daemon.averaging`). The daemon itself loads
-no numpy.
+"""Runs the child process that does the arithmetic for `average`, because the daemon itself does not
+load numpy. `average` computes a mean of tensors over several members, like an all-reduce
+(`daemon.averaging`).
 
-It is a learner without PyTorch. It starts with the first command, and ends when it has been idle
-for IDLE_S, which frees the shared memory. A caller that is cancelled does not end it, because other
-calls may need it.
+The process is the same program that trains jobs (a *learner*), but it does not import PyTorch. It
+starts with the first command. It ends when it has been idle for IDLE_S, which frees the shared
+memory. A cancelled caller does not end the process, because other calls may need it.
 """
 
 from __future__ import annotations
@@ -20,14 +21,18 @@ from learner.protocol.channel import Buffer
 from learner.protocol.means import CheckValues, MeanCommand, MeanStepDone, passes_plainly
 from learner.protocol.shared_memory import Payload, Pool
 
-SCOPE = "average"  # stands for a run: in the names of transfers, and for their memory
-IDLE_S = 120.0  # a start takes about half a second, so it costs less than 1 % after such a pause
-MAX_COMMAND_S = 300.0  # a gigabyte takes seconds, so after this time the process hangs
+# Used in place of the name of a training run, in the names of transfers and for their memory.
+SCOPE = "average"
+# A start takes about half a second, so after a pause this long it costs less than 1 %.
+IDLE_S = 120.0
+MAX_COMMAND_S = 300.0  # a gigabyte takes only seconds, so after this time the process must hang
 
 
 @dataclass(slots=True)
 class _Order:
-    """A command that waits for the process, and its outcome."""
+    """A command that waits for the process. When `is_done` is set, `answer` has the reply, or is
+    None and `failure` says why.
+    """
 
     command: MeanCommand
     payload: Sequence[Payload]
@@ -37,7 +42,9 @@ class _Order:
 
 
 class Arithmetic:
-    """Carries out the commands of all calls, one at a time. `pool` is for the callers' values."""
+    """Executes the commands of all calls, one at a time. `pool` is the shared memory for the
+    callers' values.
+    """
 
     def __init__(self, start_learner: StartLearner) -> None:
         self._start_learner = start_learner
@@ -48,11 +55,12 @@ class Arithmetic:
 
     async def compute(self, command: MeanCommand, *payload: Payload) -> tuple[MeanStepDone, Buffer]:
         """Return the reply to a command, and its payload. Raises AverageFailed."""
-        # A call's first check also starts the process, so that no member has to wait for that.
+        # Skip the process for a check that obviously passes, but only if the process is running. So
+        # a call's first check starts the process, and no member has to wait for that later.
         if self._has_process and passes_plainly(command, payload):
             await trio.lowlevel.checkpoint_if_cancelled()
             return MeanStepDone(), bytearray()
-        for _ in range(2):  # the process may have been killed while it was idle
+        for _ in range(2):  # try twice, because the process may have been killed while it was idle
             order = _Order(command, payload)
             await self._send.send(order)
             await order.is_done.wait()
@@ -78,7 +86,7 @@ class Arithmetic:
             self._release()
 
     async def _serve(self, learner: Learner) -> None:
-        """Carry out orders until there is none for a while, or one takes too long."""
+        """Execute orders until no order has come for IDLE_S, or an order takes too long."""
         # A first command without a payload tells the process that it needs no PyTorch.
         with trio.move_on_after(MAX_COMMAND_S) as limit:
             await learner.call(CheckValues((), is_masked=False), MeanStepDone)
@@ -97,7 +105,7 @@ class Arithmetic:
                 self._current = await self._orders.receive()
 
     def _release(self) -> None:
-        """Wake the caller, and keep no reference to its memory."""
+        """Wake the caller of the current order, and drop the reference to its memory."""
         if self._current is not None:
             self._current.is_done.set()
             self._current = None

@@ -1,13 +1,15 @@
-"""Holds all calls of `average` at this peer: admits them, and passes other members' notes and
-requests to them.
+"""Manages all calls of `average` at this peer: it checks their limits, and passes other members'
+notes and requests to them. `average` computes a mean of tensors over several members, like an
+all-reduce.
 
 A *call* asks for the mean of some tensors with all members that call with the same *key*. A *note*
 is a small message between members. A *kept* mean stays at a member so that others can fetch it
-later (`kept_means`).
+later (`kept_means`). A call *admits* the members that may be in its mean. The *users* are the
+members that have called `average` lately.
 
 Rules kept here:
-- the means of a key are numbered. A member that calls for a mean that is over is told the next
-  number, so a key can be used again. These numbers are lost with a restart;
+- the means of a key are numbered. A member that calls for a mean that is over is told the number of
+  the next mean, so a key can be used again. These numbers are lost with a restart;
 - a note changes nothing here unless its key is in use, and its sender was admitted to that key;
 - calls are paced, so that a tight loop stays below the neighbours' rate limits.
 """
@@ -43,14 +45,18 @@ from overlay.links.rate_limits import ROUND_ALLOWANCE
 from overlay.transfer.data_link import MAX_AHEAD, Blob, FetchFailed
 from overlay.wire.messages import Want
 
-MAX_CALLS = MAX_AHEAD // 4  # each has two requests on a link, and jobs keep the other half
+# Each call has two requests on a link, and half of a link's requests are left for jobs.
+MAX_CALLS = MAX_AHEAD // 4
 MAX_KEYS = 10_000  # Overflow rule: the key with the oldest call is forgotten.
-NOTES_PER_S = ROUND_ALLOWANCE.rate / 3  # the rest is for the jobs' rounds
+# The rest of the neighbours' rate limit is left for the rounds of jobs.
+NOTES_PER_S = ROUND_ALLOWANCE.rate / 3
 BURST_S = 2.0
 
 
 class Averages:
-    """The open calls, and the keys of earlier ones. Both are kept by the digests of the keys."""
+    """The open calls, and what is remembered about the keys of earlier calls. Both are stored by
+    the digests of the keys.
+    """
 
     def __init__(
         self, partners: Partners, start_learner: StartLearner, policy: Callable[[], Policy]
@@ -58,12 +64,14 @@ class Averages:
         self._partners = partners
         self.policy = policy
         self._arithmetic = Arithmetic(start_learner)
-        self._open: dict[str, trio.CancelScope] = {}  # also those whose values are still arriving
+        # All open calls, including the calls whose values are still arriving.
+        self._open: dict[str, trio.CancelScope] = {}
         self._calls: dict[str, Call] = {}
         self._call_added = trio.lowlevel.ParkingLot()
         self._fetches: dict[LastMean, trio.CancelScope] = {}
         self._used: dict[str, UsedKey] = {}
         self._kept = KeptMeans(partners, policy)
+        # Until when this peer keeps links to the other users, and until when new calls are delayed.
         self._linked_until = -math.inf
         self._paced_until = -math.inf
 
@@ -86,7 +94,9 @@ class Averages:
     async def average(
         self, request: Request, layout: Layout, fill: Callable[[memoryview], Awaitable[None]]
     ) -> Mean:
-        """Average the values that `fill` writes. Raises AverageFailed."""
+        """Average some values with the other members. `fill` writes this peer's values into the
+        given memory. Raises AverageFailed.
+        """
         key = digest(request.key)
         self._check_limits(key)
         try:
@@ -99,14 +109,18 @@ class Averages:
         raise _stopped()
 
     async def last_mean(self, lookup: Lookup) -> tuple[Layout, Mean] | None:
-        """Return the last mean of a key, or None if it has had none. Raises AverageFailed."""
+        """Return the last mean of a key, or None if the key has had no mean. Raises
+        AverageFailed.
+        """
         if len(self._fetches) >= MAX_CALLS:
             text = f"this daemon fetches {MAX_CALLS} means already, which is the limit"
             raise AverageFailed("busy", text, "fetch one after the other")
         self._check_users()
         key = digest(lookup.key)
-        own = self._kept.own(key)
-        number = max(self._used.get(key, UsedKey()).number, own.version if own else 0)
+        own_kept_mean = self._kept.own(key)
+        number = max(
+            self._used.get(key, UsedKey()).number, own_kept_mean.version if own_kept_mean else 0
+        )
         fetch = LastMean(
             self._partners, self._arithmetic, self.policy(), lookup=lookup, number=number
         )
@@ -114,10 +128,11 @@ class Averages:
         self._partners.follow(is_in_use=True)
         try:
             with trio.CancelScope() as self._fetches[fetch]:
-                return await fetch.run(own)
+                return await fetch.run(own_kept_mean)
         finally:
             del self._fetches[fetch]
-            if fetch.number:  # so the next call is not late
+            # Remember the number, so that the next call does not ask for a mean that is over.
+            if fetch.number:
                 self._use(key, lookup.peers, is_call=False).advance(fetch.number)
         raise _stopped()
 
@@ -147,7 +162,7 @@ class Averages:
     async def _call(self, key: str, request: Request, layout: Layout, values: memoryview) -> Mean:
         await trio.sleep_until(self._paced_until - BURST_S)
         began = trio.current_time()
-        used = self._use(key, request.peers, is_call=True)
+        used_key = self._use(key, request.peers, is_call=True)
         self._keep_links()
         deadline = began + request.timeout_s
         with trio.move_on_at(deadline) as checking:
@@ -161,8 +176,8 @@ class Averages:
         if checking.cancelled_caught:
             text = f"this daemon has not checked the tensors within {request.timeout_s:g} s"
             raise AverageFailed("timeout", text, "raise the timeout")
-        if request.after is not None and request.after < used.number:
-            raise outdated(request, used.number)
+        if request.after is not None and request.after < used_key.number:
+            raise outdated(request, used_key.number)
 
         async def on_mean(mean: Mean) -> None:
             if request.keeps_mean:
@@ -177,7 +192,7 @@ class Averages:
             layout=layout,
             values=values,
             exponents=exponents,
-            used=used,
+            used=used_key,
         )
         self._calls[key] = call
         self._call_added.unpark_all()
@@ -185,25 +200,27 @@ class Averages:
             return await call.run(deadline, on_mean)
         finally:
             del self._calls[key]
-            used.advance(call.last_number, call.mean.weights if call.mean else None)
+            used_key.advance(call.last_number, call.mean.weights if call.mean else None)
             self._keep_links()
             duration_s = max(call.callers.sent_notes.values(), default=0) / NOTES_PER_S
             self._paced_until = max(self._paced_until, began) + duration_s
 
     def _use(self, key: str, peers: frozenset[str] | None, *, is_call: bool) -> UsedKey:
-        """Return what is remembered of a key, and make it the newest one."""
-        used = self._used.pop(key, None) or UsedKey(peers=peers)
+        """Return what is remembered about a key, and mark the key as the most recently used."""
+        used_key = self._used.pop(key, None) or UsedKey(peers=peers)
         if is_call:
-            used.peers = peers
-        self._used[key] = used
+            used_key.peers = peers
+        self._used[key] = used_key
         if len(self._used) > MAX_KEYS:
             oldest = next(key for key in self._used if key not in self._open)
             del self._used[oldest]
             self._kept.drop(oldest)
-        return used
+        return used_key
 
     def _keep_links(self) -> None:
-        """Stay linked to the other users for a while, so that late callers hear of it."""
+        """Stay linked to the other users for a while, so that a late caller can learn that it is
+        late.
+        """
         now = trio.current_time()
         if now >= self._linked_until:
             self._partners.local.touch()  # wakes `run`
@@ -217,38 +234,43 @@ class Averages:
             for fetch in self._fetches:
                 fetch.on_answer(peer, note)
             return
-        used = self._used.get(note.key)
-        if used is not None and not self._partners.admitted([peer], used.peers):
-            used = None
+        used_key = self._used.get(note.key)
+        if used_key is not None and not self._partners.admitted([peer], used_key.peers):
+            used_key = None
         if isinstance(note, AverageQuestion):
-            kept = self._kept.number_for(peer, note.key) if used else 0
-            number = max(used.number, kept) if used else 0
+            kept = self._kept.number_for(peer, note.key) if used_key else 0
+            number = max(used_key.number, kept) if used_key else 0
             if kept:
                 self._partners.open_data_link(peer)
             self._partners.send(peer, AverageAnswer(note.key, note.question, number, kept))
             return
-        if used is None:
+        if used_key is None:
             return
         if isinstance(note, AverageStep | AverageAgain):
-            used.on_note(peer, note, has_call=note.key in self._calls)
-            if note.is_calling and note.number < used.number:
-                self._partners.send(peer, AverageOver(note.key, used.number))
+            used_key.on_note(peer, note, has_call=note.key in self._calls)
+            if note.is_calling and note.number < used_key.number:
+                self._partners.send(peer, AverageOver(note.key, used_key.number))
         if note.key in self._calls:
             self._calls[note.key].callers.on_note(peer, note)
 
     def follow_links(self, relinked: str = "") -> None:
-        """Update the open calls, and repeat their notes to a member with a new link."""
-        if relinked:  # it may have restarted, or have withdrawn its offers meanwhile
-            for used in self._used.values():
-                used.offers.pop(relinked, None)
+        """Update the open calls after a change of the links. `relinked` is a member with a new
+        link, which gets their notes again.
+        """
+        if relinked:  # that member may have restarted, or have withdrawn its offers meanwhile
+            for used_key in self._used.values():
+                used_key.offers.pop(relinked, None)
         for call in self._calls.values():
             call.callers.follow(relinked)
         for fetch in self._fetches:
             fetch.follow(relinked)
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """Return the blob that a member requests. A request ahead may come before this peer's call,
-        and waits until the member cancels it. Raises FetchFailed."""
+        """Return the data that a member requests. Raises FetchFailed.
+
+        A request with `want.ahead` may arrive before this peer's call. It then waits for the call,
+        or until the member cancels it.
+        """
         if want.stream == KEPT:
             return await self._kept.give(peer, want.scope.removeprefix(f"{SCOPE}#"))
         while True:

@@ -4,15 +4,23 @@ until a sum succeeds.
 The sum is an all-reduce. Each member sends each other member a *share* of its values. Each adds up
 the shares that it gets, which gives its *slice* of the sum, and sends that to all. In a *masked*
 sum, random masks hide the single values (secure aggregation). `Mask` describes the agreed group,
-also of a sum without masks.
+even for a sum without masks.
+
+Terms:
+- a *key* is the name that callers give to a series of means, which are numbered from 1;
+- the *agreement* is the protocol by which the callers agree on the group for a sum (`callers`). An
+  *attempt* is one agreement followed by one sum;
+- a *blob* is a payload that a member fetches: a share, a slice or a whole mean.
 
 Rules kept here:
-- an unmasked sum that fails is repeated by the remaining members. A masked one is never repeated,
+- an unmasked sum that fails is repeated by the remaining members. A masked sum is never repeated,
   because two sums that differ by a member reveal that member's values;
-- if a member is lost when only some have its slice, those complete the sum. The others then fetch
-  the mean from them, so that the group does not end with two means;
-- a call that has its mean stays until the others have theirs, because its daemon may end with it;
-- blobs go only to the members of their sum, and each is in the record of what was sent.
+- if a member is lost when only some members have its slice, these members complete the sum. The
+  others then fetch the mean from them, so that the group does not end with two means;
+- a call that has its mean stays until the other members have the mean too, because its daemon may
+  end with the call;
+- blobs go only to the members of their sum, and each blob is entered into the user's log of sent
+  data.
 """
 
 from __future__ import annotations
@@ -42,13 +50,17 @@ from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.transport.websocket import open_unwrapping_nursery
 from overlay.wire.messages import Offer, Want
 
-WHOLE = "mean"  # the stream of a whole mean; in the record of what was sent, also of a slice
+# The stream name of a whole mean. The log of sent data uses this word for a slice too.
+WHOLE = "mean"
 BAD_NUMBER = "NaN, an infinity or an integer beyond 2**53"
 
 
 class Call:
-    """This peer's part in the next mean of a key. `last_number` is the number of the last mean that
-    it knows of, and `exponents` come from `check_values`."""
+    """This peer's part in the next mean of a key.
+
+    `last_number` is the number of the last mean that this peer knows of. `exponents` come from
+    `check_values`.
+    """
 
     def __init__(
         self,
@@ -68,21 +80,26 @@ class Call:
         self._values = values
         self._exponents = exponents
         self.request = request
-        # A higher `after` than this peer knows counts only if it leads to a mean: it may be wrong.
+        # If the caller's `after` is higher than the last number that this peer knows, it may be
+        # wrong. So it is remembered only if it leads to a mean.
         after = used.number if request.after is None else request.after
-        self._number = after + 1  # of this call's mean
+        self._number = after + 1  # the number of this call's mean
         self.last_number = used.number
         self.scope = f"{SCOPE}#{digest((request.key, after))}"
         self.callers = Callers(partners, request, layout, used, after=after)
         self._served = Served()
-        self._attempts: dict[str, Mask] = {}  # by the digests of their groups
+        # The groups of this call's attempts, by their digests.
+        self._attempts: dict[str, Mask] = {}
         self._summed = ""  # the digest of the mean's group
-        self._awaited: Iterable[str] = ()  # whose data were missing when the last attempt ended
+        # The members whose data were missing when the last attempt ended.
+        self._awaited: Iterable[str] = ()
         self.mean: Mean | None = None
 
     async def run(self, deadline: float, on_mean: Callable[[Mean], Awaitable[None]]) -> Mean:
-        """Return the mean by the `deadline` on Trio's clock. `on_mean` gets it before the other
-        members hear of it. Raises AverageFailed."""
+        """Compute the mean by `deadline`, a time on Trio's clock. Raises AverageFailed.
+
+        `on_mean` is called with the mean before the other members hear that this peer has it.
+        """
         callers = self.callers
         try:
             callers.begin(deadline)
@@ -94,7 +111,7 @@ class Call:
                             await self._fetch_mean()
                         else:
                             await self._attempt(nursery)
-                    with trio.CancelScope(shield=True):  # only a copy
+                    with trio.CancelScope(shield=True):  # shielded; it only copies the mean
                         await on_mean(self.mean)
                     callers.leave(summed=self._summed)
                     await callers.until(lambda: not self._still_summing())
@@ -127,7 +144,8 @@ class Call:
     async def _attempt(self, nursery: trio.Nursery) -> None:
         """Agree on a group and sum with it, until there is a mean or the agreement gives up."""
         callers = self.callers
-        secret = X25519PrivateKey.generate()  # without masks, its public key only names transfers
+        # Without masks, the public key is used only to name the transfers.
+        secret = X25519PrivateKey.generate()
         key = secret.public_key().public_bytes_raw()
         incoming = Incoming(
             self._local,
@@ -140,7 +158,8 @@ class Call:
             wake=callers.wake,
         )
         try:
-            incoming.ask(callers.kept_group)  # saves a round trip
+            # Request the data of the last mean's group in advance, which saves a round trip.
+            incoming.ask(callers.kept_group)
             mask = await callers.agree(Ready(key, self.request.weight, self._exponents))
             if mask is None:
                 return
@@ -159,7 +178,8 @@ class Call:
         given_up = callers.given_up
         assert given_up is not None
         if given_up.cause is events.Cause.GAVE_UP and (lost := callers.lost(mask.members)):
-            given_up = events.GiveUp(events.Cause.GONE, lost)  # another member has seen it first
+            # Another member gave up first, but the real cause is a lost member.
+            given_up = events.GiveUp(events.Cause.GONE, lost)
         reason = given_up.cause.value.replace("{}", self._names(given_up.peers))
         if self.request.is_masked and not callers.is_over:
             remedy = "a masked average is not repeated with fewer members; call again with all"
@@ -195,12 +215,14 @@ class Call:
         if is_masked:
             return [mean]
         size = self._slice_bytes(len(group))
+        # Cut off the padding at the end of the last slices.
         left = (max(0, self._layout.size_bytes - at * size) for at in range(len(slices)))
         return [memoryview(data)[:count] for data, count in zip(slices, left, strict=True)]
 
     async def _fetch_mean(self) -> None:
-        """Fetch the mean from a member that has completed a sum with this peer. Raises
-        AverageFailed if the mean was made without this peer."""
+        """Fetch the mean from a member that has completed a sum in which this peer took part.
+        Raises AverageFailed if the mean was made without this peer.
+        """
         callers = self.callers
         donors = callers.agreement.donors
         standing = callers.agreement.members[donors[0]].standing if donors else None
@@ -310,7 +332,9 @@ class Call:
 async def check_values(
     arithmetic: Arithmetic, local: LocalPeer, *, layout: Layout, values: memoryview, is_masked: bool
 ) -> tuple[int, int]:
-    """Return the exponents for `Ready`. Raises AverageFailed if the values cannot be averaged."""
+    """Check this peer's values, and return the exponents of the powers of two that bound them.
+    Raises AverageFailed if the values cannot be averaged.
+    """
     checked, _ = await arithmetic.compute(means.CheckValues(layout.runs, is_masked), values)
     me = [local.overlay.my_id]
     if checked.invalid is not None:
@@ -334,9 +358,12 @@ def outdated(request: Request, last_number: int, peers: Iterable[str] = ()) -> A
 
 
 def _terms(mask: Mask, *, is_masked: bool) -> tuple[Term, ...]:
-    """Return a group for the learner. Raises AverageFailed if its weights give no mean."""
+    """Describe a group for the process that computes, with normalized weights. Raises AverageFailed
+    if the weights give no mean.
+    """
     weights = [ready.weight for ready in mask.members.values()]
-    unit = min(weights) if is_masked else max(weights)  # a masked sum's least weight is 1
+    # In a masked sum, the smallest weight must be 1.
+    unit = min(weights) if is_masked else max(weights)
     if not unit:
         text = "a weight of a masked average is 0" if is_masked else "all weights are 0"
         raise AverageFailed("values", text, "give a positive weight")

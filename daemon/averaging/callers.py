@@ -2,10 +2,16 @@
 is summed.
 
 The agreement is that of secure aggregation (`daemon.job.sums.agreement`), for a run of one round.
-It works by *notes*, small messages between the members. The mean takes the place of its joint
-model, so a member that has the mean is a *donor* from which the others can fetch it. The *layout*
-is the names, types and shapes of a call's tensors. The *kept group* is the members of the key's
-last mean. The *grace period* is the time for which a call waits for further callers.
+The mean takes the place of the model that all members share there.
+
+Terms:
+- a *key* is the name that callers give to a series of means;
+- a *note* is a small message between members;
+- a *donor* is a member that has the mean, and from which the others can fetch it;
+- the *layout* is the names, types and shapes of a call's tensors;
+- the *kept group* is the members of the key's last mean;
+- the *grace period* is the time for which a call waits for further callers;
+- a call *admits* the members that may be in its mean.
 
 A call that expects only the kept group (`used_key`) sends one note to each member: its offer to sum
 with that group again. A member that has the offers of all begins the sum. Anything else withdraws
@@ -59,13 +65,16 @@ def digest(value: object) -> str:
 
 
 class Callers:
-    """One call's view of the others. `mask` and `given_up` are what the agreement has decided about
-    the last offer."""
+    """One call's view of the other callers.
+
+    `mask` and `given_up` hold the agreement's decision about this peer's last offer: the group to
+    sum with, or why the attempt is over. Both are None until it has decided.
+    """
 
     def __init__(
         self, partners: Partners, request: Request, layout: Layout, used: UsedKey, *, after: int
     ) -> None:
-        """`after` counts the means before this one, as the `number` of a note does."""
+        """`after` is the number of means that the key has had before this mean."""
         self._partners = partners
         self._request = request
         self._used = used
@@ -84,25 +93,32 @@ class Callers:
         )
         self.mask: events.Mask | None = None
         self.given_up: events.GiveUp | None = None
-        self.last_numbers: dict[str, int] = {}  # by the members that say that this mean is over
-        self.other_numbers: dict[str, int] = {}  # by the members that call for another mean
-        self.sent_notes = Counter[str]()  # by member
-        self.kept_group: tuple[str, ...] = ()  # while this call may sum with it again
-        self._offer: AverageAgain | None = None  # to the kept group
-        self._uninformed: set[str] = set()  # members that have only had this peer's offer
-        self._named: dict[str, Named] = {}  # by member: the `peers` of its call
+        # For each member that says that this mean is over: the number of its last mean.
+        self.last_numbers: dict[str, int] = {}
+        # For each member that calls for another mean: the number of that mean.
+        self.other_numbers: dict[str, int] = {}
+        self.sent_notes = Counter[str]()  # how many notes were sent to each member
+        # The kept group while this call may still sum with it; otherwise ().
+        self.kept_group: tuple[str, ...] = ()
+        self._offer: AverageAgain | None = None  # this peer's open offer to the kept group
+        # The members that have got only this peer's offer, and no note of the agreement.
+        self._uninformed: set[str] = set()
+        self._named: dict[str, Named] = {}  # by member: whom its call admits
         self._deadline = math.inf
-        self._is_open = False  # from `begin` to `leave`
+        self._is_open = False  # True from `begin` to `leave`
         self._has_gathered = False
-        self._unsent: dict[str, dict[type, GroupTerms | SumState]] = {}  # by member and kind
-        self._differences: dict[str, str] = {}  # by member
+        # The notes that wait to be sent, by member and kind.
+        self._unsent: dict[str, dict[type, GroupTerms | SumState]] = {}
+        self._differences: dict[str, str] = {}  # by member: how its layout differs, in words
         self._linked: set[str] = set()
         self._changed = trio.lowlevel.ParkingLot()
 
     # Agreeing.
 
     def begin(self, deadline: float) -> None:
-        """Listen to the others, and decide whether the kept group will do."""
+        """Start listening to the others, and decide whether to try the shortcut with the kept
+        group.
+        """
         self._deadline = deadline
         self._is_open = True
         self._linked = self._reachable()
@@ -116,20 +132,23 @@ class Callers:
             self.handle(events.TakesPart(True))
 
     async def agree(self, ready: Ready) -> events.Mask | None:
-        """Offer an update, and return its group. None means that the mean is over, or that the
-        offer was withdrawn. Raises AverageFailed if a caller has another layout."""
+        """Offer this peer's values, and return the agreed group.
+
+        Returns None if the mean is over, or if the offer was withdrawn. Raises AverageFailed if a
+        caller has another layout.
+        """
         is_offered = bool(self.kept_group)
         if is_offered:
             self._offer_again(ready)
         if not self._has_gathered:
             await self._gather()
             self._has_gathered = True
-        # A withdrawn key is not offered again, because members may have masked with it.
+        # A withdrawn public key is not offered again, because members may have masked with it.
         if not is_offered and not self.is_over:
             self.handle(events.Offered(Joint(), ready))
             await self.until(lambda: self.mask or self.given_up or self.is_over)
         if self.mask is None:
-            self.handle(events.Holds(Joint()))  # takes the offer back
+            self.handle(events.Holds(Joint()))  # this takes the offer back
         return self.mask
 
     async def _gather(self) -> None:
@@ -154,8 +173,9 @@ class Callers:
             return hear_all and not is_linking and not self._offers()
 
         def at_most(seconds: float) -> trio.CancelScope:
-            """Limit a wait, and leave half of the remaining time to the sum: a mean of fewer
-            members is better than a timeout."""
+            """Limit a wait, so that half of the remaining time is left for the sum. A mean of fewer
+            members is better than a timeout.
+            """
             now = trio.current_time()
             return trio.move_on_at(min(now + seconds, (now + self._deadline) / 2))
 
@@ -191,7 +211,9 @@ class Callers:
         self._compare_offers()
 
     def _compare_offers(self) -> None:
-        """Begin the sum if the whole kept group has made this peer's offer."""
+        """Begin the sum if all members of the kept group have made the same offer as this peer.
+        Withdraw the offer if any offer differs.
+        """
         own = self._offer
         assert own is not None
         group = self.kept_group
@@ -204,17 +226,17 @@ class Callers:
         if {self._me, *offers} != set(group):
             return
         self._approved = replace(self._approved, members=frozenset(group))
-        steps: list[events.Event] = [events.Approved(self._approved), events.TakesPart(True)]
+        new_events: list[events.Event] = [events.Approved(self._approved), events.TakesPart(True)]
         for peer, offer in offers.items():
             terms = GroupTerms(self._run, offer.session, group, group, (), offer.smallest)
             standing = SumState(self._run, Joint(), ready=offer.ready, members=offer.group)
-            steps += [events.Received(peer, terms), events.Received(peer, standing)]
+            new_events += [events.Received(peer, terms), events.Received(peer, standing)]
             self._named[peer] = offer.peers
             del self._used.offers[peer]
         self._offer = None
         self.kept_group = ()
-        self.handle(*steps, events.Tick(), events.Offered(Joint(), own.ready))
-        self._unsent.clear()  # the offer has said the same
+        self.handle(*new_events, events.Tick(), events.Offered(Joint(), own.ready))
+        self._unsent.clear()  # the offer has already said the same as these notes
         self._uninformed = set(offers)
 
     def _withdraw(self) -> None:
@@ -245,16 +267,17 @@ class Callers:
                 self.handle(events.Tick())
 
     def leave(self, *, summed: str = "") -> None:
-        """Tell the others that they need not wait for this peer. `summed` is the digest of its
-        mean's group, if it has a mean."""
+        """Tell the others that they need not wait for this peer. If this peer has a mean, `summed`
+        is the digest of that mean's group.
+        """
         if not self._is_open:
             return
         self._offer = None
         self.kept_group = ()
-        steps = [events.Summed(Joint(1, digest=summed))] if summed else []
-        self.handle(*steps, events.TakesPart(False))
+        new_events = [events.Summed(Joint(1, digest=summed))] if summed else []
+        self.handle(*new_events, events.TakesPart(False))
         for notes in self._unsent.values():
-            notes.pop(GroupTerms, None)  # they are of no use any more
+            notes.pop(GroupTerms, None)  # conditions for a group are of no use any more
         self._send_notes()
         self._is_open = False
 
@@ -285,8 +308,10 @@ class Callers:
         return self._partners.admitted(possible, named) - {*self.others(), *self._differences}
 
     def audience(self, group: Iterable[str]) -> frozenset[str] | None:
-        """Return the members that all in a group admit; None is any member. A release that does
-        not say whom it admits allows only the group."""
+        """Return the members that every member of `group` admits; None means all members.
+
+        A member whose release does not say whom it admits is taken to admit only the group.
+        """
         members = frozenset(group)
         named = [self._named.get(peer, members) for peer in members - {self._me}]
         limits = [frozenset(peers) for peers in (self._request.peers, *named) if peers is not None]
@@ -336,7 +361,8 @@ class Callers:
                 case events.Send(note, None) if self._is_open:
                     for peer in self._linked:
                         self._unsent.setdefault(peer, {})[type(note)] = note
-                case events.Send(note, str(peer)):  # a repeat, whose terms have to come first
+                # A repeat for one member. Reinsert it, so that the terms are sent first.
+                case events.Send(note, str(peer)):
                     self._unsent.setdefault(peer, {}).pop(type(note), None)
                     self._unsent[peer][type(note)] = note
                 case events.Mask():
@@ -347,18 +373,20 @@ class Callers:
         self.wake()
 
     def follow(self, relinked: str = "") -> None:
-        """Take over changes of links, members and blocks. `relinked` may have missed notes."""
+        """Apply changes of links, members and blocks. `relinked` is a member with a new link, which
+        may have missed notes.
+        """
         partners = self._partners
         before = self._linked - {relinked}
         self._linked = self._reachable()
-        steps: list[events.Event] = [*map(events.Unlinked, sorted(before - self._linked))]
-        steps += map(events.Linked, sorted(self._linked - before))
+        new_events: list[events.Event] = [*map(events.Unlinked, sorted(before - self._linked))]
+        new_events += map(events.Linked, sorted(self._linked - before))
         for peer in sorted(self.agreement.members.keys() - self._linked):
             if partners.local.trust.blocks(peer) or not partners.overlay.members.is_live(peer):
-                steps.append(events.Gone(peer))
-        if steps:
+                new_events.append(events.Gone(peer))
+        if new_events:
             self._withdraw()
-            self.handle(*steps)
+            self.handle(*new_events)
         self.wake()
 
     def on_note(self, peer: str, note: CallNote) -> None:
@@ -371,7 +399,7 @@ class Callers:
         elif note.number != self._number:
             self.other_numbers[peer] = note.number + 1
             if peer in self._used.callers and peer not in self.kept_group:
-                self._withdraw()  # it will call again
+                self._withdraw()  # that member will call again
         elif isinstance(note, AverageAgain):
             self._on_offer(peer)
         else:
@@ -398,20 +426,23 @@ class Callers:
                 self._send_description(peer)
             return
         self._differences.pop(peer, None)
-        steps: list[events.Event] = []
+        new_events: list[events.Event] = []
         if peer not in self._approved.members:
             self._approved = replace(self._approved, members=self._approved.members | {peer})
-            steps.append(events.Approved(self._approved))
+            new_events.append(events.Approved(self._approved))
         if note.is_calling and self._partners.keeps_groups(peer):
             self._named[peer] = note.peers
-        if note.is_calling and peer in self._uninformed:  # it may have withdrawn its offer
+        # That member may have withdrawn its offer, so it needs this peer's notes.
+        if note.is_calling and peer in self._uninformed:
             self._uninformed.remove(peer)
-            steps.append(events.Linked(peer))
+            new_events.append(events.Linked(peer))
         self._partners.open_data_link(peer)
-        self.handle(*steps, events.Received(peer, note.note))
+        self.handle(*new_events, events.Received(peer, note.note))
 
     def _send_notes(self) -> None:
-        """Send only the newest note of each kind, because it replaces the earlier ones."""
+        """Send the waiting notes. Only the newest note of each kind is sent, because it replaces
+        the earlier notes.
+        """
         step = partial(AverageStep, self._key, self._number, self._layout)
         for peer in sorted(self._unsent.keys() & self._linked):
             for kind, note in self._unsent[peer].items():

@@ -1,6 +1,11 @@
-"""Describes what must be equal for all callers of one mean of `average`: the masking, and the
-tensors' names, types and shapes. The description is text, so that an error can name a
-difference."""
+"""Describes what must be equal for all callers of one mean of `average`, and finds the first
+difference.
+
+`average` computes a mean of tensors over several members, like an all-reduce. All callers need the
+same tensors (names, types and shapes), and the same setting for *masking*, which hides each
+member's values by secure aggregation. The description is text, so that an error message can name a
+difference. It is sent to other members in a *note*, a message of limited size.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +17,7 @@ from daemon.job.state.messages import MAX_NOTE_BYTES
 from gossipd.printable import printable
 from overlay.identity.ids import short
 
+# Pairs of what is described and its value, such as ("masking", "off").
 Description = tuple[tuple[str, str], ...]
 
 
@@ -28,7 +34,7 @@ def describe(request: Request, layout: Layout) -> Description:
 
 def shortened(description: Description) -> Description:
     """Return as many of the first entries as fit into a note."""
-    left_bytes = MAX_NOTE_BYTES - 100  # for the note's other fields
+    left_bytes = MAX_NOTE_BYTES - 100  # leave room for the note's other fields
     for count, entry in enumerate(description):
         left_bytes -= len(msgspec.msgpack.encode(entry))
         if left_bytes < 0:
@@ -37,7 +43,9 @@ def shortened(description: Description) -> Description:
 
 
 def difference(here: Description, there: Description, member: str) -> str:
-    """Name the first difference between this peer's description and a member's shortened one."""
+    """Name the first difference between this peer's description (`here`) and the shortened
+    description of `member` (`there`).
+    """
     for (name, own_text), (their_name, their_text) in zip(here, there, strict=False):
         if name != their_name:
             return printable(f"{member} has {their_name[:200]} in place of {name[:200]}")

@@ -1,12 +1,15 @@
 """Stores the means that callers of `average` have asked this peer to keep (`keep=True`), and gives
-them to members that were not in the mean. A *key* names one series of means.
+them to members that were not in the mean. `average` computes a mean of tensors over several
+members. A *key* names one series of means. The *owner* is the person who runs this peer.
 
 Rules kept here:
-- a key has one kept mean at most. The next mean of that key replaces it, or ends it;
+- a key has one kept mean at most. The key's next mean replaces it. If that next mean is not to be
+  kept, the kept mean is dropped;
 - a member gets a mean only if all members of the mean have admitted it with their `peers`, and if
   the owner's blocks and settings allow that at the moment of the request;
-- a mean is given only after that is in the audit log, and it is in the record of what was sent;
-- Overflow rule: beyond `control.average_mb` in all, the oldest means are dropped.
+- a mean is given only after the request was written to the audit log. It is also entered into the
+  owner's log of sent data;
+- overflow rule: if all means together exceed `control.average_mb`, the oldest means are dropped.
 """
 
 from __future__ import annotations
@@ -25,37 +28,42 @@ from daemon.averaging.request import AverageFailed, Mean, Request
 from daemon.storage import audit
 from overlay.transfer.data_link import Blob, FetchFailed
 
-KEPT = "kept mean"  # the stream, and the name in the record of what was sent
-AUDIT_S = 3600.0  # a member's requests for a key share an entry for so long
+# The stream name under which a kept mean is requested, and its name in the log of sent data.
+KEPT = "kept mean"
+# A member's requests for one key within this time share one entry in the audit log.
+AUDIT_S = 3600.0
 
 
 @dataclass(frozen=True, slots=True)
 class _Kept:
-    key: str  # as its caller has written it
-    file: Blob  # a safetensors file; its version is the mean's number
+    key: str  # the key as the caller has written it, and not its digest
+    file: Blob  # The mean as a safetensors file. The blob's `version` is the mean's number.
+    # The members that may fetch the mean; None means all members.
     audience: frozenset[str] | None
+    # Whether the call used secure aggregation, and whether it named its members with `peers`.
     is_masked: bool
     is_named: bool
 
 
 class KeptMeans:
-    """The kept means, by the digests of their keys."""
+    """The kept means. The methods' argument `key` is the digest of a key."""
 
     def __init__(self, partners: Partners, policy: Callable[[], Policy]) -> None:
         self._partners = partners
         self._policy = policy
         self._means: dict[str, _Kept] = {}  # the oldest comes first
         self._size_bytes = 0
-        self._audited_until: dict[tuple[str, str], float] = {}  # by member and key
+        # By (member, key): until when a request needs no new entry in the audit log.
+        self._audited_until: dict[tuple[str, str], float] = {}
 
     def __bool__(self) -> bool:
         return bool(self._means)
 
     async def keep(self, key: str, request: Request, layout: Layout, mean: Mean) -> None:
-        """Copy a mean, because its parts are in memory that the next call needs."""
+        """Keep a mean. It is copied, because its parts are in memory that the next call needs."""
         header = layout.header({"weights": json.dumps(mean.weights)})
         data = await trio.to_thread.run_sync(b"".join, [header, *mean.parts])
-        self.drop(key)  # only now, so that a member always finds one
+        self.drop(key)  # drop the old mean only now, so that a member always finds a mean
         while self._means and self._size_bytes + len(data) > self._policy().max_bytes:
             self.drop(next(iter(self._means)))
         file = Blob(mean.number, key, 0, data)
@@ -69,12 +77,12 @@ class KeptMeans:
             self._size_bytes -= len(kept.file.data)
 
     def own(self, key: str) -> Blob | None:
-        """Return a key's mean for a program of this peer."""
+        """Return a key's mean for a program on this machine; None if no mean is kept."""
         kept = self._means.get(key)
         return None if kept is None else kept.file
 
     def number_for(self, peer: str, key: str) -> int:
-        """Return the number of the mean that a member would get, 0 for none."""
+        """Return the number of the mean that a member would get; 0 if it would get no mean."""
         file = self._file_for(peer, key)
         return 0 if file is None else file.version
 
@@ -82,12 +90,14 @@ class KeptMeans:
         """Return a key's mean for a member. Raises FetchFailed."""
         if self._file_for(peer, key) is not None:
             await self._audit(peer, self._means[key])
-        if (file := self._file_for(peer, key)) is None:  # also if that has changed meanwhile
+        # Check again, because the mean or the settings may have changed during the await.
+        if (file := self._file_for(peer, key)) is None:
             raise FetchFailed("this peer keeps no mean with that key for you")
         self._partners.local.sent.add(peer, "", KEPT, round=0, size=len(file.data))
         return file
 
     def _file_for(self, peer: str, key: str) -> Blob | None:
+        """Return a key's mean if the member may get it now; otherwise None."""
         kept = self._means.get(key)
         if kept is None or not self._partners.admitted([peer], kept.audience):
             return None
@@ -98,7 +108,9 @@ class KeptMeans:
         return kept.file
 
     async def _audit(self, peer: str, kept: _Kept) -> None:
-        """Raises FetchFailed."""
+        """Write to the audit log that a member gets a mean, unless that was done recently. Raises
+        FetchFailed.
+        """
         now = trio.current_time()
         self._audited_until = {pair: end for pair, end in self._audited_until.items() if end > now}
         if (peer, kept.key) in self._audited_until:

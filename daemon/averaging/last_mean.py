@@ -1,14 +1,17 @@
 """Fetches the last mean of a key of `average` from a member that keeps it (`kept_means`). This lets
-a program catch up without taking part in a mean.
+a program catch up without taking part in a mean. `average` computes means of tensors over several
+members. A *key* names one series of means, which are numbered from 1.
 
-This peer asks the members that it admits for the number of the key's last mean, and for the number
-of the mean that they keep. It takes the mean only if no member knows of a later one.
+This peer asks other members for two numbers: the number of the key's last mean, and the number of
+the mean that they keep. A member that keeps the last mean is a *keeper*. This peer takes a mean
+only if no member knows of a later mean.
 
 Rules kept here:
 - "the key has no mean yet" is said only after the neighbours and all known users of `average` have
   answered twice. A peer that has just started hears of further users meanwhile;
-- a member that does not give its mean, or gives an invalid one, is passed over for the next;
-- the caller's owner limits the size before memory is allocated.
+- a member that does not give its mean, or gives an invalid mean, is skipped, and the next keeper is
+  asked;
+- the size of a mean is checked against this peer's settings before memory is allocated.
 """
 
 from __future__ import annotations
@@ -43,7 +46,9 @@ Weights = Annotated[
 
 
 class LastMean:
-    """One fetch. `number` is that of the last mean of which this peer knows."""
+    """One attempt to fetch the last mean of a key. `number` is the number of the last mean that
+    this peer knows of.
+    """
 
     def __init__(
         self,
@@ -64,13 +69,14 @@ class LastMean:
         self._question = 0
         self._asked: set[str] = set()
         self._answers: dict[str, AverageAnswer] = {}
-        self._failures: dict[str, str] = {}  # why members have not given their means
+        self._failures: dict[str, str] = {}  # by member: why it has not given its mean
         self._source = ""  # the member whose mean is on its way
         self._changed = trio.lowlevel.ParkingLot()
 
     async def run(self, own: Blob | None) -> tuple[Layout, Mean] | None:
-        """Return the last mean, or None if the key has had none. `own` is the one that this peer
-        keeps. Raises AverageFailed."""
+        """Return the last mean, or None if the key has had no mean. `own` is the mean that this
+        peer keeps itself, if any. Raises AverageFailed.
+        """
         with trio.move_on_after(self._lookup.timeout_s):
             await self._await_a_link()
             await self._ask()
@@ -78,7 +84,8 @@ class LastMean:
             if own is not None and own.version >= self.number:
                 return await self._parse_mean(own.data, own.version)
             if not self._keepers():
-                await self._ask()  # a keeper may have answered just before that mean was complete
+                # Ask again: a keeper may have answered just before that mean was complete.
+                await self._ask()
                 self.number = self.number or self._highest_number()
             if not self.number:
                 return None
@@ -97,7 +104,9 @@ class LastMean:
             self._changed.unpark_all()
 
     def follow(self, relinked: str = "") -> None:
-        """Take over changes of links, members and blocks. `relinked` may have missed a question."""
+        """Apply changes of links, members and blocks. `relinked` is a member with a new link, which
+        may have missed a question.
+        """
         self._asked.discard(relinked)
         self._changed.unpark_all()
 
@@ -110,14 +119,18 @@ class LastMean:
                 await self._changed.park()
 
     async def _ask(self) -> None:
-        """Wait for all answers. Once a mean is known, a missing one costs LINKING_S at most."""
+        """Ask all members, and wait for their answers. Once any mean is known, missing answers are
+        waited for at most LINKING_S.
+        """
         self._question = secrets.randbits(53)
         self._asked = set()
         self._answers = {}
         enough_at = trio.current_time() + self._patience_s
         with trio.CancelScope() as scope:
-            while silent := self._not_answered():
-                for peer in sorted((silent & self._partners.overlay.links.keys()) - self._asked):
+            while unanswered := self._not_answered():
+                for peer in sorted(
+                    (unanswered & self._partners.overlay.links.keys()) - self._asked
+                ):
                     self._asked.add(peer)
                     self._partners.send(peer, AverageQuestion(self._key, self._question))
                 if self._highest_number():
@@ -125,8 +138,10 @@ class LastMean:
                 await self._changed.park()
 
     def _not_answered(self) -> set[str]:
-        """Return the members that could know of a mean, and have not answered. A peer without
-        links has not heard yet who uses `average`."""
+        """Return the members that could know of a mean, and have not answered.
+
+        A peer without links has not heard yet who uses `average`, so it counts all live members.
+        """
         partners = self._partners
         overlay = partners.overlay
         possible = {*partners.users(), *overlay.links}
@@ -175,7 +190,7 @@ class LastMean:
             raise FetchFailed("it has sent an invalid mean") from None
 
     async def _parse_mean(self, file: Payload, number: int) -> tuple[Layout, Mean]:
-        """Check a kept mean's file. Raises AverageFailed."""
+        """Parse and check the safetensors file of a kept mean. Raises AverageFailed."""
         data = memoryview(file)
         header_bytes = int.from_bytes(data[:LENGTH_BYTES], "little")
         if header_bytes > MAX_HEADER_BYTES:

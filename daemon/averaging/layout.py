@@ -1,7 +1,10 @@
-"""Read and write the header of a safetensors file, and say where each tensor lies in the values.
+"""Reads and writes the header of a safetensors file, and computes where each tensor is stored in
+one flat buffer of values. Callers of `average` (a mean of tensors over several members) send their
+tensors in this format.
 
-The safetensors library needs a whole file in memory, and copies each tensor. Here, a request's
-bytes go straight to their place in shared memory (`learner.protocol.means`).
+The safetensors library is not used, because it needs a whole file in memory, and copies each
+tensor. Here, a request's bytes go straight to their place in shared memory
+(`learner.protocol.means`).
 """
 
 from __future__ import annotations
@@ -16,15 +19,17 @@ import msgspec
 from daemon.averaging.request import AverageFailed
 from learner.protocol.means import ITEM_BYTES, Runs
 
-LENGTH_BYTES = 8  # a file begins with the length of its header
-MAX_HEADER_BYTES = 1 << 22  # about 30,000 tensors
+LENGTH_BYTES = 8  # a file begins with the length of its header, in this many bytes
+MAX_HEADER_BYTES = 1 << 22  # enough for about 30,000 tensors
 METADATA = "__metadata__"
 
 Size = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A tensor, as a header describes it."""
+    """A tensor, as a header describes it. `data_offsets` are its first byte and its end within the
+    values.
+    """
 
     dtype: str
     shape: Annotated[tuple[Size, ...], msgspec.Meta(max_length=64)]
@@ -37,23 +42,33 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 def malformed(reason: str) -> AverageFailed:
-    """Return the error for a body that is no safetensors file."""
+    """Return the error for a request body that is not a safetensors file."""
     text = f"the body is not a safetensors file: {reason}"
     return AverageFailed("invalid", text, "see: gossipd manual average")
 
 
 class Layout:
-    """A caller's tensors in the order that all members use, whatever order its file had."""
+    """The arrangement of a caller's tensors in the flat buffer.
+
+    All members sort their tensors by dtype and name, whatever order their files had.
+
+    | `entries`: the tensors by name, with their offsets in the buffer.
+    - `size_bytes`: the size of the buffer.
+    - `runs`: for each dtype, in order, the number of values.
+    - `places_in_file_order`: where each tensor of the caller's file goes in the buffer.
+    """
 
     def __init__(self, header: bytes | bytearray) -> None:
-        """Raises AverageFailed."""
-        in_file = _read_entries(header)
+        """Parse a file's header. Raises AverageFailed."""
+        entries_in_file = _read_entries(header)
         dtypes = list(ITEM_BYTES)
         counts = Counter[str]()
         self.entries: dict[str, Entry] = {}
         self.size_bytes = 0
-        for name in sorted(in_file, key=lambda name: (dtypes.index(in_file[name].dtype), name)):
-            entry = in_file[name]
+        for name in sorted(
+            entries_in_file, key=lambda name: (dtypes.index(entries_in_file[name].dtype), name)
+        ):
+            entry = entries_in_file[name]
             start = self.size_bytes
             self.size_bytes += entry.size_bytes
             self.entries[name] = Entry(entry.dtype, entry.shape, (start, self.size_bytes))
@@ -61,14 +76,18 @@ class Layout:
         if not self.size_bytes:
             raise AverageFailed("invalid", "the tensors are empty", "give at least one number")
         self.runs: Runs = tuple(counts.items())
-        self.places_in_file_order = [slice(*self.entries[name].data_offsets) for name in in_file]
+        self.places_in_file_order = [
+            slice(*self.entries[name].data_offsets) for name in entries_in_file
+        ]
 
     def name_at(self, offset: int) -> str:
-        """Return the name of the tensor that has this byte of the values."""
+        """Return the name of the tensor that contains the byte at this offset of the buffer."""
         return next(name for name, entry in self.entries.items() if offset < entry.data_offsets[1])
 
     def header(self, metadata: Mapping[str, str]) -> bytes:
-        """Return what precedes the values in a file. Its length keeps all tensors aligned."""
+        """Return the bytes that precede the values in a file with this layout. They are padded, so
+        that all tensors are aligned.
+        """
         text = msgspec.json.encode({METADATA: metadata, **self.entries})
         text += b" " * (-len(text) % 8)
         return len(text).to_bytes(LENGTH_BYTES, "little") + text

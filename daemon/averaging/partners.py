@@ -1,9 +1,12 @@
-"""Finds the members that this peer can `average` with, and keeps links to them.
+"""Finds the members with which this peer can compute a mean of tensors (`average`), and keeps links
+to them.
 
-A peer has links to few members, but a group sum needs one between any two. So a peer that uses
-`average` says so in a notice, and all such members keep links to each other. The notice names no
-key, so it need not change with each call. It is withdrawn after LINKED_S without a call,
-unless the peer keeps a mean.
+A peer normally has links to only a few members, but a mean needs a link between any two of its
+members. So a peer that uses `average` (a *user*) says so in a *notice*, a signed message to all
+members. All users keep links to each other.
+
+The notice does not say which mean the peer wants, so it need not change with each call. It is
+withdrawn after LINKED_S without a call, unless the peer still stores a mean for others to fetch.
 """
 
 from __future__ import annotations
@@ -21,30 +24,34 @@ from daemon.job.state.topics import AVERAGES
 from overlay.runtime import Overlay
 from overlay.topology.mixing_graph import Choice
 
-LINKED_S = 3600.0  # also how long a late caller that is no neighbour can learn that it is late
-MAX_USERS = 64  # four full groups; each further member would cost all others a link
-# A notice and a dial, also through a relay, usually take less. A member that takes longer cannot be
-# reached, and must not delay every call.
+# This is also how long a late caller that is no regular neighbour can still learn that it is late.
+LINKED_S = 3600.0
+# Four groups of the largest size. Each further user would cost all other users a link.
+MAX_USERS = 64
+# How long a new link is waited for. A notice and a dial, even through a relay, usually take less. A
+# member that takes longer cannot be reached, and must not delay every call.
 LINKING_S = 5.0
 
 
 class Partners:
-    """The overlay as `average` uses it."""
+    """The peer-to-peer network, as `average` uses it."""
 
     def __init__(self, overlay: Overlay, local: LocalPeer, notices: Notices) -> None:
-        """`local` and `notices` are those of the network's first job."""
+        """`local` (this peer's state) and `notices` belong to the network's first job."""
         self.overlay = overlay
         self.local = local
         self._notices = notices
         self._wanted_since: dict[str, float] = {}
 
     def users(self) -> set[str]:
-        """Return the live members that have called lately, and this peer."""
+        """Return the live members that have called `average` lately, and this peer."""
         authors = self._notices.read_newest(AVERAGES)
         return {self.overlay.my_id, *filter(self.overlay.members.is_live, authors)}
 
     def follow(self, *, is_in_use: bool) -> None:
-        """Renew this peer's notice, and the links that it wants."""
+        """Update this peer's notice and the links that it asks for. `is_in_use` says whether this
+        peer counts as a user.
+        """
         self._notices.publish(AVERAGES, is_in_use)
         wanted = frozenset(self.users() if is_in_use else ())
         if wanted != self._wanted_since.keys() and len(wanted) <= MAX_USERS:
@@ -53,7 +60,9 @@ class Partners:
             self.overlay.set_job(AVERAGES.name, Choice("complete"), wanted)
 
     def admitted(self, peers: Iterable[str], named: frozenset[str] | None) -> set[str]:
-        """Return those other members that are not blocked, and are `named` if any are."""
+        """Return the members of `peers` that may be in a mean with this peer: they are not blocked,
+        and are in `named` unless that is None. This peer itself is left out.
+        """
         others = set(peers) - {self.overlay.my_id}
         if named is not None:
             others &= named
@@ -64,20 +73,29 @@ class Partners:
         return peer in self.overlay.links and self.overlay.version_of(peer) < AVERAGES_SINCE
 
     def keeps_groups(self, peer: str) -> bool:
-        """Whether a linked member's release knows kept groups and kept means."""
+        """Whether a linked member's release can reuse the last group, and can fetch
+        stored means.
+        """
         return self.overlay.version_of(peer) >= KEPT_SINCE
 
     def linking_until(self, named: frozenset[str] | None) -> float:
-        """Return until when new links to admitted members are worth waiting for."""
+        """Return the Trio time until which missing links to admitted members are worth
+        waiting for.
+        """
         unlinked = self.admitted(self._wanted_since.keys() - self.overlay.links.keys(), named)
         return max((self._wanted_since[peer] + LINKING_S for peer in unlinked), default=-math.inf)
 
     def open_data_link(self, peer: str) -> None:
-        """Peers without learners have none by themselves, also after a lost link. Both ends have to
-        ask for it, because only the end that has dialled can open it."""
+        """Ask for the link's second connection, which carries large data.
+
+        Peers that do not train do not open it by themselves, neither at first nor after a lost
+        link. Both ends have to ask for it, because only the end that has dialled can open it.
+        """
         if (link := self.overlay.links.get(peer)) is not None:
             link.data_wanted.set()
 
     def send(self, peer: str, note: AverageNote) -> None:
-        """Send a note. It has no values of a tensor, and passes no job's gate."""
+        """Send a small message to a member. It contains no values of a tensor, so it bypasses the
+        checks that a job applies to its messages.
+        """
         self.overlay.send_note(peer, NOTES.encode(note, self.overlay.version_of(peer)))

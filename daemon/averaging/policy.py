@@ -1,5 +1,13 @@
-"""Checks a call of `average` against the owner's settings, and against the closed studies of this
-peer, which share data only among their sites."""
+"""Checks whether a call of `average` is allowed by the settings of this peer's *owner* (the person
+who runs it).
+
+`average` computes a mean of tensors over several members. A call is *masked* if it uses secure
+aggregation, and *named* if it lists the members that may be in the mean (`peers=`).
+
+A *closed study* is a training job that shares data only among its listed institutions. A peer with
+such a study allows only named calls, because otherwise any member of the network could join the
+mean.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +20,16 @@ from daemon.config.settings import Config
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The owner's decisions at one moment. Each check raises AverageFailed."""
+    """The owner's settings at one moment. Each check raises AverageFailed if it fails."""
 
     config: Config
-    closed_studies: Sequence[str]  # their names
+    closed_studies: Sequence[str]  # the names of this peer's closed studies
 
     @property
     def max_bytes(self) -> int:
-        """The limit for one call's tensors, and for all kept means together."""
+        """The size limit for one call's tensors. It also limits all means that this peer stores for
+        others.
+        """
         return int(self.config.control.average_mb * 1e6)
 
     def check_sending(self, *, is_masked: bool, is_named: bool) -> None:
@@ -35,7 +45,7 @@ class Policy:
         self.check_members(is_named=is_named)
 
     def check_members(self, *, is_named: bool) -> None:
-        """Check that a call names its members, if it has to."""
+        """Check that a call names its members, if this peer has a closed study."""
         if self.closed_studies and not is_named:
             study = self.closed_studies[0]
             text = f"this daemon has the closed study {study!r}, and any member could call too"

@@ -1,4 +1,8 @@
-"""What a caller of `average` asks for, what it gets, and how its call can fail."""
+"""Defines what a caller of `average` asks for, what it gets, and how its call can fail.
+
+`average` computes a weighted mean of tensors over all members that call with the same *key*, like
+an all-reduce. A key can be used again and again; its means are numbered from 1.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +16,17 @@ from learner.protocol.shared_memory import Payload
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """The parameters of one call. `peers` has the ids of the members that may be in the mean, this
-    peer included; None admits all. `after` is the number of the mean that this call's mean has to
-    follow; None takes any."""
+    """The parameters of one call.
+
+    | `weight`: the weight of this peer's tensors in the mean.
+    - `min_peers`: the minimum number of members in the mean, including this peer.
+    - `peers`: the ids of the members that may be in the mean, including this peer; None admits all.
+    - `is_masked`: whether to hide each member's values by secure aggregation.
+    - `timeout_s`: the time limit for the call.
+    - `grace_s`: how long to wait for further callers once `min_peers` have called.
+    - `after`: the number of the mean that this call's mean has to follow; None accepts any number.
+    - `keeps_mean`: whether this peer stores the mean, so that other members can fetch it later.
+    """
 
     key: str
     weight: float
@@ -29,7 +41,9 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Lookup:
-    """A request for the last mean of a key. `peers` has the ids of those that may give it."""
+    """A request for the last mean of a key. `peers` has the ids of the members that may give it;
+    None admits all.
+    """
 
     key: str
     peers: frozenset[str] | None
@@ -38,8 +52,13 @@ class Lookup:
 
 @dataclass(frozen=True, slots=True)
 class Mean:
-    """The `parts` in a row are the mean's bytes, without padding. `weights` are by member. The
-    first mean of a key has the `number` 1. `audience`: who may fetch it; None is any member."""
+    """The result of a call.
+
+    | `parts`: the mean's bytes, in consecutive pieces and without padding.
+    - `weights`: the weight of each member in the mean, by id.
+    - `number`: which mean of its key this is, from 1.
+    - `audience`: the members that may fetch it later; None means all members.
+    """
 
     parts: Sequence[Payload]
     weights: Mapping[str, float]
@@ -48,7 +67,10 @@ class Mean:
 
 
 class AverageFailed(Exception):
-    """A call has no mean. `peers` are the ids of the members that the message names."""
+    """A call has ended without a mean.
+
+    `why` is a short code for the cause. `peers` are the ids of the members that the message names.
+    """
 
     def __init__(self, why: Why, text: str, remedy: str, peers: Iterable[str] = ()) -> None:
         super().__init__(Message(text, remedy))

@@ -1,8 +1,12 @@
-"""Holds what a peer remembers of a key of `average` between its calls: how many means the key has
-had, and the members of the last one.
+"""Defines `UsedKey`: what a peer remembers about a key of `average` between two calls.
+
+`average` computes a mean of tensors over all members that call with the same *key*. A key can be
+used again and again, and its means are numbered. Members coordinate by *notes*, which are small
+messages.
 
 The members of a key's last mean are its *kept group*. A call waits only for them, and for the
-members that have called since. If there are no others, it needs no agreement (`callers`).
+members that have called since. If no other member has called, the members skip the usual agreement
+on a group: each only sends an *offer* to sum with the kept group again (`callers`).
 """
 
 from __future__ import annotations
@@ -16,17 +20,21 @@ from daemon.job.state.sum_notes import SumState
 
 @dataclass(slots=True)
 class UsedKey:
-    """The memory of one key. `group` is the kept group; None unless this peer was in the last
-    mean."""
+    """What this peer remembers about one key."""
 
-    number: int = 0  # of the last mean that this peer knows of
-    peers: frozenset[str] | None = None  # whom its last call has admitted
+    number: int = 0  # the number of the last mean that this peer knows of
+    # The members that this peer's last call admitted; None for all.
+    peers: frozenset[str] | None = None
+    # The kept group; None unless this peer was in the last mean.
     group: frozenset[str] | None = None
-    callers: set[str] = field(default_factory=set)  # since the last group was agreed
-    offers: dict[str, AverageAgain] = field(default_factory=dict)  # by member
+    # The members that have called since the last group was agreed.
+    callers: set[str] = field(default_factory=set)
+    offers: dict[str, AverageAgain] = field(default_factory=dict)  # the open offers, by member
 
     def advance(self, number: int, group: Iterable[str] | None = None) -> None:
-        """Record that the key has had `number` means, unless a later one is known."""
+        """Record that the key has had `number` means, unless a later mean is already known. `group`
+        has the members of that mean if this peer was in it.
+        """
         if number > self.number:
             self.number = number
             self.group = None if group is None else frozenset(group)
@@ -34,11 +42,15 @@ class UsedKey:
                 del self.offers[peer]
 
     def on_note(self, peer: str, note: AverageStep | AverageAgain, *, has_call: bool) -> None:
-        """Record an admitted member's note, which may arrive before this peer calls."""
+        """Record a note from an admitted member. It may arrive before this peer calls; `has_call`
+        is true if this peer's call is open.
+        """
         if note.is_calling:
             self.callers.add(peer)
         if isinstance(note, AverageAgain):
-            if has_call or peer in (self.group or ()):  # an open call may add it to the group
+            # An open call may yet make that member part of the kept group.
+            if has_call or peer in (self.group or ()):
                 self.offers[peer] = note
         elif isinstance(note.note, SumState):
-            self.offers.pop(peer, None)  # it has withdrawn its offer, or has ended its call
+            # The member has withdrawn its offer, or has ended its call.
+            self.offers.pop(peer, None)

@@ -3,6 +3,14 @@
 A network has a *first* job, which uses the overlay directly. Further jobs are *added*, and each
 owner chooses whether to join them (`posting.participation`). The classes here hide the other jobs,
 so that all code in `daemon.job` works for both kinds.
+
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *note* is a small message to one neighbour;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *store* is the daemon's database on disk;
+- the *mixing graph* says who averages models with whom;
+- `local` (`LocalPeer`) is the state that all tasks of one job share at this peer.
 """
 
 from __future__ import annotations
@@ -38,7 +46,8 @@ from overlay.topology.mixing_graph import Choice
 
 # The messages that every member passes on, so that all members know all jobs.
 FOR_ALL = (JobState, JobRequest, JobOffer, Notice, NoticeOffer, NoticeRequest, NoticePage)
-# The store's keys that all jobs share, because they belong to the owner and not to one job.
+# The store's keys that all jobs share, because they belong to the person who runs this peer, and
+# not to one job.
 COMMON = (
     PERMITTED,
     BLOCKED,
@@ -53,12 +62,14 @@ COMMON = (
 
 
 class AddedPeer(LocalPeer):
-    """This peer in one added job."""
+    """This peer's state in one added job. It stores its values under a prefix for that job."""
 
-    claim_spread_s = 2.0  # notices wait a little at each hop
+    # Longer than in the first job: here a claim to a part of the data travels as a notice, which
+    # waits a little at each hop.
+    claim_spread_s = 2.0
 
     def __init__(self, group: AddedGroup, store: Store, first: LocalPeer) -> None:
-        """`first`: this peer in the network's first job."""
+        """`first` is this peer's state in the network's first job."""
         self.group = group
         own_store = PrefixedStore(store, group.job, COMMON)
         events = first.events.of_job(group.job)
@@ -74,7 +85,9 @@ class AddedPeer(LocalPeer):
 
 
 class AddedGroup:
-    """The `Group` of an added job: the overlay with its mixing graph and its learners."""
+    """The `Group` of an added job: the overlay, with that job's mixing graph and training
+    members.
+    """
 
     def __init__(self, overlay: Overlay, job: str, participation: Participation) -> None:
         self._overlay = overlay
@@ -91,6 +104,7 @@ class AddedGroup:
         self.fetch = overlay.fetch
 
     def _parts(self) -> Parts:
+        """Return the live members that train this job, each with its entry for the job."""
         return self._participation.parts(self.job)
 
     @property
@@ -109,11 +123,11 @@ class AddedGroup:
         return {peer, self._overlay.my_id} <= self._parts().keys()
 
     def send_note(self, peer: str, body: bytes) -> None:
-        """Send a message about this job."""
+        """Send an encoded note, wrapped in an envelope that names this job."""
         self._overlay.send_note(peer, NOTES.encode(InJob(self.job, body)))
 
     def set_topology(self, choice: Choice) -> None:
-        """Use the job's mixing graph."""
+        """Set the kind of the job's mixing graph, and ask for the links that it needs."""
         self._choice = choice
         self.follow()
 
@@ -126,15 +140,19 @@ class AddedGroup:
             self._overlay.set_job(self.job, *wanted)
 
     def limit_job(self, members: frozenset[str] | None) -> None:
-        """See `Overlay.limit_job`."""
+        """Limit this job's mixing graph to `members`; None lifts the limit."""
         self._overlay.limit_job(members, self.job)
 
     def average_exactly(self, but: frozenset[str] | None) -> None:
-        """See `Overlay.average_exactly`."""
+        """Pass this job's request for a graph that averages exactly to
+        `Overlay.average_exactly`.
+        """
         self._overlay.average_exactly(but, self.job)
 
     def describe_me(self, *, part: int | None = None) -> None:
-        """Tell all members this peer's part of the data, or that it begins anew."""
+        """Tell all members that this peer has restarted in this job. If `part` is given, also tell
+        them that this is its shard of the data.
+        """
         own_part = self._parts().get(self._overlay.my_id)
         if own_part is not None:
             changed = replace(own_part, restarts=own_part.restarts + 1)

@@ -1,7 +1,16 @@
-"""Pass the overlay's events and the neighbours' messages to the parts of one job.
+"""Routes the overlay's events and the neighbours' messages to the parts of one job.
 
 A *note* is a small message between neighbours (`state.messages`). A *notice* is a signed note that
 reaches all members (`posting.notices`).
+
+The parts are:
+- the *spreader*, which receives and forwards the job itself;
+- `Notices`, which stores and forwards notices;
+- `Orders`, which follows the commands to pause or stop the job at all peers;
+- the *view* (`local.view`), which has what the neighbours have reported about their training;
+- the *exchanges* of the current run (one training of the job), which send and receive models.
+
+A *closed study* is a job in which only the listed institutions (its *sites*) may take part.
 """
 
 from __future__ import annotations
@@ -40,7 +49,9 @@ from overlay.wire.codec import WireError
 if TYPE_CHECKING:
     from daemon.job.training.run import Exchanges
 
-POLL_S = 1.0  # no event says that a member has a new certificate
+# How often the sites of a closed study are checked. No event says that a member has a new
+# certificate.
+POLL_S = 1.0
 
 
 class Dispatcher:
@@ -75,11 +86,13 @@ class Dispatcher:
                 exchange.on_lost(data["peer"])
 
     def _may_return(self, link: dict[str, Any]) -> bool:
-        """Whether a link was lost by itself, so that both peers connect again at once."""
+        """Whether a link broke by accident while the neighbour is alive, so that both peers will
+        connect again at once.
+        """
         return bool(link.get("lost")) and self._local.overlay.members.is_live(link["peer"])
 
     def on_note(self, peer: str, note: Note) -> None:
-        """A neighbour's message about this job. Raises WireError if it is invalid."""
+        """Handle a neighbour's note about this job. Raises WireError if it is invalid."""
         local = self._local
         run = self._supervisor.current
         is_blocked = local.trust.blocks(peer)
@@ -91,7 +104,8 @@ class Dispatcher:
                     self._spreader.on_note(peer, note)
             case TrainState():
                 self._check_round(note)
-                local.greeted_by.add(peer)  # see the order in `linked`
+                # A neighbour sends its state last, after its notices (see `linked`).
+                local.greeted_by.add(peer)
                 state = note.from_version(local.overlay.version_of(peer))
                 has_restarted = local.view.on_state(peer, state, now)
                 if has_restarted:
@@ -103,9 +117,9 @@ class Dispatcher:
                 if not is_blocked:
                     try:
                         self._notices.on_note(peer, note)
-                    finally:  # a page may have a valid order before a forgery
+                    finally:  # a batch of notices may have a valid order before a forged notice
                         self._orders.obey()
-                return  # only a new notice wakes the waiting tasks
+                return  # no need to wake the waiting tasks: `Notices` does that if a notice is new
             case NoticeOffer():
                 if not is_blocked:
                     self._notices.on_offer(peer, note)
@@ -119,7 +133,9 @@ class Dispatcher:
                 if is_partner and run is not None and note.run == run.run:
                     run.merging.on_note(peer, note)
             case InJob():
-                pass  # the catalogue has opened the envelope; one inside it means nothing
+                # `daemon.catalogue` has already opened the outer envelope. A nested envelope is
+                # ignored.
+                pass
             case _:  # all other messages are for the exchange
                 is_relevant = self._update_view(peer, note, now)
                 if is_relevant and is_partner and run is not None and note.run == run.run:
@@ -149,7 +165,9 @@ class Dispatcher:
             return False
 
     def _check_round(self, note: TrainState | Announce) -> None:
-        """Raises WireError for a round beyond the job's last one, which would mislead all peers."""
+        """Raise WireError for a round beyond the job's last round. Such a round would mislead all
+        peers.
+        """
         posted = self._spreader.board.posted
         if posted is None or note.run != posted.run:
             return
@@ -157,8 +175,11 @@ class Dispatcher:
             raise WireError(f"round {note.round} of {posted.job.training.rounds}")
 
     async def follow_sites(self) -> None:
-        """Greet the neighbours that become recipients, by a new certificate or a new version of
-        a closed study. The gate has kept all earlier messages from them. Runs until cancelled."""
+        """Follow the changes of a closed study's sites, until cancelled.
+
+        A neighbour can become a site by a new certificate, or by a new version of the study. It has
+        got no earlier messages about the run, so it is greeted like a new neighbour.
+        """
         local = self._local
         was_outside = local.is_outside
         while True:
@@ -177,7 +198,9 @@ class Dispatcher:
     def linked(self, peer: str) -> None:
         """Tell a new neighbour the current job and this peer's state of training.
 
-        The state comes after the notices, so the neighbour knows by then if it was set back."""
+        The state is sent after the notices. So when the state arrives, the neighbour has seen its
+        own old notices, and knows whether it was restored from a snapshot.
+        """
         self._spreader.on_linked(peer)
         self._notices.on_linked(peer)
         self._local.view.on_linked(peer)

@@ -1,4 +1,5 @@
-"""The states of a job at one peer, and the function that decides which one it is in.
+"""Defines the states of a job at one peer (`State`), and `status_of`, which decides the current
+state.
 
 No code sets the state. `status_of` computes it from four inputs, and the first that applies wins:
 
@@ -11,6 +12,12 @@ No code sets the state. `status_of` computes it from four inputs, and the first 
                                 finished alone; failed (until the owner has mended the cause)
 
 Without I/O. `daemon.job.state.status_keeper` holds the inputs, and publishes the result.
+
+Terms:
+- the *learner* is the child process that trains, and the *supervisor* starts and restarts it;
+- a *script* is a user's own training program, and a *base* is a pretrained model;
+- a *run* is one training of a job, and the *owner* is the person who runs this peer;
+- to *mix* is to average models with other peers.
 """
 
 from __future__ import annotations
@@ -23,14 +30,17 @@ from gossipd.messages import NO_MESSAGE, Message
 
 
 class State(enum.StrEnum):
-    """The control API and the messages to neighbours have these words. The properties are cached,
-    because each round asks for them often."""
+    """The state of a job at one peer. The control API and the messages to neighbours use these
+    words.
 
-    OFF = "off"  # this peer has no learner for any job
+    The properties are cached, because each round reads them often.
+    """
+
+    OFF = "off"  # this peer starts no learner for any job
     IDLE = "idle"  # there is no job for this peer
     STARTING = "starting"  # the job, its data and its model are being loaded
     BOOTSTRAPPING = "bootstrapping"  # this peer takes the model of its neighbours
-    WAITING = "waiting"  # for other peers
+    WAITING = "waiting"  # this peer waits for other peers
     TRAINING = "training"
     PAUSED = "paused"  # the learner stands still, and keeps its model
     STOPPED = "stopped"  # the learner has ended, or may not start
@@ -41,8 +51,11 @@ class State(enum.StrEnum):
 
     @cached_property
     def is_active(self) -> bool:
-        """Whether the peer will do its next round. A peer that waits for `min_peers` starts when
-        the last of them appears, so the others must not start without it."""
+        """Whether the peer will do its next round.
+
+        A waiting peer counts too. If it waits for `training.min_peers`, it starts as soon as the
+        last peer appears, so the others must not start without it.
+        """
         return self in (State.TRAINING, State.WAITING)
 
     @cached_property
@@ -77,7 +90,9 @@ class State(enum.StrEnum):
 
     @cached_property
     def gives_model(self) -> bool:
-        """Whether neighbours can start from the peer's model. It keeps that of a lost script."""
+        """Whether neighbours can start from the peer's model. A peer whose script is gone still has
+        that script's model.
+        """
         return self.has_joined or self is State.NO_SCRIPT
 
     @cached_property
@@ -108,9 +123,13 @@ class State(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """A state, with its `reason` for the owner and its `reason_code` for the other members
-    (`learner.job.reasons`). It `gives_way` if the job waits for people, and has left its place to
-    another one."""
+    """A job's state, with its reasons.
+
+    | `reason`: why the job is in this state, for the owner.
+    - `reason_code`: a short code for the other members (`learner.job.reasons`); '' for none.
+    - `gives_way`: true if the job waits for an action of people, and lets another job of this peer
+      train meanwhile.
+    """
 
     state: State
     reason: Message = NO_MESSAGE
@@ -120,7 +139,9 @@ class Status:
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """What the training does or waits for. `is_first`: a new learner has not got anywhere yet."""
+    """What the training does or waits for. `is_first` is true for a new learner's first activity,
+    before it has made any progress.
+    """
 
     state: State
     reason: Message | str = ""
@@ -129,7 +150,9 @@ class Activity:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """How the last learner has ended. `may_recur`: the next one will probably fail too."""
+    """How the last learner has ended. `may_recur` is true if the next learner will probably fail
+    too.
+    """
 
     status: Status
     may_recur: bool = False
@@ -144,16 +167,18 @@ TRAINING = Activity(State.TRAINING)
 def status_of(
     obstacle: Status | None, failure: Failure | None, pause: str, activity: Activity | None
 ) -> Status | None:
-    """Compute a job's status. `pause` says who has paused the training ("by …"), once it stands
-    still.
+    """Compute a job's status. `pause` says who has paused the training ("by …") once it stands
+    still, and is '' otherwise.
 
-    Returns None if no input applies. That is so between two learners, and the last status then
-    stays until the supervisor has decided what follows."""
+    Returns None if no input applies. That happens between two learners, and the last status then
+    stays until the supervisor has decided what follows.
+    """
     if obstacle is not None:
         return obstacle
     if pause:
         return Status(State.PAUSED, Message(pause))
-    # A failure that may recur stays during the next attempt, or restarts would hide it.
+    # A failure that may recur stays visible during the next attempt. Otherwise the restarts would
+    # hide it.
     if failure is not None and (activity is None or (failure.may_recur and activity.is_first)):
         return failure.status
     if activity is not None:

@@ -1,11 +1,27 @@
-"""One job at this peer: its posting, its learner and its current run.
+"""Defines `LocalJob`, the object that holds everything about one job at this peer. A *job* is the
+settings with which all peers train.
 
-Terms of this package: a job is *posted* when it has been submitted, signed and made the current one
+A job is *posted* when it has been submitted, signed and made the current one
 (`posting.posted_job`). Each submission starts a new *run*. A *blob* is a large payload, such as a
 model, that a neighbour fetches from a named *stream*.
 
 Every job of the network is a `LocalJob`, the first one too. It builds the job's parts, executes
 the owner's commands, and serves the blobs that neighbours request.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *base* is a pretrained model that a job builds on;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- a network has a *first* job, and can have *added* jobs that run beside it;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- an *exchange* is the part of a round that sends and receives models;
+- the *extension* is the study package's part of a job, which computes statistics;
+- the *template* is the job as its owner wrote it, before a script filled in its length (its
+  *plan*).
 """
 
 from __future__ import annotations
@@ -69,7 +85,8 @@ from overlay.wire.messages import Want
 if TYPE_CHECKING:
     from daemon.job.training.run import Run
 
-# A neighbour greets before it asks for a blob, but over another connection, which may be slower.
+# How long a request for a blob waits for the neighbour's *greeting*, its first state message. A
+# neighbour greets before it asks for a blob, but over another connection, which may be slower.
 GREETING_S = 10.0
 
 MakeExtension = Callable[[LocalPeer, Notices, JobBoard, Config], Extension]
@@ -94,16 +111,23 @@ class LocalJob:
         older: Callable[[], frozenset[str]],
         first: LocalPeer | None = None,
     ) -> None:
-        """`config` has this job's settings and its id. `start_learner` opens a learner process.
-        `places` and `bases` are shared with the other jobs of this peer. `protocols` returns the
-        members' protocol versions, and `older` the members whose releases are too old for studies.
-        For an added job, `first` is this peer's state in the network's first job."""
+        """Build the parts of the job.
+
+        | `config`: this job's settings and its id.
+        - `start_learner`: opens a learner process.
+        - `places`, `bases`: the right to run a learner, and the directory of bases. All jobs of
+          this peer share them.
+        - `protocols`: returns the members' protocol versions.
+        - `older`: returns the members whose releases are too old for studies.
+        - `first`: for an added job, this peer's state in the network's first job.
+        """
         self.local = local
         self.config = config
         self.id = config.job
         self.start_learner = start_learner
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
-        self._submitting = trio.Lock()  # so that a copy cannot overtake a newer job
+        # Keeps a resubmitted copy of the job from overtaking a newer job.
+        self._submitting = trio.Lock()
         self.attachments = Attachments(local, config.data_dir)
         self.notices = Notices(local)
         authors = Authors(config.learner.jobs_from, local.overlay, self.id)
@@ -197,7 +221,7 @@ class LocalJob:
 
     @property
     def posted(self) -> PostedJob | None:
-        """The current job as it was submitted and signed; None while there is none."""
+        """The current job as it was submitted and signed; None while there is no job."""
         return self.board.posted
 
     @property
@@ -236,7 +260,7 @@ class LocalJob:
         await self._supervisor.restore()
 
     async def work(self) -> None:
-        """Train and store the metrics, until cancelled."""
+        """Run all background tasks of the job, including its training, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.notices.run)
             nursery.start_soon(self.approval_keeper.keep)
@@ -284,10 +308,16 @@ class LocalJob:
         script: ScriptTraits | None = None,
         copy_of: str = "",
     ) -> PostedJob:
-        """Make `job` the network's job. It gets a wire format and an algorithm if it leaves the
-        choice to gossipd. If this peer's training `script` submits a plan for the current run, and
-        that changes nothing or comes too late, the run stays. A `copy_of` a run is rejected once
-        another run has replaced that one. Raises as `JobSpreader.submit`."""
+        """Make `job` the network's job. Raises the same errors as `JobSpreader.submit`.
+
+        If the job leaves its wire format or its algorithm to gossipd, they are chosen here.
+
+        | `is_repeat`: the owner repeats the job on purpose.
+        - `script`: given if this peer's training script submits its plan. If the plan changes
+          nothing in the current run, or comes too late, the current run stays.
+        - `copy_of`: the run of which `job` is a copy. The copy is rejected if another run has
+          replaced that run.
+        """
         async with self._submitting:
             related = self.experiments.related_versions(job)
             runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir, related)
@@ -315,8 +345,9 @@ class LocalJob:
             return posted
 
     async def submit_again(self, posted: PostedJob) -> PostedJob:
-        """Make another member's job this peer's own, with all that its author has left open.
-        Raises as `JobSpreader.submit`."""
+        """Submit another member's job again as this peer's own job. The settings that its author
+        left to gossipd or to a script stay open. Raises the same errors as `JobSpreader.submit`.
+        """
         template = self.templates.current()
         choice = self.defaults.current()
         posted = await self.spreader.submit(posted.job)
@@ -326,7 +357,9 @@ class LocalJob:
         return posted
 
     async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
-        """Begin a run of `job`, which ends with one model unless the job says otherwise."""
+        """Submit `job` as a new run, and order the merge at its end unless the job says
+        otherwise.
+        """
         posted = await self.spreader.submit(job, is_repeat=is_repeat)
         self.defaults.announce(posted, choice)
         can_merge = job.trains and job.can_merge and not exchange_of(job).is_joint
@@ -340,32 +373,42 @@ class LocalJob:
         self.local.touch()
 
     async def stop(self, stopped: bool) -> None:
-        """Save a checkpoint and end the learner, or start it again. The choice is stored for the
-        next start of the daemon. Raises StoreFailed."""
+        """If `stopped` is true, save a checkpoint and end the learner. Otherwise let the learner
+        start again.
+
+        The choice is stored for the next start of the daemon. Raises StoreFailed.
+        """
         await self._supervisor.stop(stopped)
         self.local.paused = False
         if stopped:
             self.local.timeline.mark()
 
     def on_script_asking(self) -> None:
-        """A script asks for its run, so the job no longer waits for its owner to start one."""
+        """Note that a script asks for its run, so the job no longer waits for its owner to start a
+        script.
+        """
         self._supervisor.people.try_again()
 
     async def withdraw(self, kind: str) -> None:
         """Decline the job or withdraw from it, and wait for the learner's end.
 
         Raises OSError if that cannot be stored; it then holds until the daemon stops."""
-        self.record.update(at_once=True)  # the others' records need the rounds so far
+        # Send the rounds trained so far, which the others need for their lists of contributors.
+        self.record.update(at_once=True)
         try:
             self.withdrawals.begin(kind)
         finally:
             self.spreader.end_approval()
-            self.local.timeline.mark()  # which neighbours return before any further job's notices
+            # Guard against a snapshot. Neighbours return this mark before the notices of any added
+            # job.
+            self.local.timeline.mark()
             self.local.report("job.withdrawn", {"run": self.run, "withdrawal": kind})
             await self._supervisor.end_learner(f"this peer's owner has {kind}")
 
     def on_set_back(self) -> None:
-        """This peer counts as restored (`daemon.snapshots`): stop at once, and ask the owner."""
+        """Stop at once and ask the owner again, because this peer was restored from a snapshot
+        (`daemon.snapshots`).
+        """
         self.spreader.forget_decisions(waits=not self.id or self._has_learner)
         self.withdrawals.cancel_requests()
         self.extension.on_set_back()
@@ -394,7 +437,9 @@ class LocalJob:
         return run is not None and run.ledger.is_declared
 
     def replan(self) -> None:
-        """The ledger of private training was changed by the owner."""
+        """Plan the remaining private steps again, because the owner has changed the
+        privacy ledger.
+        """
         if (run := self._supervisor.current) is not None:
             run.ledger.replan()
 
@@ -415,7 +460,7 @@ class LocalJob:
         self.orders.obey()
 
     def running(self) -> Run:
-        """The current run. Raises NotTraining."""
+        """Return the current run. Raises NotTraining if no learner has loaded it."""
         if (run := self._supervisor.current) is None:
             progress = self.local.progress
             no_reason = "no learner is ready"
@@ -432,15 +477,18 @@ class LocalJob:
     # What comes from the network.
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """The blob that a neighbour requests. Raises FetchFailed."""
-        if want.stream == COLUMNS:  # part of the job, which every member passes on
+        """Return the blob that a neighbour requests. Raises FetchFailed."""
+        # The columns' description is part of the job, which every member passes on.
+        if want.stream == COLUMNS:
             return await self._provide(peer, want)
         with self.withdrawals.serving():
             await self._await_greeting(peer)
             return await self._provide(peer, want)
 
     async def _await_greeting(self, peer: str) -> None:
-        """Give a new neighbour the time to show that this peer was set back."""
+        """Wait for a new neighbour's greeting before serving it. The notices that come before the
+        greeting may show that this peer was restored from a snapshot.
+        """
         with trio.move_on_after(GREETING_S):
             while peer not in self.local.greeted_by:
                 await self.local.changed()

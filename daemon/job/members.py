@@ -1,11 +1,13 @@
-"""What the members do in the current run, as one value that is computed from their notices.
+"""Computes `Members`: what each member does in the current run (one training of a job). It may be
+ready, have ended, or not train for some reason.
 
 A *notice* is a signed message of one member to all others (`posting.notices`).
 
 Without I/O; the time is an argument. `daemon.job.posting.member_watch` collects the inputs, and
 keeps the result in `LocalPeer.members`. The work is linear in the number of members.
 
-A member that does not train says why by a *reason code* (`learner.job.reasons`):
+A member that does not train says why by a *reason code* (`learner.job.reasons`). The table shows in
+which fields of `Members` a member with each code appears:
 
     code                          left_out   ended   stalled   interrupted   preparing
     ENDED                                    x
@@ -17,6 +19,12 @@ A member that does not train says why by a *reason code* (`learner.job.reasons`)
 
 The last three columns have only other live learners. A member that has trained and is away now is
 interrupted too.
+
+Terms:
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *base* is a pretrained model that a job builds on;
+- a *learner* is a member that trains the job;
+- a *withdrawal* is an owner's decision to take no part in the job.
 """
 
 from __future__ import annotations
@@ -32,16 +40,24 @@ INTERRUPTIONS = (reasons.SKIPPED, reasons.NO_SCRIPT, reasons.PAUSED, reasons.FAI
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """Sets of member ids. This peer is in `ready`, `left_out` and `ended` like any other."""
+    """The members of a run, by what they do. Members are given by their ids.
 
-    ready: frozenset[str] = frozenset()  # they count for `min_peers`, even without a link
-    left_out: frozenset[str] = frozenset()  # their models are not mixed, so no peer waits for them
-    ended: frozenset[str] = frozenset()  # their training scripts have ended
-    stalled: frozenset[str] = frozenset()  # they make no progress
-    preparing: frozenset[str] = frozenset()  # they apply a pretrained base, and join afterwards
+    This peer itself can be in `ready`, `left_out` and `ended`, like any other member.
+    """
+
+    # Members that count for `training.min_peers`, even without a link to this peer.
+    ready: frozenset[str] = frozenset()
+    # Members that do not train. Their models are not averaged, so no peer waits for them.
+    left_out: frozenset[str] = frozenset()
+    ended: frozenset[str] = frozenset()  # members whose training scripts have ended
+    stalled: frozenset[str] = frozenset()  # members that make no progress
+    # Members that still compute features with a pretrained base, and join afterwards.
+    preparing: frozenset[str] = frozenset()
     expected: frozenset[str] = frozenset()  # other learners whose scripts will probably come
-    older: frozenset[str] = frozenset()  # their releases do not say whether they are ready
-    # They may soon train again. With the Trio time at which this peer noticed the interruption.
+    # Members whose releases are too old to say whether they are ready.
+    older: frozenset[str] = frozenset()
+    # Members that may soon train again, each with the Trio time at which this peer noticed the
+    # interruption.
     interrupted: Mapping[str, float] = field(default_factory=dict)
     others_ended: bool = False  # whether all other live learners are `ended` or `left_out`
     ended_and_left: int = 0  # how many of `ended` are not live
@@ -52,25 +68,30 @@ class Reports:
     """What the members' notices say about the run, by member id."""
 
     reason_codes: Mapping[str, str] = field(default_factory=dict)
-    withdrawals: Mapping[str, str] = field(default_factory=dict)  # with the kind of each
+    # The members that have declined or withdrawn, with the kind of each withdrawal.
+    withdrawals: Mapping[str, str] = field(default_factory=dict)
     ready: Set[str] = frozenset()
+    # The members that have trained this run.
     trained: Set[str] = frozenset()
-    with_script: Set[str] = frozenset()  # see `daemon.job.scripts.expected`
-    ended_before: Set[str] = frozenset()  # their scripts had ended before this daemon started
+    # The members that expect to run a script (`daemon.job.scripts.expected`).
+    with_script: Set[str] = frozenset()
+    # The members whose scripts had ended before this daemon started.
+    ended_before: Set[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """What the member table says. From `silent` members no notice of readiness can be expected."""
+    """What the member table says about the members."""
 
     is_live: Callable[[str], bool]
-    other_learners: Set[str] = frozenset()  # the live ones that are not blocked
+    other_learners: Set[str] = frozenset()  # the other live learners that are not blocked
     older: frozenset[str] = frozenset()
+    # The members from which no notice of readiness can be expected.
     silent: Set[str] = frozenset()
 
 
 def members_of(reports: Reports, network: Network, *, before: Members, now: float) -> Members:
-    """Compute what the members do. Interruptions that go on keep their times from `before`."""
+    """Compute what the members do. An interruption that was already in `before` keeps its time."""
     codes = {**reports.reason_codes, **reports.withdrawals}
     others = network.other_learners
 

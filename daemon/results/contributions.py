@@ -1,10 +1,15 @@
-"""Tells whose records are in a run's model, and whose are not, for the status, the report and
-exports.
+"""Finds out whose training data are in a run's model, and whose are not. The job's status, the
+report and exported models show this.
 
-The source is the run's `Record`: the *statements* that sites have signed about their part in the
-run (`daemon.job.record.statements`). A *gap* is a reason why that may be incomplete. A member is
-said to be left out only if no gap could hide it. The *tally* is this peer's own count of its rounds
-and records.
+Terms:
+- a *run* is one training of a job, and a *site* is an institution that trains. Its *records* are
+  its training examples;
+- a `Record` is something else: the collection of the *statements* that sites have signed about
+  their *part* in a run (`daemon.job.record.statements`);
+- a *gap* is a reason why a `Record` may not name all contributors;
+- the *tally* is this peer's own count of its rounds and examples.
+
+A member is reported as left out only if no gap could hide its contribution.
 """
 
 from __future__ import annotations
@@ -18,7 +23,9 @@ from overlay.wire.records import State
 
 
 def is_in_model(job: LocalJob, record: Record) -> bool | None:
-    """Whether this site's records are in the model of its record; None if that is not known."""
+    """Whether this site's data are in the model that `record` describes; None if that is
+    not known.
+    """
     tally = _tally(job, record.run)
     if tally is not None and tally.rounds and not tally.is_left_out:
         return True
@@ -29,8 +36,11 @@ def is_in_model(job: LocalJob, record: Record) -> bool | None:
 
 
 def not_in_model(job: LocalJob, record: Record) -> list[str]:
-    """The names of the roster's other sites, and of the other members with a learner, whose
-    records are not in the current run's final model."""
+    """Return the names of the other sites and training members whose data are not in the current
+    run's final model.
+
+    The list is empty if that cannot be known.
+    """
     if record.run != job.run or not record.model_sha256 or unrecorded(record.gaps):
         return []
     local = job.local
@@ -41,22 +51,23 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
         for member in local.overlay.members.members()
         if member.record.learner and member.state not in (State.LEFT, State.REVOKED)
     } - {local.overlay.my_id}
-    members = {local.name_of(peer) for peer in others if not _is_named(job, peer, parts)}
+    missing_members = {local.name_of(peer) for peer in others if not _is_named(job, peer, parts)}
     roster = job.posted.job.study.sites if job.posted is not None else ()
-    named = {part.name for part in parts if part.is_certified or not me.chain}
-    return sorted(members | ({*roster} - {local.sites.name_in(me), *named}))
+    named_sites = {part.name for part in parts if part.is_certified or not me.chain}
+    return sorted(missing_members | ({*roster} - {local.sites.name_in(me), *named_sites}))
 
 
 def contributions(job: LocalJob, record: Record) -> Contributions:
-    """A record for the control API, with what only this site knows under `own`."""
+    """Describe a `Record` for the control API. The key `own` has what only this site knows."""
     described = record.to_json()
     tally = _tally(job, record.run)
     is_current = record.run == job.run
     progress = job.local.progress
     own = tally or Tally()
+    # A run that has trained here without a tally was trained by an earlier release.
     if is_older := tally is None and (not is_current or bool(progress.position.round)):
         described["gaps"] = [GAPS[OLDER]]
-    is_loaded = is_current and progress.is_ready and own.data_digest
+    has_loaded_data = is_current and progress.is_ready and own.data_digest
     is_known = tally is not None or (bool(record.signed) and not is_older)
     return {
         **described,
@@ -68,22 +79,26 @@ def contributions(job: LocalJob, record: Record) -> Contributions:
             "rounds": own.rounds,
             "records": own.records,
             "held_out": own.held_out,
-            "has_same_data": own.loaded_digest == own.data_digest if is_loaded else None,
+            "has_same_data": own.loaded_digest == own.data_digest if has_loaded_data else None,
             "is_replaced": own.is_replaced,
         },
     }
 
 
 async def record_for_export(job: LocalJob, run: str) -> Record:
-    """The record that goes with a run's model: an empty one if a file has replaced that, or an
-    earlier release has trained it."""
+    """Return the `Record` to put into a run's exported model.
+
+    It is empty if an imported file has replaced the model, or if an earlier release has trained it.
+    """
     record = await job.record.of_run(run)
     tally = _tally(job, run)
     return Record(run) if tally is None or tally.is_replaced else record
 
 
 def has_share(job: LocalJob, record: Record, peer: str) -> bool:
-    """Whether a member's records count in the current run: all do until it has ended."""
+    """Whether a member's data count as part of the current run. Until the run has ended, the data
+    of all members do.
+    """
     if not record.model_sha256 or unrecorded(record.gaps):
         return True
     return any(part.peer == peer for part in record.sites or record.inherited)
@@ -95,11 +110,13 @@ def _tally(job: LocalJob, run: str) -> Tally | None:
 
 
 def _is_named(job: LocalJob, peer: str, parts: list[Part]) -> bool:
-    """Whether one of these parts belongs to a member: by its id, its former key, or its site."""
-    members = job.local.overlay.members
-    site = site_of(known.chain) if (known := members.get(peer)) is not None else ""
+    """Whether one of these parts belongs to a member: by its id, by the id of its former key, or by
+    its site.
+    """
+    missing_members = job.local.overlay.members
+    site = site_of(known.chain) if (known := missing_members.get(peer)) is not None else ""
     for part in parts:
-        revocation = members.revocations.get(part.peer)
+        revocation = missing_members.revocations.get(part.peer)
         if peer in (part.peer, revocation and revocation.successor):
             return True
         if part.is_certified and part.name == site:

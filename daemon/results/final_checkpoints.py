@@ -1,8 +1,11 @@
-"""Make sure that a finished run's checkpoint has its final model, before that is given out.
+"""Makes sure that a finished run's checkpoint really holds its final model, before that model is
+exported or evaluated. A *run* is one training of a job.
 
-A full disk or a damaged file leaves an earlier checkpoint as the newest. A model is final only if
-its shared weights have the hash in the run's record (`daemon.job.state.run_table`). Otherwise it is
-fetched from a partner, or refused. Runs without that hash, and imported models, are not checked.
+After a full disk or a damaged file, the newest readable checkpoint may be an earlier checkpoint. So
+its weights are compared with the hash in the run's stored `Outcome` (`daemon.job.state.run_table`).
+The hash covers the *shared* weights, which peers exchange. If it differs, the model is fetched from
+a *partner* (another peer that trained the run), or the request is refused. Runs without such a
+hash, and imported models, are not checked.
 """
 
 from __future__ import annotations
@@ -38,7 +41,8 @@ async def is_final(job: LocalJob, run: str) -> bool:
     """Whether a run's checkpoint has its final model. True if there is nothing to compare."""
     outcome = job.local.run_table.final_outcome_of(run)
     folder = checkpoint_dir(job.config.data_dir, run)
-    if outcome is None or (outcome.is_saved and not checkpoint_files(folder)):  # it was deleted
+    # The checkpoint was saved, and the user has deleted it since.
+    if outcome is None or (outcome.is_saved and not checkpoint_files(folder)):
         return True
     return await trio.to_thread.run_sync(
         has_final_weights, folder, outcome.shared_sha256, outcome.shared_ranges
@@ -51,22 +55,26 @@ async def make_final(job: LocalJob, run: str) -> None:
         if await is_final(job, run):
             return
         outcome = job.local.run_table.final_outcome_of(run)
-        # The current run's learner writes to the same folder, and catches up by itself.
+        # Do not repair the current run. Its training process writes to the same folder, and catches
+        # up by itself.
         if outcome is not None and run != job.run and await _repair(job, run, outcome):
             return
     raise RpcError(Code.UNKNOWN_RUN, why_not_final(job, run))
 
 
 def why_not_final(job: LocalJob, run: str) -> str:
-    """Tell the owner that a run's final model is missing, and what to do."""
+    """Return the message that says that a run's final model is missing, and what to do."""
     remedy = OF_CURRENT_RUN if run == job.run else OF_EARLIER_RUN
     return NOT_SAVED.format(run=run, folder=checkpoint_dir(job.config.data_dir, run), remedy=remedy)
 
 
 async def _repair(job: LocalJob, run: str, outcome: Outcome) -> bool:
-    """Ask the partners for the model, and save it. Raises RpcError."""
+    """Fetch the final model from a partner, and save it in the run's checkpoint. Returns whether
+    that was possible. Raises RpcError.
+    """
     folder = checkpoint_dir(job.config.data_dir, run)
-    if not checkpoint_files(folder):  # only a checkpoint has the names of the tensors
+    # The received model has only values; the tensors' names must come from a checkpoint.
+    if not checkpoint_files(folder):
         return False
     try:
         async with job.missed_runs.fetched_final(run, outcome) as received:
@@ -79,5 +87,6 @@ async def _repair(job: LocalJob, run: str, outcome: Outcome) -> bool:
     except (ProgramFailed, OSError) as error:
         message = Message.of(error).prefixed(f"the final model of run {run} cannot be stored: ")
         raise RpcError(Code.UNKNOWN_RUN, message) from None
-    job.local.run_table.change_outcome(run, is_saved=is_whole)  # personal layers are not final
+    # False if the model has personal layers, which no partner could give.
+    job.local.run_table.change_outcome(run, is_saved=is_whole)
     return True

@@ -1,12 +1,15 @@
-"""Stores the history of each run: who took part, with which versions, and what happened. A report
-needs this *record* when the run has ended, and nothing else keeps it.
+"""Stores the history of each run (one training of a job): who took part, with which software
+versions, and what happened. A report needs this history when the run has ended, and nothing else
+keeps it. In this module, the history is called the run's *record*. (The key "records" counts
+training examples.)
 
 Rules kept here:
-- the record is in the store, by the run's name. It is written when it changes, and rounds are
-  looked at every LOOK_S seconds at most;
-- equal events are counted, and beyond KEPT different ones the oldest is forgotten, so that weeks of
+- the record is in the daemon's database (the *store*), under the run's name. It is written when it
+  changes. Events of training rounds update it at most every LOOK_S seconds;
+- equal events are only counted, and only the last KEPT different events are kept. So weeks of
   training take kilobytes;
-- of other members it has only public facts: name, rough number of records, why they do not train.
+- about other members, it has only public facts: their names, their rough numbers of examples, and
+  why they do not train.
 """
 
 from __future__ import annotations
@@ -35,8 +38,9 @@ from overlay.wire.messages import PROTOCOL_VERSION
 
 LOOK_S = 5.0
 KEPT = 200
-MAX_MEMBERS = 1000  # overflow rule: further ones are not named
-# Events that a reader of the results should know. Rounds are in the metrics.
+MAX_MEMBERS = 1000  # overflow rule: further members are not named
+# The events that a reader of the results should know about. The results of rounds are stored
+# elsewhere.
 RECORDED_EVENTS = (
     "member.joined", "member.left", "member.dead", "member.returned", "member.revoked",
     "member.expired", "peer.refused", "peer.suspicious", "peer.blocked", "peer.unblocked",
@@ -53,17 +57,18 @@ DISTINGUISHING_KEYS = ("peer", "kind", "cause", "state", "order")
 
 
 class MarkedEvent(RecordedEvent, total=False):
-    """Events as they are stored. Equal ones have the same `mark`."""
+    """An event as it is stored. Events that count as equal have the same `mark`."""
 
     mark: list[object]
 
 
 async def keep_record(job: LocalJob, application: Application) -> None:
-    """Keep the current run's record up to date. Runs for ever."""
+    """Keep the current run's record up to date. Runs until cancelled."""
     run = ""
     record = _empty_record()
     looked_at = -math.inf
-    await job.local.store.in_thread(_versions)  # reads many files, and is remembered
+    # Fill the cache in a thread, because that reads many files.
+    await job.local.store.in_thread(_versions)
     with job.local.events.subscribe() as events:
         async for event in events:
             progress = job.local.progress
@@ -76,29 +81,31 @@ async def keep_record(job: LocalJob, application: Application) -> None:
                 run = progress.run
                 # No await, so that no other run begins before the event is noted.
                 record = read_record(job.local.store, run)
-            before = json.dumps(record)
+            text_before = json.dumps(record)
             looked_at = now
             _note_own_state(record, job)
             _note_members(record, job)
             sites, total = application.site_figures(job)
             record |= {"sites": sites, "total": total}
-            # The next run may have begun since its predecessor has reported its end.
+            # An event about a run's end may belong to the previous run, if the next run has begun
+            # meanwhile.
             is_of_earlier_run = event.kind in ENDS and not progress.is_ready
             if event.kind in RECORDED_EVENTS and not is_of_earlier_run:
                 _note_event(record, event, job)
-            # A write that fails reports a full disk again, so the next other event writes this one.
-            if (text := json.dumps(record)) != before and event.kind != "disk.full":
+            # Do not write after the event disk.full: a failing write would report that event again.
+            # The next other event writes it too.
+            if (text := json.dumps(record)) != text_before and event.kind != "disk.full":
                 job.local.remember({events_key(run): text})
 
 
 def read_record(store: JobStore, run: str) -> RunHistory:
-    """The record of a run; without entries for one that an earlier version trained."""
+    """Read the record of a run. It has no entries for a run that an earlier release has trained."""
     stored: RunHistory = json.loads(store.get(events_key(run), "{}"))
     return _empty_record() | stored
 
 
 def read_history(store: JobStore, run: str) -> RunHistory:
-    """Read the record of a run for the control API: without the marks that tell events apart."""
+    """Read the record of a run for the control API, without the internal `mark` of its events."""
     record = read_record(store, run)
     if (outcome := outcome_of(store, run)) is not None:
         record["last"] = cast("ModelFigures", outcome.last) or None
@@ -116,6 +123,7 @@ def _marked_events(record: RunHistory) -> list[MarkedEvent]:
 
 
 def _note_own_state(record: RunHistory, job: LocalJob) -> None:
+    """Copy this peer's model, data and results into the record."""
     progress = job.local.progress
     record.setdefault("began_at", time.time())
     if progress.is_ready:
@@ -167,6 +175,7 @@ def _note_members(record: RunHistory, job: LocalJob) -> None:
 
 
 def _note_event(record: RunHistory, event: Event, job: LocalJob) -> None:
+    """Add an event to the record, or count it if an equal event is there."""
     data = {key: value for key, value in event.data.items() if value not in (None, "", [])}
     if peer := data.get("peer"):
         data["name"] = job.local.sites.ever_of(peer) or data.get("name") or job.local.name_of(peer)

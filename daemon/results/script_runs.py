@@ -1,7 +1,10 @@
-"""Describes the runs of a job's training scripts, so that their owner can compare them.
+"""Describes the runs of a job's training scripts, so that the user can compare them in a table. A
+*script* is a user's own training program, and a *run* is one training by it.
 
 Each submission of a job gets a new *version*. A *row* of the table is one run, which may have gone
-on over several versions. Its *outcome* is stored when it has finished.
+on over several versions. Its *outcome* is stored when it has finished. An *experiment* is all runs
+with the same hyperparameters (their *config*). A run's *owners* are the members that trained it, or
+were expected to. The *merge* is the averaging after the last round.
 
 All of it comes from the table of runs (`daemon.job.state.run_table`). No checkpoint is opened
 and no job is checked, so that hundreds of runs take milliseconds.
@@ -47,13 +50,16 @@ QUESTION = "How well does a joint model predict the outcome?"
 OF_EARLIER_MODEL = "The script's evaluate has not seen the final model of this run."
 NOT_SAVED = "The final model of this run could not be saved here."
 SAME_SETTINGS = "The same settings."
-NOT_COMPARED = ("experiment.", "training.start")  # they say which run it is, and not how it trains
+# These settings say which run it is, and not how it trains.
+NOT_COMPARED = ("experiment.", "training.start")
 CONFIG = "experiment.config."
-MAX_MERGES = 10_000  # one for each start of a finished run
+MAX_MERGES = 10_000  # a finished run gets one more stored merge each time it is started again
 
 
 class _Settings(dict[str, Any]):
-    """A stored job by dotted keys. To save memory, it holds only what differs from the defaults."""
+    """The settings of a stored job, by dotted keys. To save memory, only the values that differ
+    from the defaults are stored.
+    """
 
     def __init__(self, job_text: str) -> None:
         settings = flat(json.loads(job_text or "{}"))
@@ -65,7 +71,9 @@ class _Settings(dict[str, Any]):
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """A row with all that is stored about it. `number` is None if it has not trained here yet."""
+    """A run with all that is stored about it. `number` is its row in the table; None if it has not
+    trained here yet.
+    """
 
     number: int | None
     versions: list[str]
@@ -84,10 +92,13 @@ def has_table(job: LocalJob) -> bool:
 
 
 def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
-    """Describe all rows and the current run, which is `posted`; the oldest first. Blocks."""
+    """Describe all stored runs and the current run, the oldest first. `posted` is the current job.
+    This blocks, so call it in a thread.
+    """
     runs = _read_runs(job.local.run_table, posted)
     differing = _differing_keys([run for run in runs if run.number is not None])
-    experiments: dict[int, int] = {}  # their consecutive numbers
+    # Maps each experiment's number to a consecutive number from 1.
+    experiments: dict[int, int] = {}
     repeats = Counter[str]()
     described: list[DescribedRun] = []
     before: dict[str, Any] | None = None
@@ -97,8 +108,8 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         settings = {key: run.settings[key] for key in differing}
         if experiment := run.settings["experiment.number"]:
             experiments.setdefault(experiment, len(experiments) + 1)
-        kind = json.dumps([name, config, settings], sort_keys=True)
-        repeats[kind] += 1
+        run_kind = json.dumps([name, config, settings], sort_keys=True)
+        repeats[run_kind] += 1
         compared = {"run": name, **{f"config.{key}": config[key] for key in config}, **settings}
         entry = _describe(job, run, is_current=posted.run in run.versions)
         entry["changes"] = [] if before is None else _changes(before, compared)
@@ -106,14 +117,14 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         entry["config"] = config
         entry["settings"] = settings
         entry["experiment"] = experiments.get(experiment)
-        entry["repeat"] = repeats[kind]
+        entry["repeat"] = repeats[run_kind]
         described.append(entry)
         before = compared
     return described
 
 
 def names_by_version(store: JobStore) -> dict[str, tuple[int, str]]:
-    """Return the number and the name of each version's run. Blocks."""
+    """Return the row number and the name of each version's run. This blocks."""
     names: dict[str, tuple[int, str]] = {}
     for number, row in enumerate(read_rows(store), start=1):
         name = _Settings(store.get(job_key(row.versions[-1])))["experiment.run"]
@@ -133,16 +144,18 @@ def versions_of_experiment(store: JobStore, number: int) -> set[str]:
 def rounds_of(
     store: JobStore, run: str, *, since: int, limit: int, before: int
 ) -> list[dict[str, Any]]:
-    """As `Store.rounds`, but with the rounds that a run has trained as earlier versions. Blocks."""
+    """Like `Store.rounds`, but including the rounds that the run has trained under earlier
+    versions. This blocks.
+    """
     if (row := row_of(read_rows(store), run)) is None:
         return store.rounds(run, since=since, limit=limit, before=before)
     outcome = read_outcome(store, row)
     history: list[dict[str, Any]] = []
     for version in row.versions[row.versions.index(run) :: -1]:
         end = min([before, *(stored["round"] for stored in history)])
-        late = _merges_after_end(store, version, outcome)
-        rounds = store.rounds(version, since=since, limit=limit + len(late), before=end)
-        history = [stored for stored in rounds if stored not in late] + history
+        late_merges = _merges_after_end(store, version, outcome)
+        rounds = store.rounds(version, since=since, limit=limit + len(late_merges), before=end)
+        history = [stored for stored in rounds if stored not in late_merges] + history
     return history[-limit:]
 
 
@@ -162,7 +175,7 @@ def _read_runs(store: Readable, posted: PostedJob) -> list[_Run]:
     current = row_of(rows, posted.run)
     begun = last_row_like(rows, posted.job)
     if current is None and begun is not None and read_outcome(store, begun) is None:
-        current = begun  # which this version will go on with
+        current = begun  # the current version will continue that unfinished run
         current.versions.append(posted.run)
     for number, row in enumerate(rows, start=1):
         version = row.versions[-1]
@@ -179,6 +192,7 @@ def _defaults() -> dict[str, Any]:
 
 
 def _differing_keys(runs: list[_Run]) -> list[str]:
+    """Return the keys of the settings in which any two of the runs differ."""
     keys = {key for run in runs for key in run.settings if not key.startswith(NOT_COMPARED)}
     return sorted(key for key in keys if len({repr(run.settings[key]) for run in runs}) > 1)
 
@@ -194,7 +208,7 @@ def _changes(before: dict[str, Any], now: dict[str, Any]) -> list[str]:
 
 
 def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
-    """Describe what does not depend on the other runs."""
+    """Describe one run, as far as that does not depend on the other runs."""
     version = run.versions[-1]
     outcome = run.outcome
     left_out = run.settings["study.without"]
@@ -274,8 +288,11 @@ def _describe_owners(outcome: Outcome, *, me: str) -> list[RunOwner]:
 
 
 def _mean_metrics(owners: list[RunOwner]) -> dict[str, float]:
-    """Average each score that another owner shows. All count the same if the records of one are not
-    known."""
+    """Average each metric that another owner shows, weighted by the owners' numbers of evaluation
+    records.
+
+    If any owner's number is not known, all owners get the same weight.
+    """
     shown = [name for owner in owners if not owner["is_me"] for name in owner["metrics"]]
     means = {}
     for name in dict.fromkeys(shown):
@@ -295,8 +312,11 @@ def _mean_metrics(owners: list[RunOwner]) -> dict[str, float]:
 
 
 async def adopt_earlier_runs(job: LocalJob) -> bool:
-    """Make the table from the checkpoints and records, unless there is one. Call it before the job
-    trains. Returns whether any run was entered."""
+    """Build the table from the checkpoints and histories of an earlier release, unless the table
+    exists.
+
+    Call this before the job trains. Returns whether any run was entered.
+    """
     if values := await job.local.store.in_thread(_first_table, job):
         job.local.remember(values)
     return bool(values.keys() - {TABLE})

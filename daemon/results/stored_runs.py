@@ -1,8 +1,10 @@
 """Finds the runs that this peer has stored, and exports or evaluates their models without a running
 learner.
 
-A checkpoint is read by `learner.saved_model`, one process at a time: it needs the library
-torch, and the learner may be training another job, or there is none.
+A *run* is one training of a job. The *learner* is the child process that trains; it may be busy
+with another job, or not run at all. The daemon itself does not import PyTorch. So a checkpoint is
+read in a separate child process (`learner.saved_model`), which gets a `Question` and returns its
+answer. Only one such process runs at a time. The *owner* is the person who runs this peer.
 """
 
 from __future__ import annotations
@@ -33,7 +35,8 @@ from learner.questions import Answer, Question, SavedModel, ScriptFolder
 from learner.sandbox.confinement import Reach, unconfined_refusal
 from learner.schema import SchemaError
 
-# A job whose columns are in no file here and at no neighbour is used without them.
+# How long to wait for a job's description of its data columns, if that is not stored here. After
+# that, the job is used without it.
 COLUMNS_S = 5.0
 
 
@@ -45,11 +48,11 @@ class StoredRuns:
         self._store = job.local.store
 
     async def all(self) -> list[SavedRun]:
-        """The runs with checkpoints, the last saved first."""
+        """Return the runs that have checkpoints, the last saved run first."""
         return await self._store.in_thread(saved_runs, self._job.config.data_dir)
 
     async def all_but(self, runs: Container[str]) -> list[SavedRun]:
-        """As `all`, without these `runs`, whose checkpoints are not opened."""
+        """Like `all`, but without the `runs` with these names, whose checkpoints are not opened."""
 
         def read() -> list[SavedRun]:
             data_dir = self._job.config.data_dir
@@ -60,21 +63,23 @@ class StoredRuns:
         return await self._store.in_thread(read)
 
     async def find(self, run: str) -> SavedRun | None:
-        """The run with this name; None if it has no checkpoints."""
+        """Return the run with this name; None if it has no checkpoints."""
         if not is_run_name(run):
             return None
         runs = await self._store.in_thread(saved_runs, self._job.config.data_dir, [run])
         return runs[0] if runs else None
 
     async def named(self, run: str) -> SavedRun:
-        """The run with this name. Raises RpcError (unknown_run)."""
+        """Return the run with this name. Raises RpcError (unknown_run) if it has no checkpoints."""
         if (saved := await self.find(run)) is not None:
             return saved
         message = f"no run {run[:64]!r} has checkpoints here; gossipctl model list shows them"
         raise RpcError(Code.UNKNOWN_RUN, message)
 
     async def check(self, run: str) -> None:
-        """Raises RpcError (unknown_run) for a run without metrics, checkpoints and answer."""
+        """Raise RpcError (unknown_run) if nothing is stored about a run: no job, no metrics and no
+        checkpoints.
+        """
         if await self._store.in_thread(self._store.get, job_key(run)):
             return
         if run not in await self._store.in_thread(self._store.runs):
@@ -98,18 +103,23 @@ class StoredRuns:
         return {"path": str(target), "size_bytes": written["size_bytes"]}
 
     async def as_folder(self, run: str, file: Path, folder: Path) -> list[str]:
-        """Make the folder of a script's library from an exported file of this run. Returns the
-        names in it. Raises RpcError."""
+        """Convert an exported `file` of a script's run into a `folder` in the format of the library
+        that the script used.
+
+        Returns the names of the files in the folder. Raises RpcError.
+        """
         checkpoints = checkpoint_dir(self._job.config.data_dir, run)
         question = ScriptFolder(str(file), str(checkpoints), str(folder))
-        return await self._run(question, None)  # it runs no job's code
+        # No sandbox is needed, because no code of the job runs.
+        return await self._run(question, None)
 
     async def evaluate(self, saved: SavedRun) -> ModelEvaluation:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
         board = self._job.board
         job = self._job_of(saved)
         code = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
-        # A client that may only read must not start code that the owner has taken back.
+        # An API client with only read access must not be able to start code that the owner no
+        # longer allows.
         if saved.run != board.own_run and (names := board.limits.not_allowed(code)):
             raise refused(
                 f"run {saved.run} uses {', '.join(names)} of this machine, which this peer's owner"
@@ -138,6 +148,9 @@ class StoredRuns:
         raise RpcError(Code.UNKNOWN_RUN, message)
 
     async def _ask(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
+        """Evaluate a saved model in a child process or, if `export` is a path, write the model
+        there.
+        """
         _readable(saved)
         config = self._job.config
         job = self._job_of(saved)
@@ -175,6 +188,7 @@ class StoredRuns:
 
 
 def _readable(saved: SavedRun) -> Path:
+    """Return a run's newest readable checkpoint. Raises RpcError if it has none."""
     if saved.newest is None:
         message = f"run {saved.run} has no checkpoint that can be read; choose another one"
         raise RpcError(Code.UNKNOWN_RUN, message)

@@ -1,13 +1,19 @@
-"""The audit log: who did what, as JSON Lines in which each entry has the hash of the one before.
+"""Writes and verifies the audit log, which lists who did what at this peer, such as approvals and
+exports.
 
-It is a file of its own, so that commands can write it without a daemon, and a downgrade or a
-damaged database leaves it whole.
+The log is a file of JSON Lines. Each entry contains the hash of the previous entry, so a changed or
+removed entry is noticed. A *run* is one training of a job.
+
+The log is not in the database, so that commands can write it without a daemon, and a downgrade or a
+damaged database leaves it intact.
 
 Rules kept here:
 - an entry is on the disk when `append` returns. Processes take turns by a lock on the file;
-- the file HEAD names the newest entry, so a removed end is noticed too. It is written second, so
-  after a crash or in a backup the log may be ahead of it;
-- a new entry follows HEAD if the log does not, so it never hides damage.
+- a second file, HEAD, has the number and hash of the newest entry, so entries that were removed
+  from the end are noticed too. HEAD is written after the log, so after a crash or in a backup the
+  log may be ahead of HEAD;
+- if the log ends before the entry that HEAD names, a new entry continues from HEAD and not from the
+  log. So the missing entries stay detectable.
 """
 
 from __future__ import annotations
@@ -31,19 +37,22 @@ log = logging.getLogger("gossipd")
 
 FILE = "audit.jsonl"
 HEAD = "audit.head"
-NO_HEAD = "head_was_missing"  # in the details of the next entry
+# A key in the details of an entry that was written while HEAD was missing.
+NO_HEAD = "head_was_missing"
 VERSION = 1
 KEYS = {"version", "number", "time", "who", "action", "job", "details", "previous", "hash"}
-TAIL_BYTES = 1 << 20  # more than two entries
-DAEMON = "gossipd"  # the `who` of what no caller has asked for
+# This much is read from the log's end to find its last entry. It is more than two entries can take.
+TAIL_BYTES = 1 << 20
+DAEMON = "gossipd"  # the value of `who` for actions that the daemon takes without any caller
 
 Entry = dict[str, Any]
 
-_COMPARING = threading.Lock()  # of `append_if_changed`, which only the daemon calls
+# Serializes the calls of `append_if_changed`, which only the daemon uses.
+_COMPARING = threading.Lock()
 
 
 def user(uid: int | None = None) -> str:
-    """The `who` of a system user; by default of this process's."""
+    """Return the value of `who` for a system user; by default for the user of this process."""
     return f"user {user_name(uid)}"
 
 
@@ -51,13 +60,13 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
     """Add an entry, and return its number. Raises OSError."""
     with open(_open_for_writing(data_dir / FILE), "r+b") as file, locked(file.fileno()):
         file.seek(max(0, file.seek(0, os.SEEK_END) - TAIL_BYTES))
-        *lines, torn = file.read().split(b"\n")
-        number, previous = _read_head(data_dir)
+        *lines, unfinished_line = file.read().split(b"\n")
+        number, previous_hash = _read_head(data_dir)
         if lines and (last := _parse_entry(lines[-1])) and last["number"] > number:
             if not number:
                 details = {**details, NO_HEAD: True}
             number = last["number"]
-            previous = last["hash"]
+            previous_hash = last["hash"]
         entry = {
             "version": VERSION,
             "number": number + 1,
@@ -66,20 +75,22 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
             "action": action,
             "job": job,
             "details": dict(details),
-            "previous": previous,
+            "previous": previous_hash,
         }
         entry["hash"] = _hash(entry)
         # Remove a half-written entry: its action has not taken place.
-        file.truncate(file.seek(-len(torn), os.SEEK_END))
+        file.truncate(file.seek(-len(unfinished_line), os.SEEK_END))
         file.write(json.dumps(entry).encode() + b"\n")
         file.flush()
         sync_file(file.fileno())
         with open(
             _open_for_writing(data_dir / HEAD), "r+b"
-        ) as head:  # in place, which a full disk allows
+        ) as head:  # overwrite HEAD in place, which works even on a full disk
             head.write(f"{number + 1:12} {entry['hash']}\n".encode())
             head.truncate()
-            if not number:  # an old one does no harm after a crash, but a missing one does
+            # Sync only a new HEAD. After a crash, a stale HEAD does no harm, but a missing HEAD
+            # looks like tampering.
+            if not number:
                 sync_file(head.fileno())
     return number + 1
 
@@ -87,7 +98,9 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
 def append_if_changed(
     data_dir: Path, action: str, name: str, run: str, details: Mapping[str, Any]
 ) -> None:
-    """Add an entry of the daemon about a job's run, unless it repeats the last. Raises OSError."""
+    """Add an entry by the daemon about a job's run, unless the run's last entry for this action has
+    the same details. `name` is the job's name. Raises OSError.
+    """
     with _COMPARING:
         earlier = [entry for entry in about_run(data_dir, run) if entry["action"] == action]
         if not earlier or earlier[-1]["details"] != details:
@@ -95,7 +108,7 @@ def append_if_changed(
 
 
 def about_run(data_dir: Path, run: str) -> list[Entry]:
-    """Return the entries about a run, without checking the chain. Raises OSError."""
+    """Return the entries about a run, without checking their hashes. Raises OSError."""
     entries = []
     with contextlib.suppress(FileNotFoundError), (data_dir / FILE).open("rb") as file:
         for line in file:
@@ -106,8 +119,10 @@ def about_run(data_dir: Path, run: str) -> list[Entry]:
 
 
 def note(data_dir: Path, action: str, *, who: str = "", job: str = "", **details: Any) -> None:
-    """Add an entry, by default of this process's user. If that fails, warn: a
-    failing disk must not prevent a backup."""
+    """Add an entry, by default in the name of this process's user.
+
+    If that fails, only log a warning: a failing disk must not prevent a backup.
+    """
     try:
         append(data_dir, who or user(), action, job, details)
     except OSError as error:
@@ -115,7 +130,9 @@ def note(data_dir: Path, action: str, *, who: str = "", job: str = "", **details
 
 
 def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
-    """All entries, and what is wrong with them. Raises OSError."""
+    """Read and verify the log. Returns all entries, and a sentence for each problem. Raises
+    OSError.
+    """
     try:
         with (data_dir / FILE).open("rb") as file, locked(file.fileno(), shared=True):
             lines = file.read().split(b"\n")[:-1]
@@ -125,14 +142,15 @@ def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
         head = _read_head(data_dir)
     entries: list[Entry] = []
     problems = []
-    for at, line in enumerate(lines, 1):
+    for line_number, line in enumerate(lines, 1):
         if (entry := _parse_entry(line)) is None:
-            problems.append(f"line {at} is no entry")
+            problems.append(f"line {line_number} is no entry")
             continue
         if entry["hash"] != _hash(entry):
             problems.append(f"entry {entry['number']} was changed")
         elif entry["previous"] != (entries[-1]["hash"] if entries else ""):
             problems.append(f"entries before {entry['number']} were removed or changed")
+        # Without HEAD, entries could have been removed from the end unnoticed at that time.
         elif NO_HEAD in entry["details"]:
             problems.append(f"{HEAD} was missing, so entries before {entry['number']} may be too")
         entries.append(entry)
@@ -151,6 +169,7 @@ def _open_for_writing(path: Path) -> int:
 
 
 def _read_head(data_dir: Path) -> tuple[int, str]:
+    """Return the number and the hash in HEAD; (0, '') if HEAD is missing or damaged."""
     try:
         number, digest = (data_dir / HEAD).read_text(encoding="utf-8").split()
         return int(number), digest
@@ -167,5 +186,5 @@ def _parse_entry(line: bytes) -> Entry | None:
 
 
 def _hash(entry: Entry) -> str:
-    rest = {key: value for key, value in entry.items() if key != "hash"}
-    return hashlib.sha256(json.dumps(rest, sort_keys=True).encode()).hexdigest()
+    fields_without_hash = {key: value for key, value in entry.items() if key != "hash"}
+    return hashlib.sha256(json.dumps(fields_without_hash, sort_keys=True).encode()).hexdigest()

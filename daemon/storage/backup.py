@@ -1,17 +1,19 @@
-"""Writes a backup (a *copy*) of a data directory as a tar file, and restores one.
+"""Writes a backup (a *copy*) of a data directory as a tar file, and restores such a copy. The *data
+directory* has a peer's keys, database and checkpoints. Its *owner* is the person who runs the peer,
+and *records* are the examples in that person's data.
 
 Rules kept here:
 - a copy can be made while the daemon runs: the database is copied by SQLite, and checkpoints never
   change once they have their name;
 - a copy has this peer's private key, so only its owner can read the file;
-- a copy has none of the owner's records, and no hash from which one can be guessed, except for the
-  fingerprints of whole tables that releases up to 0.5.0 have stored (docs/upgrading.md);
+- a copy has none of the owner's records, and no hash from which a record can be guessed, except for
+  the fingerprints of whole tables that releases up to 0.5.0 have stored (docs/upgrading.md);
 - a copy is unpacked into an empty directory only, and no file of it lands elsewhere. This is
   checked here, because `extractall(filter=)` exists from Python 3.11.4 on;
 - nothing is unpacked before the sizes and names of all files are checked;
 - a copy from one system is unpacked on any other;
-- a copy does not know what has changed since, so its database gets its name only after
-  `stale_state` has dealt with that.
+- a copy lacks the decisions that were made after it, such as a withdrawn approval. So its database
+  is put in place only after `stale_state` has dropped whatever may be outdated.
 """
 
 from __future__ import annotations
@@ -40,18 +42,24 @@ from gossipd.system.private import is_private, make_private_folder, open_private
 
 log = logging.getLogger("gossipd")
 
-# Locks, logs, data sets that can be downloaded again, and features, which are as private as the
-# records that they are computed from. They may be larger than all the rest.
+# Not copied: locks, logs, data sets that can be downloaded again, and the features that a
+# pretrained model has computed. Features are as private as their records, and may be larger than
+# all the rest.
 LOCKS = ("lock", "run.lock", "run.daemon.lock")
 LEFT_OUT = (*LOCKS, "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
 CACHES = ("studies.json",)  # what `gossipctl studies` has read of a stopped directory
-# The owner's records, predictions for them, and hashes from which their values follow.
+# Not copied: the owner's records, predictions for them, and hashes from which their values can be
+# recovered.
 DATA = ("uploads/*", "transfers/*", *record_hashes.PATTERNS)
-# Of pretrained models. Whole ones are copied: checkpoints mean nothing without them.
+# Not copied: unfinished downloads of pretrained models. Complete models are copied, because
+# checkpoints are useless without them.
 UNFINISHED = ("bases/*.partial/*", "bases/*.hub/*", "bases/.*")
-ADDRESSES = ("control.sock", "control*.script")  # sockets, but on Windows files with a secret
-MAX_HEADER_BYTES = 1 << 16  # of a file's name and attributes, which tarfile reads at once
-FILE_BYTES = 1 << 15  # what each file counts as at least, against archives of empty files
+# These are sockets, but on Windows they are files with a secret.
+ADDRESSES = ("control.sock", "control*.script")
+# The size limit for a file's name and attributes, which tarfile reads into memory at once.
+MAX_HEADER_BYTES = 1 << 16
+# Each file counts as at least this size, to limit archives with very many empty files.
+FILE_BYTES = 1 << 15
 DAMAGED = (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError, RecursionError, ValueError)
 
 
@@ -61,7 +69,11 @@ class BackupFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """An unpacked copy. `distrusted` is the result of `stale_state.distrust`."""
+    """The result of a restore.
+
+    `distrusted` has a sentence for each kind of state that was dropped (`stale_state.distrust`).
+    `is_relay` is true if the copy belongs to a relay, and not to a peer that trains.
+    """
 
     distrusted: dict[str, str]
     is_relay: bool
@@ -79,7 +91,7 @@ def back_up(data_dir: Path, file: Path) -> int:
     left_out = (*LEFT_OUT, *CACHES, *DATA, *UNFINISHED, *SECRET_FILES, *ADDRESSES)
     with (
         whole_file(file, private=True, sync="contents", unfinished=unfinished) as output,
-        # The files that links lead to, because the links would lead nowhere on another machine.
+        # Store the targets of symbolic links, because the links would be broken on another machine.
         tarfile.open(fileobj=output, mode="w", dereference=True) as tar,
     ):
         _add_database(tar, data_dir / DATABASE)
@@ -89,7 +101,7 @@ def back_up(data_dir: Path, file: Path) -> int:
                 # The daemon may delete an old checkpoint at the same time.
                 with contextlib.suppress(FileNotFoundError):
                     tar.add(path, name)
-    if not is_private(file):  # as on most USB sticks
+    if not is_private(file):  # for example on most USB sticks
         log.warning("%s has this peer's key, and its disk lets other users read it", file)
     return file.stat().st_size
 
@@ -99,7 +111,7 @@ def _matches(name: str, patterns: tuple[str, ...]) -> bool:
 
 
 def _add_database(tar: tarfile.TarFile, path: Path) -> None:
-    """A consistent copy, also while the daemon writes. Raises BackupFailed."""
+    """Add a consistent copy of the database, even while the daemon writes. Raises BackupFailed."""
     with tempfile.TemporaryDirectory() as folder:
         copy = Path(folder) / DATABASE
         try:
@@ -137,10 +149,12 @@ def restore(file: Path, data_dir: Path) -> Restored:
             members = dict(_local_names(tar, file))
             if DATABASE not in members:
                 raise BackupFailed(f"{file} is no copy of a data directory")
-            # First, so that an interrupted restore leaves no key without the marks of a backup.
+            # Unpack the database first. An interrupted restore must not leave a private key without
+            # the database that marks it as restored.
             restored = _unpack_database(tar, members.pop(DATABASE), data_dir / DATABASE)
             for name, member in members.items():
-                if not _matches(name, SECRET_FILES):  # earlier releases have copied some
+                # Earlier releases have put some of these files into their copies.
+                if not _matches(name, SECRET_FILES):
                     _unpack(tar, member, names.inside(data_dir, name))
     except (*DAMAGED, sqlite3.Error) as error:
         raise BackupFailed(f"{file} cannot be unpacked: {error}; take another copy") from None
@@ -149,7 +163,7 @@ def restore(file: Path, data_dir: Path) -> Restored:
 
 
 def _unpack_database(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> Restored:
-    """Create the database, without what may have changed since the copy."""
+    """Create the database, and drop from it whatever may have changed since the copy was made."""
     unfinished = path.with_name(f"{path.name}.part")
     _unpack(tar, member, unfinished)
     with contextlib.closing(sqlite3.connect(unfinished)) as db, db:
@@ -180,10 +194,11 @@ def _check_sizes(tar: tarfile.TarFile, file: Path, data_dir: Path) -> None:
 
 
 def _local_names(tar: tarfile.TarFile, file: Path) -> list[tuple[str, tarfile.TarInfo]]:
-    """Return each file with a relative path that this system allows.
+    """Return each file of the archive, with a relative path that is valid on this system.
 
     gossipd's own names are valid everywhere, but the owner may have added files. Raises
-    BackupFailed, and TarError for what `back_up` never writes."""
+    BackupFailed, and TarError for what `back_up` never writes.
+    """
     members = []
     for member in tar:
         if member.isdir():

@@ -1,9 +1,11 @@
-"""Wraps one SQLite file (WAL) that several threads use, on a disk that may be full or damaged.
+"""Wraps the daemon's SQLite database (in WAL mode), which several threads use, on a disk that may
+be full or damaged.
 
 Rules kept here:
 - each write is one transaction, and survives `kill -9` when it has returned;
 - if the disk is full, StoreFull is raised and the database does not change;
-- a damaged database is replaced by what can be read of it (`rescue`), at any time.
+- a damaged database is *rescued* as soon as the damage is noticed: it is replaced by a new file
+  with all rows that can still be read (`rescue`).
 """
 
 from __future__ import annotations
@@ -20,12 +22,13 @@ import trio
 
 from daemon.storage.rescue import complete_rescue, is_damage, is_intact, rescue
 
-DATABASE = "state.db"  # its file in the data directory
+DATABASE = "state.db"  # the database's file name in the data directory
 log = logging.getLogger("gossipd")
 
 T = TypeVar("T")
 
-WAL_BYTES = 8_000_000  # SQLite moves it into the database every 4 MB
+# The size limit of the write-ahead log. SQLite moves the log into the database every 4 MB.
+WAL_BYTES = 8_000_000
 # Writes have to succeed for this long before the database counts as working again: on a nearly full
 # disk, each attempt to save a model takes the last space for a moment.
 QUIET_S = 60.0
@@ -46,16 +49,20 @@ class StoreFull(StoreFailed):
 
 
 class Database:
-    """The connection to the file. It is replaced after a rescue."""
+    """The connection to the database file. It is opened again after a rescue."""
 
     def __init__(self, path: Path, schema: str, *, version: int) -> None:
-        """A new database gets this `version`. Raises StoreFailed, sqlite3.Error or OSError."""
+        """Open or create the database. `schema` is the SQL that creates the tables. A new database
+        gets `version` as its `user_version`. Raises StoreFailed, sqlite3.Error or OSError.
+        """
         self._path = path
         self._schema = schema
         self._new_version = version
         self._lock = threading.RLock()
-        self._failure: StoreFailed | None = None  # of the last write
+        # The failure of the last write; None if it succeeded.
+        self._failure: StoreFailed | None = None
         self._failed_at: float | None = None  # when `tell` last saw a failure
+        # The description of a rescue that `tell` has not reported yet.
         self._damage = ""
         self._connection = self._open()
 
@@ -68,15 +75,17 @@ class Database:
         return self._connection.execute(statement)
 
     def read(self, query: str, values: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
-        """All rows of a query. Raises StoreFailed."""
+        """Return all rows of a query. Raises StoreFailed."""
         try:
             return self._use(lambda: self._connection.execute(query, values).fetchall())
         except sqlite3.Error as error:
             raise StoreFailed(f"the database cannot be read: {error}") from None
 
     def write(self, *statements: tuple[str, list[tuple[Any, ...]]], durable: bool = False) -> None:
-        """Execute statements, each for its rows, in one transaction. A `durable` one also survives
-        a loss of power."""
+        """Execute SQL statements in one transaction, each once for every row of its parameters.
+
+        If `durable` is true, the transaction also survives a loss of power. Raises StoreFailed.
+        """
 
         def execute(db: sqlite3.Connection) -> None:
             for statement, rows in statements:
@@ -85,7 +94,7 @@ class Database:
         self.change(execute, durable=durable)
 
     def change(self, call: Callable[[sqlite3.Connection], None], *, durable: bool) -> None:
-        """Let a function write, in one transaction as in `write`."""
+        """Call a function that writes to the connection, in one transaction as in `write`."""
 
         def write() -> None:
             try:
@@ -107,7 +116,9 @@ class Database:
         self._failure = None
 
     def rewrite(self) -> None:
-        """Leave nothing that was deleted in the file or its log. Raises StoreFailed."""
+        """Rewrite the database, so that no deleted data remain in the file or its log. Raises
+        StoreFailed.
+        """
 
         def rewrite() -> None:
             self._connection.execute("VACUUM")
@@ -119,16 +130,22 @@ class Database:
             raise self._explained(error) from None
 
     def size(self, *, free: bool) -> int:
-        """The bytes of the database, with or without its `free` pages, which SQLite uses again."""
-        count, unused, size = (
+        """Return the size of the database in bytes. If `free` is true, this includes the free
+        pages, which SQLite will reuse.
+        """
+        page_count, free_pages, page_size = (
             self.read(f"PRAGMA {name}")[0][0]
             for name in ("page_count", "freelist_count", "page_size")
         )
-        return int((count if free else count - unused) * size)
+        return int((page_count if free else page_count - free_pages) * page_size)
 
     def tell(self, report: Callable[[str, dict[str, Any]], None]) -> None:
-        """Report once that writes fail, and once that they work again, whoever writes. A background
-        task calls this regularly."""
+        """Report events about the database: a rescue, the first failed write, and that writes work
+        again.
+
+        A background task calls this regularly, so each change is reported once, whichever task has
+        written.
+        """
         now = trio.current_time()
         failure = self._failure
         if self._damage:
@@ -149,7 +166,8 @@ class Database:
         db = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
         db.text_factory = lambda raw: raw.decode(errors="replace")
         db.execute("PRAGMA busy_timeout = 2000")
-        db.execute("PRAGMA fullfsync = ON")  # only macOS needs it, and has it
+        # Only macOS needs this setting; other systems ignore it.
+        db.execute("PRAGMA fullfsync = ON")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
         if not db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
@@ -175,6 +193,7 @@ class Database:
             return call()
 
     def _explained(self, error: sqlite3.Error) -> StoreFailed:
+        """Convert an error of a write into StoreFull or StoreFailed."""
         # On a full disk, SQLite also fails to enlarge its shared memory, with an "I/O error".
         free = shutil.disk_usage(self._path.parent).free
         if "full" in str(error) or ("disk I/O" in str(error) and free < WAL_BYTES):

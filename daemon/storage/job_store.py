@@ -1,7 +1,12 @@
-"""Gives each job its own view of the daemon's store, so that the keys of jobs do not collide.
+"""Gives each training job its own view of the daemon's database (the `Store`), so that the keys of
+different jobs do not collide.
 
-The network's first job uses the `Store` itself. An added job has a prefix before its keys. Rounds,
-private steps and what was sent are stored by the name of their run, so they need none.
+The network's *first* job uses the `Store` itself. A job that was *added* later gets a
+`PrefixedStore`, which puts the job's id before its keys.
+
+Some data need no prefix, because they are stored under the unique name of their *run* (one training
+of a job): the metrics of rounds, the steps of differentially private training, and the log of sent
+data. A *notice* is a member's signed message to all others; notices are stored with the job's id.
 """
 
 from __future__ import annotations
@@ -15,7 +20,7 @@ T = TypeVar("T")
 
 
 class JobStore(Protocol):
-    """The methods of `Store` that a job uses."""
+    """The methods of `Store` that a job uses. `Store` documents them."""
 
     async def in_thread(self, call: Callable[..., T], *args: Any) -> T: ...
     def get(self, key: str, default: str = "") -> str: ...
@@ -35,10 +40,12 @@ class JobStore(Protocol):
 
 
 class PrefixedStore:
-    """The JobStore of an added job."""
+    """The `JobStore` of an added job."""
 
     def __init__(self, store: Store, job: str, common: Container[str]) -> None:
-        """`common`: the keys whose values are the owner's, whatever is trained."""
+        """`job` is the job's id. `common` has the keys that all jobs share, because they hold the
+        user's decisions for the whole peer.
+        """
         self._store = store
         self._prefix = f"job {job} "
         self._common = common
@@ -54,22 +61,25 @@ class PrefixedStore:
         self.private_steps = store.private_steps
 
     def _named(self, key: str) -> str:
-        is_common = key in self._common or key.startswith("record ")  # which are by run
+        # Keys that begin with "record " contain the name of a run, and so are unique already.
+        is_common = key in self._common or key.startswith("record ")
         return key if is_common else self._prefix + key
 
     def get(self, key: str, default: str = "") -> str:
-        """The value of a key."""
+        """Return the value of a key, or `default`."""
         return self._store.get(self._named(key), default)
 
     def put(self, values: dict[str, str], *, durable: bool = False) -> None:
-        """See `Store.put`."""
-        named = {self._named(key): value for key, value in values.items()}
-        self._store.put(named, durable=durable)
+        """Write values in one transaction. If `durable` is true, they also survive a loss
+        of power.
+        """
+        prefixed_values = {self._named(key): value for key, value in values.items()}
+        self._store.put(prefixed_values, durable=durable)
 
     def notices(self) -> list[str]:
         """Return this job's encoded notices."""
         return self._store.notices(self._job)
 
     def put_notices(self, texts: dict[tuple[str, str], str]) -> None:
-        """See `Store.put_notices`."""
+        """Store this job's encoded notices, by (member, topic). An empty text deletes a notice."""
         self._store.put_notices(texts, self._job)

@@ -1,13 +1,18 @@
 """Keeps a *copy* of a data directory before an upgrade converts it, and returns to that copy for
 `gossipd downgrade`.
 
+The *data directory* has a peer's keys, database and checkpoints. Its format has a *version*, which
+an upgrade may raise. A copy is a folder inside the data directory, with the database and the
+checkpoints.
+
 Rules kept here:
-- the copy is complete before the conversion begins, and stays until the owner deletes it;
-- checkpoints never change, so they are linked: a copy takes the size of the database, and later
-  that of the checkpoints that only it still has;
+- the copy is complete before the conversion begins, and stays until the user deletes it;
+- checkpoints never change, so they are hard-linked and not copied. A copy first takes only the size
+  of the database. Later it also takes the space of the checkpoints that were deleted elsewhere;
 - going back loses nothing either: the converted data become such a copy themselves. After `kill -9`
   the data of one of the two versions are in use, and the same command completes the rest;
-- the copy's database does not know what has changed since, like a backup (`stale_state`);
+- like a backup, the copy's database lacks later decisions, so `stale_state` drops whatever may be
+  outdated;
 - key files are not copied. All versions read them, and an earlier key may be revoked by now.
 """
 
@@ -26,14 +31,19 @@ from gossipd.system import files
 from gossipd.system.private import make_private_folder
 
 CHECKPOINTS = "checkpoints"
-ADDED_JOBS = "jobs"  # each has its own folder with CHECKPOINTS
-# `gossipd backup` leaves out all names that begin with that of the database.
+# The folder of the jobs beyond the network's first job. Each has a subfolder with its own
+# CHECKPOINTS.
+ADDED_JOBS = "jobs"
+# The name of a copy's folder. It begins with the database's name, so `gossipd backup` leaves it
+# out.
 _NAME = re.compile(rf"{re.escape(DATABASE)}\.version-(\d+)")
 
 
 @dataclass(frozen=True, slots=True)
 class WentBack:
-    """A copy is in use again. `distrusted` is the result of `stale_state.distrust`."""
+    """The result of returning to a copy. `distrusted` has a sentence for each kind of state that
+    was dropped (`stale_state.distrust`).
+    """
 
     distrusted: dict[str, str]
 
@@ -46,21 +56,24 @@ class Copy:
     folder: Path
 
     def size_bytes(self) -> int:
-        """What deleting it would free."""
+        """Return the number of bytes that deleting the copy would free. Files with further hard
+        links do not count.
+        """
         statuses = [path.stat() for path in self.folder.rglob("*") if path.is_file()]
         return sum(status.st_size for status in statuses if status.st_nlink == 1)
 
 
 def kept_copies(data_dir: Path) -> list[Copy]:
-    """The kept copies, the newest version first."""
+    """Return the kept copies, the newest version first."""
     named = [(_NAME.fullmatch(path.name), path) for path in data_dir.glob(f"{DATABASE}.*")]
     copies = [Copy(int(match[1]), path) for match, path in named if match]
     return sorted(copies, key=lambda copy: -copy.version)
 
 
 def keep(data_dir: Path, version: int) -> Copy:
-    """Copy what `version` of the data consists of, in place of an earlier copy of the same version.
-    Raises OSError or sqlite3.Error."""
+    """Copy the database and the checkpoints, which have this `version`. An earlier copy of the same
+    version is replaced. Raises OSError or sqlite3.Error.
+    """
     folder = data_dir / f"{DATABASE}.version-{version}"
     unfinished = folder.with_name(f"{folder.name}.part")
     files.remove_tree(unfinished, ignore_errors=True)
@@ -70,9 +83,10 @@ def keep(data_dir: Path, version: int) -> Copy:
         closing(sqlite3.connect(unfinished / DATABASE)) as target,
     ):
         source.backup(target)
-    make_private_folder(unfinished / ADDED_JOBS)  # also if empty: see `go_back`
-    for place in _checkpoint_folders(data_dir):
-        _link_tree(data_dir / place, unfinished / place)
+    # Create it even if it stays empty; `go_back` checks whether it exists.
+    make_private_folder(unfinished / ADDED_JOBS)
+    for relative_path in _checkpoint_folders(data_dir):
+        _link_tree(data_dir / relative_path, unfinished / relative_path)
     if folder.exists():
         files.remove_tree(folder)
     files.replace(unfinished, folder)
@@ -81,9 +95,11 @@ def keep(data_dir: Path, version: int) -> Copy:
 
 
 def go_back(data_dir: Path) -> WentBack | None:
-    """Use the newest copy of an earlier version, while no daemon runs. None if there is none.
-    Raises OSError or sqlite3.Error."""
+    """Return to the newest copy of an earlier version. No daemon may be running. Returns None if
+    there is no such copy. Raises OSError or sqlite3.Error.
+    """
     database = data_dir / DATABASE
+    # The copy is first renamed to this, so that an interrupted call continues with the same copy.
     chosen = data_dir / f"{DATABASE}.chosen"
     version = data_version(database)
     if not chosen.exists():
@@ -95,20 +111,23 @@ def go_back(data_dir: Path) -> WentBack | None:
     if (chosen / DATABASE).exists():
         if data_version(chosen / DATABASE) < version:
             keep(data_dir, version)
-        for place in _checkpoint_folders(chosen):
-            _link_tree(chosen / place, data_dir / place)
+        for relative_path in _checkpoint_folders(chosen):
+            _link_tree(chosen / relative_path, data_dir / relative_path)
         distrusted = _replace_database(database, chosen / DATABASE)
         # A copy that a release before 0.6.0 has made says nothing about added jobs.
         has_added_jobs = (chosen / ADDED_JOBS).exists()
-        for place in _checkpoint_folders(data_dir) if has_added_jobs else [Path(CHECKPOINTS)]:
-            _delete_others(data_dir / place, chosen / place)
-        files.remove(chosen / DATABASE)  # first: without the other files, it must not be used again
+        for relative_path in (
+            _checkpoint_folders(data_dir) if has_added_jobs else [Path(CHECKPOINTS)]
+        ):
+            _delete_others(data_dir / relative_path, chosen / relative_path)
+        # Remove the database first, so that a copy without its other files is never used again.
+        files.remove(chosen / DATABASE)
     files.remove_tree(chosen)
     return WentBack(distrusted)
 
 
 def data_version(database: Path) -> int:
-    """The version of the data directory with this database. Raises sqlite3.Error."""
+    """Return the version of the data directory that has this database. Raises sqlite3.Error."""
     # Read-only: closing an ordinary connection would write the WAL into the database.
     with closing(sqlite3.connect(files.read_only_uri(database), uri=True)) as db:
         return int(db.execute("PRAGMA user_version").fetchone()[0])
@@ -116,13 +135,13 @@ def data_version(database: Path) -> int:
 
 def _replace_database(database: Path, earlier: Path) -> dict[str, str]:
     unfinished = database.with_name(f"{database.name}.part")
-    for end in ("", "-wal", "-shm"):
-        files.remove(Path(f"{unfinished}{end}"))
+    for suffix in ("", "-wal", "-shm"):
+        files.remove(Path(f"{unfinished}{suffix}"))
     shutil.copyfile(earlier, unfinished)
     with closing(sqlite3.connect(unfinished)) as db, db:
         distrusted = distrust(db, TABLES)
-    for end in ("-wal", "-shm"):  # `keep` has written all that was in them into the database
-        files.remove(Path(f"{database}{end}"))
+    for suffix in ("-wal", "-shm"):  # these can go: `keep` has saved all their content
+        files.remove(Path(f"{database}{suffix}"))
     files.replace(unfinished, database)
     files.sync_folder(database.parent)
     return distrusted
@@ -135,16 +154,18 @@ def _checkpoint_folders(root: Path) -> list[Path]:
 
 
 def _link_tree(source: Path, target: Path) -> None:
-    """Link all files of a folder into another, or copy them where the file system has no links."""
+    """Hard-link all files of a folder into another folder, or copy them where the file system has
+    no links.
+    """
     for path in source.rglob("*"):
-        place = target / path.relative_to(source)
-        if path.is_file() and not place.exists():
-            make_private_folder(place.parent)
-            files.link_or_copy(path, place)
+        relative_path = target / path.relative_to(source)
+        if path.is_file() and not relative_path.exists():
+            make_private_folder(relative_path.parent)
+            files.link_or_copy(path, relative_path)
 
 
 def _delete_others(folder: Path, wanted: Path) -> None:
-    """Delete the files that another folder does not have."""
+    """Delete the files and subfolders of `folder` that the folder `wanted` does not have."""
     for path in folder.rglob("*"):
         if path.is_file() and not (wanted / path.relative_to(folder)).exists():
             files.remove(path)

@@ -1,7 +1,8 @@
-"""Allow only one daemon per data directory, by a kernel lock that ends with the process.
+"""Allows only one daemon per data directory (the folder with a peer's keys and database). It uses a
+file lock, which the kernel releases when the process ends.
 
-A daemon's lock is exclusive. Commands that read the directory while no daemon runs share theirs,
-and a daemon that starts meanwhile waits for them.
+A daemon's lock is exclusive. Commands that read the directory while no daemon runs are *readers*,
+and take a shared lock. A daemon that starts meanwhile waits for them.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from gossipd.system.private import make_private_folder, open_private
 
 log = logging.getLogger("gossipd")
 
-READERS_S = 60.0  # less than systemd waits for a start
+READERS_S = 60.0  # how long a daemon waits for readers; less than systemd waits for a start
 POLL_S = 0.1
 
 
@@ -34,12 +35,16 @@ class Unusable(Exception):
 
 @contextmanager
 def locked(data_dir: Path) -> Iterator[None]:
-    """Create `data_dir` if it is missing, and hold its file `lock`. Raises AlreadyRunning, naming
-    the holder's process id, and Unusable."""
+    """Hold the daemon's exclusive lock on `data_dir` during the block, and create the directory if
+    it is missing.
+
+    Raises AlreadyRunning, with the holder's process id, or Unusable.
+    """
     with ExitStack() as stack:
         try:
             make_private_folder(data_dir)
-            check_writable(data_dir)  # the lock may be writable where the directory is not
+            # Check this separately: the lock file may be writable where the directory is not.
+            check_writable(data_dir)
             descriptor = open_private(data_dir / "lock", os.O_RDWR | os.O_CREAT)
             stack.callback(os.close, descriptor)
             _lock_after_readers(stack, descriptor, data_dir)
@@ -59,7 +64,9 @@ def locked(data_dir: Path) -> Iterator[None]:
 
 @contextmanager
 def reading(data_dir: Path) -> Iterator[None]:
-    """Keep daemons from a directory that exists. Raises AlreadyRunning, OSError."""
+    """Hold a reader's shared lock during the block, so that no daemon starts. The directory must
+    exist. Raises AlreadyRunning, OSError.
+    """
     with ExitStack() as stack:
         if (descriptor := _open_to_read(data_dir)) is not None:
             stack.callback(os.close, descriptor)
@@ -72,8 +79,11 @@ def reading(data_dir: Path) -> Iterator[None]:
 
 
 def _open_to_read(data_dir: Path) -> int | None:
-    """The file `lock`, which a restored directory lacks. None if it cannot be created, as on a
-    read-only disk: no daemon could start there. Raises OSError."""
+    """Open the lock file, and create it if it is missing, as in a restored directory.
+
+    Returns None if it cannot be created, as on a read-only disk. No daemon could start there, so no
+    lock is needed. Raises OSError.
+    """
     path = data_dir / "lock"
     with suppress(FileNotFoundError):
         return open_private(path, os.O_RDONLY)
@@ -84,31 +94,35 @@ def _open_to_read(data_dir: Path) -> int | None:
 
 
 def _lock_after_readers(stack: ExitStack, descriptor: int, data_dir: Path) -> None:
-    """Take the exclusive lock. Raises BlockingIOError if a daemon has it, and AlreadyRunning if
-    readers take too long."""
-    until = time.monotonic() + READERS_S
-    has_told = False
+    """Take the exclusive lock, and wait for readers if necessary.
+
+    Raises BlockingIOError if a daemon has the lock, and AlreadyRunning if readers take too long.
+    """
+    deadline = time.monotonic() + READERS_S
+    has_warned = False
     while True:
         with suppress(BlockingIOError):
             stack.enter_context(locks.locked(descriptor, wait=False))
             return
         with locks.locked(descriptor, shared=True, wait=False):
-            pass  # so only readers have it
-        if time.monotonic() >= until:
+            pass  # the shared lock was granted, so only readers hold the file, and no daemon
+        if time.monotonic() >= deadline:
             raise AlreadyRunning(f"gossipctl still reads {data_dir}; try again when it has ended")
-        if not has_told:
+        if not has_warned:
             log.warning("gossipctl reads %s; waiting until it has ended", data_dir)
-            has_told = True
+            has_warned = True
         time.sleep(POLL_S)
 
 
 def _holder(descriptor: int) -> str:
+    """Return the process id that is written in the lock file."""
     return os.read(descriptor, 32).decode(errors="replace").strip() or "unknown"
 
 
 def _advice(error: OSError) -> str:
     match error.errno:
-        case errno.ENOLCK | errno.ENOSYS | errno.EOPNOTSUPP:  # network drives, shared folders
+        # This happens on network drives and shared folders.
+        case errno.ENOLCK | errno.ENOSYS | errno.EOPNOTSUPP:
             return (
                 "its file system has no locks, which the database needs as well: name a folder on a"
                 " disk of this machine with --data-dir"

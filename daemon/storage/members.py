@@ -1,7 +1,12 @@
 """Stores the member table, so that a restarted daemon finds its network by itself.
 
 A *former* member has been absent for so long that the member table no longer lists it. It is still
-remembered and dialled.
+remembered, and this peer still tries to connect to it (*dials* it).
+
+Terms:
+- a member's `Record` is its signed entry in the table, with its name, addresses and certificates;
+- a *revocation* is a signed statement that excludes a member from the network;
+- an *issuer* is a member that may sign certificates, and the *founder* created the network.
 
 Rules kept here:
 - only changes are written, so an idle daemon does not touch the disk;
@@ -42,8 +47,10 @@ log = logging.getLogger("gossipd")
 
 @dataclass(frozen=True, slots=True)
 class _Waiting:
-    """A member whose certificate is not valid now by this machine's clock. It is valid between
-    these two times, in Unix seconds."""
+    """A stored member whose certificate is not valid now, according to this machine's clock.
+
+    The certificate is valid from `begins_at` to `expires_at`, in Unix seconds.
+    """
 
     member: Member
     begins_at: float
@@ -51,7 +58,7 @@ class _Waiting:
 
 
 class MemberKeeper:
-    """Keeps one member table in one store."""
+    """Loads one member table from the daemon's database (`Store`), and saves its changes."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -64,10 +71,11 @@ class MemberKeeper:
         self._version = (-1, "")
 
     def revoked(self, sign_again: Callable[[Revocation], Revocation] | None) -> list[Revocation]:
-        """The stored revocations that still count.
+        """Return the stored revocations that still count.
 
-        Up to protocol version 6, issuers could revoke members that others had certified. The
-        founder signs their revocations again (`sign_again`, None at all other members).
+        Up to protocol version 6, issuers could revoke members that others had certified. Such
+        revocations count only after the founder has signed them again. `sign_again` does that; it
+        is None at all other members.
         """
         revocations, by_issuers = stored_revocations(self._store)
         self._revoked = {_key(revocation): revocation for revocation in revocations}
@@ -85,8 +93,9 @@ class MemberKeeper:
     async def remember_revocations(
         self, revocations: Iterable[Revocation], ended: Iterable[str] = ()
     ) -> None:
-        """Store revocations (before others hear of them), and delete those with the keys `ended`.
-        Raises StoreFailed."""
+        """Store revocations, and delete the revocations with the keys in `ended`. Call this before
+        other members hear of a revocation. Raises StoreFailed.
+        """
         by_key = {_key(r): r for r in revocations}
         ended = list(ended)
         rows = [(key, CONTROL.encode(Revoked((r,)))) for key, r in by_key.items()]
@@ -95,7 +104,8 @@ class MemberKeeper:
 
     def remembered(self, signer: Signer | None) -> list[Member]:
         """Return the other members from before the restart whose records `signer` accepts now. The
-        rest may be added later, by `returned`."""
+        others may be added later by `returned`.
+        """
         members = []
         for row in self._store.members():
             try:
@@ -106,8 +116,9 @@ class MemberKeeper:
         return [m for m in members if signer is None or self._has_valid_record(m, signer)]
 
     def former(self) -> list[Absent]:
-        """The stored former members, and the members that `remembered` has left out because their
-        certificates are not valid now."""
+        """Return the stored former members, and the members that `remembered` has left out because
+        their certificates are not valid now.
+        """
         former = []
         now = time.time()
         for row in self._store.former_members():
@@ -172,24 +183,26 @@ class MemberKeeper:
             if values != self._saved_values:
                 await self._store.in_thread(self._store.put, values)
                 self._saved_values = values
-            held = {_key(revocation): revocation for revocation in table.revocations.all()}
-            new = [r for key, r in held.items() if self._revoked.get(key) != r]
-            ended = self._revoked.keys() - held.keys()
+            current_revocations = {
+                _key(revocation): revocation for revocation in table.revocations.all()
+            }
+            new = [r for key, r in current_revocations.items() if self._revoked.get(key) != r]
+            ended = self._revoked.keys() - current_revocations.keys()
             if new or ended:
                 await self.remember_revocations(new, ended)
-            await self._save_former(table)  # first, so that a crash loses no member
+            await self._save_former(table)  # save these first, so that a crash loses no member
             if changed or gone:
                 await self._store.in_thread(self._store.put_members, changed, gone)
                 self._saved = current
             self._version = (version, network_id)
         except StoreFailed:
-            pass  # reported by Store.tell
+            pass  # `Store.tell` reports the failure
 
     async def _save_former(self, table: Membership) -> None:
         """Write the former members that have changed. Raises StoreFailed."""
         unix_offset_s = time.time() - trio.current_time()
         former = {entry.member.record.peer_id: entry for entry in table.former}
-        for peer in self._waiting:  # their rows stay among the members
+        for peer in self._waiting:  # these stay in the table of regular members
             former.pop(peer, None)
         changed = [
             (peer, {**_row(entry.member), "absent_since": entry.since + unix_offset_s})
@@ -203,7 +216,9 @@ class MemberKeeper:
 
 
 def stored_revocations(store: Store) -> tuple[list[Revocation], list[Revocation]]:
-    """The revocations in a store, and those by issuers in the form of protocol version 6."""
+    """Return two lists: the stored revocations, and the old revocations by issuers in the format of
+    protocol version 6.
+    """
     revocations: list[Revocation] = []
     by_issuers: list[Revocation] = []
     for data in store.revocations():
@@ -224,7 +239,7 @@ def _key(revocation: Revocation) -> str:
 
 
 def _row(member: Member) -> dict[str, Any]:
-    """A member as plain JSON values."""
+    """Convert a member to plain JSON values."""
     fields = msgspec.structs.asdict(member.record)
     return {**msgspec.to_builtins(fields), "state": str(member.state)}  # bytes become Base64
 

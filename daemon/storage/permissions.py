@@ -1,10 +1,13 @@
-"""Close the data directory to the other users of this machine.
+"""Makes the data directory (the folder with a peer's keys, database and logs) inaccessible to the
+other users of this machine.
 
-Only the directory's own mode changes. That covers all files in it, of any owner, and
+Only the directory's own mode changes. That protects all files in it, whichever user owns them, and
 disables the entries of a POSIX access control list too. On Windows, the files inherit its ACL.
 
 A directory that cannot be closed is still used, with a warning: a container's volume often belongs
 to root, and no other user can reach it.
+
+`page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations
@@ -20,10 +23,14 @@ log = logging.getLogger("gossipd")
 
 
 def close_to_others(data_dir: Path) -> None:
-    """Take all rights from the group and from other users, or warn. Raises OSError."""
+    """Remove all rights of the group and of other users from the directory. If that is not
+    possible, log a warning. Raises OSError.
+    """
     was_private = private.is_private(data_dir)
+    # Never change a folder that is meant for all users, such as /tmp.
     if not private.is_for_all_users(data_dir):
-        with contextlib.suppress(OSError):  # checked below: some file systems ignore it silently
+        # The result is checked below, because some file systems ignore the change without an error.
+        with contextlib.suppress(OSError):
             private.make_private(data_dir)
     if problem := why_open(data_dir):
         log.warning("%s", problem)
@@ -32,20 +39,20 @@ def close_to_others(data_dir: Path) -> None:
 
 
 def why_open(data_dir: Path) -> Message:
-    """Say that others can use the directory, and what to do; empty if not. Raises OSError."""
+    """Return a warning with advice if other users can access the directory; otherwise an empty
+    message. Raises OSError.
+    """
     if private.is_private(data_dir):
         return NO_MESSAGE
-    move = "stop gossipd, move its files into a new folder, and name that with --data-dir"
+    move_advice = "stop gossipd, move its files into a new folder, and name that with --data-dir"
     if private.is_for_all_users(data_dir):
-        advice = f"it is a folder for all users, so {move}"
+        advice = f"it is a folder for all users, so {move_advice}"
     elif not private.is_own(data_dir):
         command = shell.command("take folder", data_dir)
-        advice = (
-            f"it belongs to another user, so run as {shell.ADMINISTRATOR}: {command}; or {move}"
-        )
+        advice = f"it belongs to another user, so run as {shell.ADMINISTRATOR}: {command}; or {move_advice}"
     else:
         command = shell.command("close folder", data_dir)
-        advice = f"run: {command}; if its file system ignores that, {move}"
+        advice = f"run: {command}; if its file system ignores that, {move_advice}"
     return Message(
         f"{data_dir} is open to other users of this machine, who may read results and logs",
         Remedy(advice, page=ASK_OPERATOR),

@@ -1,18 +1,20 @@
-"""Replace a damaged database by one with all rows that can be read.
+"""Repairs the daemon's damaged SQLite database: it builds a new database from all rows that can
+still be read. The *owner* is the person who runs this peer.
 
 Theory of operation. SQLite reads a table from its root page downwards. One damaged page can hide
 thousands of intact rows, and a damaged first page hides all of them; Python has no access to the
-recovery that SQLite's own shell offers. So SQLite copies the tables that it can read to their end.
-The rows of the others are taken from the leaf pages, wherever these are, and recognised by the
-types of their columns. The file format is that of https://www.sqlite.org/fileformat2.html.
+recovery that SQLite's own shell offers. So the rescue has two steps. First, SQLite copies each
+table that it can read completely. Then this module scans the file's leaf pages for the rows of the
+other tables, and recognises them by the types of their columns. The file format is that of
+https://www.sqlite.org/fileformat2.html.
 
 Rules kept here:
 - the damaged file is kept until the owner deletes it;
 - if the disk has too little space, only metrics are left out;
-- a table that was not read to its end may lack rows or have outdated ones, so it is trusted as
-  little as that of a backup (`stale_state`);
-- `kill -9` at any moment loses nothing: the new file is complete when it has the name `_rescued`,
-  and `complete_rescue` continues from there.
+- a table that was not read to its end may lack rows or have outdated rows, so it is trusted as
+  little as a table from a backup (`stale_state`);
+- `kill -9` at any moment loses nothing: the new file is complete when it has the name that
+  `_rescued` returns, and `complete_rescue` continues from there.
 """
 
 from __future__ import annotations
@@ -46,20 +48,24 @@ CONTENT = {
 }
 # The tables that can be large. They are copied last, and their readers skip damaged texts.
 METRICS = ("sent", "rounds")
-LOST = "damaged"  # in the store: the tables of which the last rescue may have lost rows
+# The database key that lists the tables of which the last rescue may have lost rows.
+LOST = "damaged"
 PAGE_BYTES = 4096  # SQLite's default
 FILE_HEADER_BYTES = 100  # at the beginning of page 1
-LEAF = 13  # the type of a page with rows of a table
+LEAF = 13  # the first byte of a leaf page of a table, which holds rows
 MAX_ROW_BYTES = 64 << 20
-HASH_LENGTH = 64  # SHA-256 of a ticket's secret, as text
-KEY_LENGTH = 40  # keys of the table `meta` are shorter
-# SQLITE_CORRUPT and SQLITE_NOTADB; and what a dying disk causes: SQLITE_IOERR with the reasons
-# READ, SHORT_READ and CORRUPTFS.
+HASH_LENGTH = 64  # the length of a SHA-256 in hex, as the table `redeemed` stores it
+KEY_LENGTH = 40  # keys of the table `meta` are shorter than this
+# SQLite's error codes. DAMAGED has SQLITE_CORRUPT and SQLITE_NOTADB. UNREADABLE has the codes that
+# a dying disk causes: SQLITE_IOERR with the reasons READ, SHORT_READ and CORRUPTFS. FULL is
+# SQLITE_FULL.
 DAMAGED = (11, 26)
 UNREADABLE = (266, 522, 8458)
 FULL = 13
+# Control characters and undecodable bytes, which no intact text contains.
 _UNSOUND = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ufffd]")
-# The storage classes of a column by its declared type. SQLite stores a whole REAL as an integer.
+# The Python types that a column's values can have, by its declared type. SQLite stores a REAL
+# without a fraction as an integer.
 _CLASSES: dict[str, type | tuple[type, ...]] = {
     "TEXT": str, "BLOB": bytes, "INTEGER": (int, type(None)), "REAL": (float, int),
 }  # fmt: skip
@@ -72,8 +78,9 @@ def is_damage(error: sqlite3.Error) -> bool:
 
 
 def is_intact(path: Path) -> bool:
-    """Whether the small tables can be read; damage in the others is found when they are used.
-    Raises sqlite3.Error for other problems."""
+    """Whether all tables except the large METRICS tables can be read. Damage in those is found when
+    they are used. Raises sqlite3.Error for other problems.
+    """
     try:
         with closing(_connect(path)) as db:
             for name in _tables(db):
@@ -90,10 +97,11 @@ def is_intact(path: Path) -> bool:
 
 
 def rescue(path: Path, schema: str, *, version: int) -> str:
-    """Replace the damaged database `path`, which nobody may have open.
+    """Replace the damaged database at `path`. No connection to it may be open.
 
     `schema` creates the tables; `version` is the `user_version` if the damaged file does not tell
-    it. Returns what may be missing, for the owner. Raises sqlite3.Error or OSError."""
+    it. Returns what may be missing, for the owner. Raises sqlite3.Error or OSError.
+    """
     unfinished = path.with_name(f"{path.name}.rescued.part")
     with (
         files.whole_path(_rescued(path), sync="contents", unfinished=unfinished),
@@ -122,7 +130,7 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
 
 
 def missing(lost: Sequence[str]) -> str:
-    """What these tables mean to the owner, as a clause."""
+    """Tell the owner in one clause what may be missing if these tables have lost rows."""
     if not lost:
         return "nothing is missing"
     return f"some of this may be missing: {', '.join(CONTENT[name] for name in lost)}"
@@ -134,8 +142,9 @@ def damaged_files(data_dir: Path) -> list[Path]:
 
 
 def complete_rescue(path: Path) -> Path | None:
-    """Put a rescued database into its place, and return the new name of the damaged one. None if no
-    rescue was under way."""
+    """Put a rescued database in place of the damaged database, and return the damaged file's new
+    name. Returns None if no rescue was under way.
+    """
     rescued = _rescued(path)
     if not rescued.exists():
         return None
@@ -168,7 +177,9 @@ def _tables(db: sqlite3.Connection) -> list[str]:
 
 
 def _small_rows(db: sqlite3.Connection, name: str) -> Iterator[tuple[int, Sequence[Value]]]:
-    """The rows of a table with their numbers; none of the large tables."""
+    """Yield the rows of a table, each with its rowid. Yields nothing for the large
+    METRICS tables.
+    """
     if name not in METRICS:
         for number, *row in db.execute(f"SELECT rowid, * FROM {name}"):
             yield number, row
@@ -181,12 +192,13 @@ def _is_sound(row: Sequence[Value]) -> bool:
 
 
 def _copy_table(db: sqlite3.Connection, name: str) -> bool:
-    """Copy a table as SQLite reads it. False if rows may be missing."""
+    """Copy a table as SQLite reads it. Returns False if rows may be missing."""
     try:
         # Without ORDER BY, SQLite may copy rows without looking into them.
         db.execute(f"INSERT INTO main.{name} SELECT * FROM damaged.{name} ORDER BY rowid")
     except sqlite3.Error as error:
-        return "no such table" in str(error) and _has_schema(db)  # an earlier version had none
+        # A missing table is no damage: an earlier release did not have it.
+        return "no such table" in str(error) and _has_schema(db)
     unsound = [(number,) for number, row in _small_rows(db, name) if not _is_sound(row)]
     db.executemany(f"DELETE FROM main.{name} WHERE rowid = ?", unsound)
     return not unsound
@@ -200,11 +212,16 @@ def _has_schema(db: sqlite3.Connection) -> bool:
 
 
 def _insert_leaves(db: sqlite3.Connection, name: str, path: Path) -> None:
-    """Insert the rows of one table from the leaf pages. Where several have the same key, the last
-    inserted one is valid; the others are left over in free pages."""
-    kinds = [kind for _, _, kind, *_ in db.execute(f"PRAGMA table_info({name})")]
-    insert = f"INSERT OR REPLACE INTO {name} VALUES ({', '.join('?' * len(kinds))})"
-    rows = ((number, row) for number, row in _leaf_rows(path) if _is_row_of(name, kinds, row))
+    """Insert the rows of one table from the file's leaf pages.
+
+    If several rows have the same key, the row with the highest rowid is valid. The others are left
+    over in free pages.
+    """
+    column_types = [kind for _, _, kind, *_ in db.execute(f"PRAGMA table_info({name})")]
+    insert = f"INSERT OR REPLACE INTO {name} VALUES ({', '.join('?' * len(column_types))})"
+    rows = (
+        (number, row) for number, row in _leaf_rows(path) if _is_row_of(name, column_types, row)
+    )
     try:
         db.execute("BEGIN")
         for number, row in rows if name in METRICS else sorted(rows, key=_number):
@@ -222,7 +239,9 @@ def _number(row: tuple[int, list[Value]]) -> int:
 
 
 def _is_row_of(name: str, kinds: list[str], row: list[Value]) -> bool:
-    """Whether a row has the columns of a table. Three tables have two texts each."""
+    """Whether a row fits the columns of table `name`. Three tables have two text columns each, so
+    their contents are checked too.
+    """
     if len(row) != len(kinds) or not _is_sound(row):
         return False
     if not all(isinstance(v, _CLASSES[kind]) for v, kind in zip(row, kinds, strict=True)):
@@ -241,7 +260,7 @@ def _is_row_of(name: str, kinds: list[str], row: list[Value]) -> bool:
 
 
 def _leaf_rows(path: Path) -> Iterator[tuple[int, list[Value]]]:
-    """All rows in the file's intact leaf pages, with their numbers."""
+    """Yield all rows in the file's intact leaf pages, each with its rowid."""
     with path.open("rb") as file:
         pages = _Pages(file.fileno())
         for number in range(1, pages.count + 1):
@@ -264,7 +283,7 @@ class _Pages:
         self.count = os.fstat(descriptor).st_size // self.size
 
     def read(self, number: int) -> bytes:
-        """A page, b"" if the disk does not give it."""
+        """Return a page; empty bytes if the disk cannot read it."""
         return self._read((number - 1) * self.size, self.size)
 
     def _read(self, start: int, size: int) -> bytes:
@@ -275,32 +294,35 @@ class _Pages:
 
 
 def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
-    """The row at an offset of a leaf page. Raises IndexError, ValueError or struct.error if it is
-    damaged."""
+    """Parse the row at offset `at` of a leaf page, and return its rowid and its values. Raises
+    IndexError, ValueError or struct.error if it is damaged.
+    """
     size, at = _varint(page, at)
     number, at = _varint(page, at)
     if size > MAX_ROW_BYTES:
         raise ValueError("damaged")
-    # How much of a long row is in the leaf itself; the rest is in a chain of overflow pages.
+    # Compute how many bytes of a long row are in the leaf page itself, by the formula of SQLite's
+    # file format. The rest is in a chain of overflow pages.
     max_local = pages.size - 35
     min_local = (pages.size - 12) * 32 // 255 - 23
-    here = min_local + (size - min_local) % (pages.size - 4)
+    local_bytes = min_local + (size - min_local) % (pages.size - 4)
     if size <= max_local:
-        here = size
-    elif here > max_local:
-        here = min_local
-    payload = bytearray(page[at : at + here])
-    following = _integer(page, at + here, 4) if here < size else 0
+        local_bytes = size
+    elif local_bytes > max_local:
+        local_bytes = min_local
+    payload = bytearray(page[at : at + local_bytes])
+    next_page = _integer(page, at + local_bytes, 4) if local_bytes < size else 0
     while len(payload) < size:
-        part = pages.read(following) if following else b""
+        part = pages.read(next_page) if next_page else b""
         if len(part) < pages.size:
             raise ValueError("damaged")
-        following = _integer(part, 0, 4)
+        next_page = _integer(part, 0, 4)
         payload += part[4 : 4 + size - len(payload)]
     return number, _record(bytes(payload))
 
 
 def _record(payload: bytes) -> list[Value]:
+    """Parse a row in SQLite's record format: a header of serial types, followed by the values."""
     end, at = _varint(payload, 0)
     body = end
     row = []
@@ -314,7 +336,9 @@ def _record(payload: bytes) -> list[Value]:
 
 
 def _value(payload: bytes, at: int, kind: int) -> tuple[Value, int]:
-    """A value of a record by its serial type, and where the next one begins."""
+    """Parse the value at offset `at` by its serial type `kind`. Returns the value, and the offset
+    of the next value.
+    """
     if kind >= 12:
         end = at + (kind - 12) // 2
         raw = payload[at:end]
@@ -329,7 +353,9 @@ def _value(payload: bytes, at: int, kind: int) -> tuple[Value, int]:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """A positive number of one to eight bytes with seven bits each, and where it ends."""
+    """Parse a variable-length integer of one to eight bytes, with seven bits in each. Returns its
+    value, and the offset after it.
+    """
     value = 0
     for place in range(at, at + 8):
         value = value << 7 | data[place] & 0x7F

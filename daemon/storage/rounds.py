@@ -1,11 +1,13 @@
-"""Write the rounds' metrics to the store in the background, in order.
+"""Writes the metrics of training rounds to the daemon's database (the *store*), in the background
+and in order.
 
 Rules kept here:
-- a round is written at once, unless another was written in the last WRITE_S. So short rounds share
-  a transaction, which costs as much as a tenth of such a round;
-- a checkpoint ends that pause. So after `kill -9`, at most the last WRITE_S are missing, of rounds
-  whose training is lost too;
-- readers call `write` first, and then find all rounds;
+- a round is written at once, unless another round was written in the last WRITE_S seconds. So very
+  short rounds share one transaction. That matters, because a transaction costs a tenth of such a
+  round;
+- saving a checkpoint ends that pause. So after `kill -9`, at most the rounds of the last WRITE_S
+  seconds are missing, and their training is lost too;
+- code that reads the metrics calls `write` first, so that it finds all rounds;
 - if the disk is full, the rounds wait in memory.
 """
 
@@ -20,7 +22,7 @@ import trio
 from daemon.storage.job_store import JobStore
 from daemon.storage.store import Round, StoreFailed
 
-# Overflow rule: if this many rounds are waiting, the metrics of new rounds are lost, which is
+# Overflow rule: if this many rounds are waiting, the metrics of new rounds are dropped. That is
 # reported once.
 PENDING_ROUNDS = 1000
 WRITE_S = 0.5
@@ -33,14 +35,15 @@ class RoundLog:
     def __init__(self, store: JobStore, report: Callable[[str, dict[str, Any]], None]) -> None:
         self._store = store
         self._report = report
-        self._waiting: list[Round] = []  # including those that are being written
+        # The queued rounds, including the rounds that are being written.
+        self._waiting: list[Round] = []
         self._writing = trio.Lock()
         self._added = trio.lowlevel.ParkingLot()
         self._pause = trio.CancelScope()
         self._is_losing = False
 
     def add(self, run: str, number: int, data: dict[str, Any]) -> None:
-        """Queue a round's metrics."""
+        """Queue the metrics of round `number` of a training run."""
         is_full = len(self._waiting) >= PENDING_ROUNDS
         if not is_full:
             self._waiting.append(Round(time.time(), run, number, data))
@@ -53,16 +56,17 @@ class RoundLog:
             self.hurry()
 
     def hurry(self) -> None:
-        """Have the queued rounds written without a pause."""
+        """End the current pause, so that the queued rounds are written at once."""
         self._pause.cancel()
 
     async def run(self) -> None:
-        """Write until cancelled, and once more then."""
+        """Write the queued rounds until cancelled, and then write once more."""
         try:
             while True:
                 while not self._waiting:
                     await self._added.park()
-                self._pause = trio.CancelScope()  # before the write, during which `hurry` may come
+                # Create the scope before the write, because `hurry` may be called during the write.
+                self._pause = trio.CancelScope()
                 if not await self.write():
                     await trio.sleep(DISK_RETRY_S)
                     continue
@@ -78,7 +82,7 @@ class RoundLog:
             if rounds := self._waiting.copy():
                 try:
                     await self._store.in_thread(self._store.add_rounds, rounds)
-                except StoreFailed:  # reported by Store.tell
+                except StoreFailed:  # `Store.tell` reports the failure
                     return False
                 del self._waiting[: len(rounds)]
         return True

@@ -1,15 +1,21 @@
 """Logs what has left this machine: which peer was given what, how much of it, and when. The owner
 reads this log with `gossipctl privacy sent`.
 
+The *owner* is the person who runs this peer. A *run* is one training of a job, and a *blob* is a
+large payload such as a model. The entries are kept in the daemon's database (the *store*).
+
 Rules kept here:
-- an entry is the sum of an hour, so that weeks of training take megabytes; nothing deletes entries;
-- it has every blob that a member fetches, and every message with a figure of this peer's model or
-  data (`LocalPeer.send`). What members pass on for each other is not in it;
+- an entry adds up one hour for one peer, run and kind of data, so that weeks of training take only
+  megabytes. Entries are never deleted;
+- the log has every blob that a member fetches, and every message with a metric of this peer's model
+  or data (`LocalPeer.send`). Messages that this peer only forwards for other members are not
+  logged;
 - the entries are written every WRITE_S seconds and when the daemon ends. After `kill -9`, at most
   the last WRITE_S are missing;
-- if the disk is full, they wait in memory.
+- if the disk is full, the entries wait in memory.
 
-Its task also reports the troubles of the database (`Store.tell`), because it runs all the time.
+The task that writes the log also reports failures of the database (`Store.tell`), because that task
+is always running.
 """
 
 from __future__ import annotations
@@ -24,9 +30,12 @@ from daemon.storage.store import Sent, Store, StoreFailed
 
 WRITE_S = 1.0
 HOUR_S = 3600
-# The kind of a further entry for each message with a mean gradient. Its bytes are in the message's.
+# A message that contains a mean gradient gets a second entry of this kind. Its bytes are counted in
+# the message's own entry.
 GRADIENT = "gradient"
-TICKET = "ticket "  # and its id, in place of a peer: the holder was shown a job before joining
+# Followed by a ticket's id, this stands in place of a peer: the holder of that ticket (an
+# invitation) was shown the job before joining.
+TICKET = "ticket "
 
 
 class SentLog:
@@ -39,12 +48,16 @@ class SentLog:
         self._writing = trio.Lock()
 
     def add(self, peer: str, run: str, what: str, *, round: int, size: int, until: int = 0) -> None:
-        """A peer was given `size` bytes of a run's round, or of the rounds `until` a later one."""
+        """Log that `peer` was given `size` bytes of the kind `what`.
+
+        The data belong to round `round` of a run. If `until` is higher, they may also contain the
+        rounds up to `until`.
+        """
         hour = int(time.time() // HOUR_S)
         self._add(Sent(hour, peer, run, what, round, max(round, until), 1, size))
 
     async def run(self) -> None:
-        """Write until cancelled, and once more then."""
+        """Write the entries regularly until cancelled, and then write once more."""
         try:
             while True:
                 await trio.sleep(WRITE_S)
@@ -55,8 +68,9 @@ class SentLog:
                 await self.write()
 
     async def write(self) -> None:
-        """Write what is new. If that fails, the entries are kept."""
-        async with self._writing:  # so that a reader also finds what is being written
+        """Write the new entries to the store. If that fails, they are kept for the next call."""
+        # With the lock, a reader that calls `write` also finds the entries that are being written.
+        async with self._writing:
             if not self._waiting:
                 return
             entries = self._waiting
@@ -68,6 +82,9 @@ class SentLog:
                     self._add(entry)
 
     def _add(self, new: Sent) -> None:
+        """Queue an entry, and add it up with a waiting entry for the same hour, peer, run
+        and kind.
+        """
         key = new.hour, new.peer, new.run, new.what
         if (known := self._waiting.get(key)) is not None:
             new = Sent(

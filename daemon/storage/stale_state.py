@@ -3,8 +3,8 @@ trust nothing that may have changed since.
 
 Older state comes back from a backup, from the copy that `gossipd downgrade` returns to, and from
 the remains of a damaged database. Each calls `distrust` before the database is used, and says which
-parts are stale. A snapshot of the machine shows only while the daemon runs (`daemon.snapshots`).
-`ITEMS` lists what grants or protects something in those parts:
+parts are stale. A restored snapshot of the whole machine is noticed only while the daemon runs
+(`daemon.snapshots`). `ITEMS` lists what grants or protects something in those parts:
 
     item             what happens                            way forward
     tickets          all are cancelled                       network.invite
@@ -15,15 +15,24 @@ parts are stale. A snapshot of the machine shows only while the daemon runs (`da
     ε                private training waits                  privacy.confirm
     tokens           they stay behind, as all SECRET_FILES   the daemon makes new ones
 
-What protects is kept even if it may be outdated: revocations, blocks, withdrawals and counted
-steps. So are the approved members of secure sums, because an approval without them would be open to
-all. Neighbours send newer members, jobs and notices, and the revocations that they know. The owner
-must repeat any other revocation.
+State that protects the owner is kept even if it may be outdated: revocations, blocks, withdrawals
+and the counted steps of private training. The list of members approved for secure aggregation is
+kept too, because an approval without that list would be open to all members. Neighbours send newer
+members, jobs and notices, and the revocations that they know. The owner must repeat any other
+revocation.
 
-Totals also wait after the owner has deleted hashes of records (`record_hashes`), whichever job's.
+Totals also wait after the owner has deleted the hashes of any job's records (`record_hashes`).
 
 The database may be that of any earlier release, and such a release opens it after a downgrade. So
 this module works on tables and keys, and writes only what earlier releases understand or ignore.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- a *ticket* is a secret text with which a new peer joins the network;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- a *private* job uses differential privacy, and ε is its privacy budget;
+- the *store* is the daemon's database on disk;
+- a *withdrawal* is the owner's decision to take no part in a job.
 """
 
 from __future__ import annotations
@@ -40,22 +49,24 @@ from gossipd.quantities import counted
 
 T = TypeVar("T")
 
-FILES = "files"  # as a stale part beside the tables: the other files of the data directory
-TABLES = ("meta", "invitations", "redeemed", "private_steps")  # those that ITEMS depend on
+FILES = "files"  # names a stale part that is not a table: the other files of the data directory
+TABLES = ("meta", "invitations", "redeemed", "private_steps")  # the tables that ITEMS depend on
 
 # Keys in the store, for all jobs together.
 EPSILON_UNKNOWN = "privacy_restored"  # 'yes' until the owner has declared the spent ε
 STALE_AT = "stale_at"  # the Unix time at which older state has last come back
-DELETED_AT = "hashes_deleted_at"  # that at which hashes behind totals were last deleted
+DELETED_AT = "hashes_deleted_at"  # the Unix time at which the hashes of records were last deleted
 # Keys in the store, for each job.
 WITHDRAWAL_UNKNOWN = "withdrawal_unknown"  # 'yes' until the owner has approved the job again
-TOTALS_APPROVED = "totals_approved_after"  # STALE_AT, once the owner has approved further totals
+# The value of STALE_AT when the owner last approved further totals.
+TOTALS_APPROVED = "totals_approved_after"
 DELETION_APPROVED = "deletion_approved"  # the same for DELETED_AT
 
 # The keys of a job's approval (`spreading`), and of its changed records (`approved_records`).
 APPROVAL_PATTERNS = ("job_approved*", "records_approved")
-# Files whose secrets may have been revoked or used since. The secret of a run's totals could mask
-# other terms as it has masked those that were sent. A relay's code follows from its candidate key.
+# Files whose secrets may have been revoked or used since. The secret of a run's totals must not
+# mask new values after it has masked values that were sent. And a relay's code follows from its
+# candidate key.
 SECRET_FILES = (
     "tokens.json",
     "control.token",
@@ -74,8 +85,11 @@ class Values(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """Something that cannot be trusted if one of its `parts` is stale. `distrust` changes the
-    database, and tells the owner what it has done; '' if there was nothing to do."""
+    """A kind of state that cannot be trusted if one of its `parts` (tables, or FILES) is stale.
+
+    `distrust` changes the database. It returns a sentence for the owner about what it has done, or
+    '' if there was nothing to do.
+    """
 
     name: str
     parts: tuple[str, ...]
@@ -93,7 +107,9 @@ def distrust(db: sqlite3.Connection, stale_parts: Collection[str]) -> dict[str, 
 
 
 def distrust_running(db: sqlite3.Connection, at: float) -> None:
-    """As `distrust` for all parts, at this Unix time. The caller deals with the files."""
+    """Call `distrust` for all parts of a running daemon's database, and record the Unix time `at`.
+    The caller deals with the files.
+    """
     distrust(db, (*TABLES, FILES))
     _put(db, STALE_AT, repr(at))
 
@@ -109,19 +125,21 @@ def are_totals_stale(store: Values) -> bool:
 
 
 def are_totals_unknown(store: Values) -> bool:
-    """Whether totals may have been sent to which this job's next ones cannot be compared."""
+    """Whether totals may have been sent earlier that this job's next totals cannot be compared
+    with.
+    """
     return are_totals_stale(store) or store.get(DELETED_AT) != store.get(DELETION_APPROVED)
 
 
 def totals_approved(store: Values) -> dict[str, str]:
-    """Return the store's entries that end `are_totals_unknown`."""
+    """Return the store's entries that make `are_totals_unknown` false."""
     return {TOTALS_APPROVED: store.get(STALE_AT), DELETION_APPROVED: store.get(DELETED_AT)}
 
 
 def _cancel_tickets(db: sqlite3.Connection) -> str:
     if not db.execute("SELECT 1 FROM sqlite_master WHERE name = 'invitations'").fetchone():
         return ""
-    # Also those that have expired, because the clock may be wrong.
+    # Cancel the expired tickets too, because the clock may be wrong.
     db.execute("UPDATE invitations SET expires_at = 0")
     if not db.execute("SELECT 1 FROM invitations").fetchone():
         return ""
@@ -150,7 +168,8 @@ def _drop_allowed_names(db: sqlite3.Connection) -> str:
 
 
 def _hold_jobs(db: sqlite3.Connection) -> str:
-    # The first job waits even if it is not known yet. The owner must join any other unknown job.
+    # The first job waits even if it is not known yet. Any other unknown job needs no mark, because
+    # the owner has to join it anyway.
     added_jobs = _read(db, "added_jobs", dict[str, dict[str, Any]]) or {}
     joined = [job for job, terms in added_jobs.items() if terms.get("joined")]
     for prefix in ("", *(f"job {job} " for job in joined)):

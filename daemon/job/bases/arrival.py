@@ -1,11 +1,14 @@
-"""Gets one base (a job's pretrained model) to this peer, before the job's learner starts. This
-module decides which source to try next, and tracks the download's progress.
+"""Downloads one *base* (a job's pretrained model) to this peer, before training starts. This module
+decides which source to try next, and tracks the download's progress. `job_base` calls it.
 
 Theory of operation. An attempt first looks on this machine: in the peer's own directory of bases,
-the owner's folders and Hugging Face's cache. Then it asks the neighbours. The hub comes last, after
-the neighbours have given nothing for NEIGHBOURS_S, because a lost link or a neighbour that still
-fetches the base itself is usually back by then. For a gated base no neighbour is asked or waited
-for.
+the owner's folders and Hugging Face's cache. Then it asks the neighbours. The Hugging Face Hub
+comes last, after the neighbours have given nothing for NEIGHBOURS_S, because a lost link or a
+neighbour that still fetches the base itself is usually back by then. A *gated* base needs each
+user's own permission from the Hub, so no neighbour is asked or waited for.
+
+The *owner* is the person or organization that runs a peer. `page=` gives a message's wording for
+the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations
@@ -31,9 +34,9 @@ from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 NEIGHBOURS_S = 15.0
 MACHINE_RETRY_S = 30.0  # a search on this machine may hash gigabytes
 HUB_RETRY_S = 300.0
-SPARE_BYTES = 50_000_000  # stay free, for the database and checkpoints
-SPEED_S = 20.0  # the time left follows from the speed in so many seconds
-MAX_NAMED = 3  # neighbours in a message
+SPARE_BYTES = 50_000_000  # this much disk space must stay free, for the database and checkpoints
+SPEED_S = 20.0  # the remaining time is estimated from the speed in this many recent seconds
+MAX_NAMED = 3  # a message names at most this many neighbours
 HERE = "this machine"
 
 
@@ -41,12 +44,15 @@ class Arrival:
     """The download of one base. All jobs with this base share it, and hold `lock` during an
     attempt.
 
-    `source` says where bytes come from now, or where the whole base came from. `received` counts
-    the bytes. `problem` says why no bytes arrive. `needs_owner` is true if waiting will not solve
-    the problem."""
+    | `is_whole`: whether the base is complete on this peer's disk.
+    - `source`: where bytes come from now, or where the complete base came from; '' if unknown.
+    - `received`: the number of bytes so far.
+    - `problem`: why no bytes arrive; empty if there is no problem.
+    - `needs_owner`: true if waiting will not solve that problem.
+    """
 
     def __init__(self, base: Base, folder: Path) -> None:
-        """`folder`: the peer's directory of bases."""
+        """`folder` is the peer's directory of bases."""
         self.base = base
         self._folder = folder
         self.lock = trio.Lock()
@@ -56,10 +62,12 @@ class Arrival:
         self.received = 0
         self.problem = NO_MESSAGE
         self.needs_owner = False
-        self._progress_samples: deque[tuple[float, int]] = deque()  # times, and `received` then
+        # Recent pairs of a time and the value of `received` at that time.
+        self._progress_samples: deque[tuple[float, int]] = deque()
         self._last_offer_at = (
             trio.current_time()
         )  # when a neighbour last gave or promised something
+        # When this machine and the Hub were last tried in vain.
         self._machine_at = -math.inf
         self._hub_at = -math.inf
         self._hub_error = ""  # why the hub gave nothing
@@ -79,13 +87,15 @@ class Arrival:
         return bool(self._progress_samples)
 
     def retry_now(self) -> None:
-        """Try all sources at the next attempt: the owner has changed something."""
+        """Try all sources at the next attempt, because the owner has changed a setting."""
         self._machine_at = -math.inf
         self._hub_at = -math.inf
 
     async def attempt(self, local: LocalPeer, config: Config, *, is_own: bool) -> None:
-        """Try the sources that are due, with the neighbours and the settings of one job. `is_own`:
-        this peer has submitted it, and so does not wait for neighbours."""
+        """Try the sources that are due, with the neighbours and the settings of one job.
+
+        `is_own` is true if this peer has submitted that job. It then does not wait for neighbours.
+        """
         if config.learner.enabled and (lack := libraries.lacking(self.base)):
             self.problem = Message(lack)
             self.needs_owner = True
@@ -143,7 +153,7 @@ class Arrival:
         if await neighbours.attempt(local, on_piece):
             try:
                 await trio.to_thread.run_sync(storage.finish, self._folder, self.base)
-            except BaseError:  # a file was changed after its check, and is fetched again
+            except BaseError:  # a file was changed after its check; it will be fetched again
                 return False
             self.source = self.source or HERE
             return True
@@ -168,7 +178,8 @@ class Arrival:
     async def _from_hub(self) -> bool:
         if trio.current_time() < self._hub_at + HUB_RETRY_S:
             return False
-        self._check_space(2 * self.base.size)  # the files are copied out of the client's cache
+        # Twice the size, because the files are copied out of the Hub client's cache.
+        self._check_space(2 * self.base.size)
         try:
             await from_hub(self._folder, self.base, partial(self._on_progress, hub.address()))
         except BaseError as error:

@@ -1,6 +1,8 @@
-"""Manages the directory in which a peer stores bases (pretrained models). All its jobs share it.
+"""Manages the directory in which a peer stores *bases*: the pretrained models that its jobs build
+on.
 
-Each base has a folder that is named by its digest. A base that no job uses is deleted.
+All jobs of the peer share this directory. Each base has a folder that is named by the base's
+digest. A base that no job uses any more is deleted. An `Arrival` tracks the download of one base.
 """
 
 from __future__ import annotations
@@ -19,22 +21,28 @@ from daemon.job.bases.pieces import Turns
 from gossipd.bases.pin import Base
 from gossipd.system import files
 
-# A base that no job has used yet stays so long: its owner may have copied it here before joining.
+# A base that no job has used yet is kept for this many seconds, because the user may have copied it
+# here before joining its job.
 UNCLAIMED_S = 86_400.0
+# The name of a base's folder. Unfinished downloads have the suffix .partial or .hub.
 ENTRY = re.compile(r"([0-9a-f]{64})(\.partial|\.hub)?")
 
 
 class BaseDirectory:
-    """The bases in `folder`, and those on their way there."""
+    """The bases that are stored in `folder`, and the bases that are being downloaded."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        # Lets the neighbours that download a base from this peer take turns.
         self.turns = Turns()
         self._arrivals: dict[str, Arrival] = {}
+        # The digests of the bases that a job has used since the daemon started.
         self._once_used: set[str] = set()
 
     def arrival(self, base: Base) -> Arrival:
-        """The state of a base that a job needs."""
+        """Return the download state of a base that a job needs, and create that state if
+        it is new.
+        """
         if (digest := base.digest) not in self._arrivals:
             self._arrivals[digest] = Arrival(base, self.folder)
         return self._arrivals[digest]
@@ -45,15 +53,18 @@ class BaseDirectory:
         return self._arrivals.get(digest)
 
     def forget(self, digest: str) -> None:
-        """A base is no longer on the disk."""
+        """Drop the download state of a base that was deleted from the disk."""
         self._once_used.add(digest)
         self._arrivals.pop(digest, None)
 
     async def remove_unused(self, used: Collection[str]) -> int:
-        """Delete all bases but those with the `used` digests; returns the bytes that were freed."""
+        """Delete all bases except the bases with the `used` digests. Returns the bytes that were
+        freed.
+        """
         self._once_used.update(used, self._arrivals)
 
-        # No await in this loop, so that no job finds a base that is half deleted.
+        # First only rename the unused folders. There is no await in this loop, so no job can find a
+        # base that is half deleted.
         for path in sorted(self.folder.glob("*")):
             if (match := ENTRY.fullmatch(path.name)) is None:
                 continue
@@ -64,15 +75,16 @@ class BaseDirectory:
                 if digest in self._once_used or path.stat().st_ctime < time.time() - UNCLAIMED_S:
                     files.replace(path, path.with_name(f".unused-{path.name}"))
                     self.forget(digest)
-        unused = list(self.folder.glob(".unused-*"))  # also after a crash
+        # This also finds folders that were renamed before a crash.
+        unused = list(self.folder.glob(".unused-*"))
         return sum([await trio.to_thread.run_sync(_delete, path) for path in unused])
 
 
 def _delete(folder: Path) -> int:
     """Delete a folder. Returns the bytes that were freed, 0 if that failed."""
     size = 0
-    with contextlib.suppress(OSError):  # it is tried again the next time
-        if folder.is_symlink():  # what it leads to is the owner's
+    with contextlib.suppress(OSError):  # the next call of `remove_unused` tries again
+        if folder.is_symlink():  # do not delete the link's target; it belongs to the user
             folder.unlink()
             return 0
         folder_bytes = sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())

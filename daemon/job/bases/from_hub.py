@@ -1,7 +1,11 @@
-"""Download a base from the Hugging Face Hub, in a process of its own.
+"""Downloads a *base* (a job's pretrained model) from the Hugging Face Hub.
 
-The daemon does not import the hub's client. The client gets a cache beside the peer's bases: there
-a service may write, the growth shows the progress, and no second copy stays behind.
+The download runs in a child process, so that the daemon does not import the Hub's client library.
+The client's cache is placed next to the peer's other bases, for three reasons: a daemon that runs
+as a system service may write there, the cache's growth shows the progress, and no second copy stays
+behind.
+
+The job *pins* its base: it lists the size and the SHA-256 of each file.
 """
 
 from __future__ import annotations
@@ -20,19 +24,25 @@ from learner.programs import ProgramFailed
 from learner.questions import DownloadBase
 
 POLL_S = 1.0
-STALLED_S = 120.0  # the client writes in bursts of up to 64 MB
-# The job's author names the model, so it may be larger than its pin says.
+# Give up after this time without growth. It is long, because the client writes in bursts of up to
+# 64 MB.
+STALLED_S = 120.0
+# The download is stopped when it exceeds the pinned size by this much. The job's author chooses the
+# model's name, so the real model may be larger than the job says.
 SLACK_BYTES = 1 << 20
 
 
 def cache_of(folder: Path, base: Base) -> Path:
-    """The client's cache for a base that will be in the peer's `folder` of bases."""
+    """Return the folder for the client's cache. `folder` is the peer's directory of bases."""
     return folder / f"{base.digest}.hub"
 
 
 async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None]) -> None:
-    """Put a base into the peer's `folder` of bases. `on_progress` gets the number of bytes so far,
-    whenever it has grown. Raises BaseError."""
+    """Download a base into `folder`, the peer's directory of bases.
+
+    `on_progress` is called with the number of bytes so far, whenever that has grown. Raises
+    BaseError.
+    """
     cache = cache_of(folder, base)
     problem = ""
     variables = {"HF_HUB_CACHE": str(cache / "hub"), "HF_XET_CACHE": str(cache / "xet")}
@@ -66,15 +76,17 @@ async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None])
             problem = f"the download cannot be started: {error}"
         nursery.cancel_scope.cancel()
     if problem:
-        # Other files than the pinned ones would be found again at each attempt.
+        # If the download is complete but failed, its files are not the pinned files. Delete them,
+        # or each attempt would find them in the cache again.
         if await trio.to_thread.run_sync(_size_of, cache / "hub") >= base.size:
             await trio.to_thread.run_sync(shutil.rmtree, cache, True)
         raise BaseError(problem)
 
 
 def _size_of(folder: Path) -> int:
-    """Return the bytes in a folder. Symbolic links are not followed, because the client makes one
-    to each file."""
+    """Return the total size of the files in a folder, in bytes. Symbolic links are not followed,
+    because the client makes a link to each file.
+    """
     size = 0
     for parent, _, names in os.walk(folder):
         for name in names:

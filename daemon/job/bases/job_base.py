@@ -2,12 +2,17 @@
 neighbours. The job *pins* the base: it lists the SHA-256 of each file. A *gated* base needs each
 owner's own permission from the Hugging Face Hub.
 
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *owner* is the person or organization that runs a peer;
+- the *board* (`JobBoard`) holds the network's current job, as `posted`.
+
 Rules kept here:
 - nothing is fetched or given for a job that waits for approval or is refused;
-- a peer that has submitted the job gets its base also if it does not train: it may be the only
-  source of the others;
+- a peer that has submitted the job gets the base even if it does not train, because it may be the
+  other peers' only source;
 - only members that take part in the job get its base;
-- a gated base is given to no peer, also not for another job whose pin does not say so.
+- a gated base is given to no peer, not even for another job that does not mark it as gated.
 """
 
 from __future__ import annotations
@@ -38,7 +43,7 @@ SHOW_S = 1.0  # between two updates of the progress
 
 
 class JobBase:
-    """Fetches and serves the base of one job. `base` is None if the current job has none."""
+    """Fetches and serves the base of one job. `base` is None if the current job has no base."""
 
     def __init__(
         self, local: LocalPeer, board: JobBoard, config: Config, directory: BaseDirectory
@@ -51,7 +56,7 @@ class JobBase:
         self.digest = ""
 
     def on_posted(self) -> None:
-        """The current job has changed."""
+        """Switch to the base of the new current job."""
         posted = self._board.posted
         self.base = None if posted is None else posted.job.base
         self.digest = "" if self.base is None else self.base.digest
@@ -64,7 +69,7 @@ class JobBase:
 
     @property
     def arrival(self) -> Arrival | None:
-        """How far the base has come; None if nothing has asked for it."""
+        """The state of the base's download; None if no job has asked for the base."""
         return self._directory.known(self.digest)
 
     @property
@@ -82,14 +87,16 @@ class JobBase:
     # Fetching the base.
 
     def obstacle(self) -> Status | None:
-        """The status while the base is not here."""
+        """Return the job's status while its base is missing. Returns None if the base is here, or
+        the job has no base.
+        """
         if (base := self.base) is None:
             return None
         arrival = self._directory.arrival(base)
         if arrival.is_whole:
             if storage.is_whole(self._directory.folder, base):
                 return None
-            self._directory.forget(self.digest)  # the owner has deleted it
+            self._directory.forget(self.digest)  # the owner has deleted the base from the disk
             self._local.touch()
             arrival = self._directory.arrival(base)
         if arrival.problem:
@@ -98,8 +105,9 @@ class JobBase:
         return Status(State.STARTING, Message.of(progress_of(arrival)))
 
     async def keep(self, may_run: Callable[[], bool]) -> None:
-        """Get the base of each job, until cancelled. `may_run` says whether nothing but the base
-        keeps this peer from training."""
+        """Download the base of each new job, until cancelled. `may_run` returns whether only the
+        missing base keeps this peer from training.
+        """
 
         def missing() -> Arrival | None:
             if self.base is None or (self.arrival is not None and self.arrival.is_whole):
@@ -114,10 +122,10 @@ class JobBase:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._fetch, arrival)
                 while missing() is arrival:
-                    with trio.move_on_after(SHOW_S) as shown:
+                    with trio.move_on_after(SHOW_S) as refresh_timeout:
                         while missing() is arrival:
                             await self._local.news()
-                    if shown.cancelled_caught:
+                    if refresh_timeout.cancelled_caught:
                         self._local.touch()
                 nursery.cancel_scope.cancel()
             self._local.touch()
@@ -127,22 +135,24 @@ class JobBase:
         local = self._local
         began = trio.current_time()
         had_problem = False
-        about = {"name": arrival.base.name, "size_bytes": arrival.base.size}
+        event_data = {"name": arrival.base.name, "size_bytes": arrival.base.size}
         while True:
             async with arrival.lock:
                 if not arrival.is_whole:
                     await arrival.attempt(local, self._config, is_own=self.is_own)
             if arrival.is_whole:
                 seconds = round(trio.current_time() - began, 1)
-                local.report("base.ready", {**about, "source": arrival.source, "seconds": seconds})
+                local.report(
+                    "base.ready", {**event_data, "source": arrival.source, "seconds": seconds}
+                )
                 return
             if arrival.problem and not had_problem:
-                local.report("base.missing", {**about, "reason": str(arrival.problem)})
+                local.report("base.missing", {**event_data, "reason": str(arrival.problem)})
             had_problem = bool(arrival.problem)
             await trio.sleep(RETRY_S)
 
     def to_json(self) -> BaseArrival | None:
-        """What the control API says of the base and its way here."""
+        """Describe the base and its download for the control API; None without a base."""
         if self.base is None:
             return None
         arrival = self.arrival or Arrival(self.base, self._directory.folder)
@@ -161,7 +171,7 @@ class JobBase:
 
     @property
     def is_training(self) -> bool:
-        """Whether the job's rounds need the connection."""
+        """Whether the job is training, so that its rounds need the bandwidth."""
         return self._local.progress.state is State.TRAINING
 
     def pins(self, sha256: str) -> bool:
@@ -181,8 +191,11 @@ class JobBase:
         return self.base.gated or (stored is not None and stored.gated)
 
     async def provide(self, peer: str, want: Want, *, in_turn: bool) -> Blob:
-        """Return a piece of one of the base's files. With `in_turn`, first wait until the earlier
-        requests of other neighbours are served. Raises FetchFailed."""
+        """Return a piece of one of the base's files. Raises FetchFailed.
+
+        `want.scope` is the file's hash. If `in_turn` is true, first wait until the earlier requests
+        of other neighbours are served.
+        """
         base = self.base
         local = self._local
         folder = self._directory.folder
@@ -209,14 +222,15 @@ class JobBase:
 
 
 async def provide_piece(jobs: Sequence[JobBase], peer: str, want: Want) -> Blob:
-    """The piece that a neighbour requests, from any of this peer's `jobs` that gives it. Raises
-    FetchFailed."""
+    """Return the piece that a neighbour requests, from any of this peer's `jobs` that may give it.
+    Raises FetchFailed.
+    """
     in_turn = any(job.is_training for job in jobs)
     refusal = FetchFailed(LACKS)
-    pinning = [job for job in jobs if job.pins(want.scope)]
-    if any(job.is_gated for job in pinning):
+    jobs_with_file = [job for job in jobs if job.pins(want.scope)]
+    if any(job.is_gated for job in jobs_with_file):
         raise FetchFailed(GATED)
-    for job in pinning:
+    for job in jobs_with_file:
         try:
             return await job.provide(peer, want, in_turn=in_turn)
         except FetchFailed as error:
@@ -225,7 +239,7 @@ async def provide_piece(jobs: Sequence[JobBase], peer: str, want: Want) -> Blob:
 
 
 def described(base: Base | None, config: Config) -> BaseDescription | None:
-    """What an owner has to know of a base before approving its job."""
+    """Describe a base for an owner who is asked to approve its job; None without a base."""
     if base is None:
         return None
     hub_addresses = [hub.address()] if config.bases.hub and base.revision else []
@@ -247,7 +261,7 @@ def described(base: Base | None, config: Config) -> BaseDescription | None:
 
 
 def progress_of(arrival: Arrival) -> str:
-    """How far a base has come, as the reason why training has not started."""
+    """Describe the progress of a download, as the reason why training has not started."""
     name = arrival.base.name
     size = megabytes(arrival.base.size)
     done = f"{100 * arrival.received // max(1, arrival.base.size)} % of {size}"

@@ -1,11 +1,14 @@
 """Downloads a base (a job's pretrained model) from the neighbours, file by file and piece by piece.
 `arrival` calls it when this machine has no copy.
 
+A job *pins* its base: it lists the size and the SHA-256 of each file.
+
 Rules kept here:
-- one neighbour is asked as long as it gives pieces in good time, so that wrong bytes have one
-  sender. Direct links come before relayed ones, and peers choose differently among equal ones;
-- a neighbour that has sent wrong bytes is reported, and not asked again for REFUSED_S: its owner
-  may repair a damaged copy.
+- one neighbour is asked as long as it gives pieces in good time, so that a wrong file has only one
+  sender to blame. Direct links are preferred to relayed links. Among equally good neighbours, each
+  peer chooses in a different order, which spreads the load;
+- a neighbour that has sent wrong bytes is reported, and not asked again for REFUSED_S: its user may
+  repair a damaged copy.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from gossipd.printable import printable
 from overlay.transfer.data_link import FetchFailed
 
 REFUSED_S = 3600.0
-SLOW_S = 15.0  # after a piece that took longer, another neighbour is tried
+SLOW_S = 15.0  # after a piece that took longer than this, another neighbour is tried
 WRONG = "it has sent other bytes than the job pins"
 
 
@@ -38,10 +41,12 @@ class FromNeighbours:
             file.name: PartialFile(folder / file.name, file.size, file.sha256)
             for file in base.files
         }
+        # The names of the files that are complete and have the right hash.
         self._checked: set[str] = set()
-        self._setbacks = Counter[str]()  # by neighbour: slow pieces, and parts in wrong files
+        # By neighbour: how often it sent a slow piece, or a part of a wrong file.
+        self._setbacks = Counter[str]()
         self.refused: dict[str, float] = {}  # when each neighbour was found to send wrong bytes
-        self.answers: dict[str, str] = {}  # why each one gave nothing, in the last attempt
+        self.answers: dict[str, str] = {}  # why each neighbour gave nothing in the last attempt
 
     @property
     def received(self) -> int:
@@ -49,15 +54,19 @@ class FromNeighbours:
         return sum(file.received for file in self._files.values())
 
     async def scan_disk(self) -> None:
-        """Find out what is on the disk. Raises OSError."""
+        """Find out how much of each file is already on the disk. Raises OSError."""
         for name, file in self._files.items():
             await trio.to_thread.run_sync(file.scan_disk)
             if file.received < file.size:
                 self._checked.discard(name)
 
     async def attempt(self, local: LocalPeer, on_piece: Callable[[str], None]) -> bool:
-        """Ask the neighbours until all files are right, or none gives more; returns whether all are
-        right. `on_piece` gets the sender of each piece. Raises OSError."""
+        """Ask the neighbours for pieces until all files are complete and verified, or no neighbour
+        gives more.
+
+        Returns whether all files are verified. `on_piece` is called with the sender of each piece.
+        Raises OSError.
+        """
         self.answers = {}
         peer = ""
         askers: dict[str, Asker] = {}
@@ -103,7 +112,7 @@ class FromNeighbours:
         return peer in self.refused and trio.current_time() < self.refused[peer] + REFUSED_S
 
     def _next_neighbour(self, local: LocalPeer) -> str:
-        """The neighbour to ask next, '' if none is left."""
+        """Return the neighbour to ask next; '' if no neighbour is left."""
         overlay = local.overlay
         self.answers |= {peer: WRONG for peer in overlay.links if self._is_refused(peer)}
         candidates = [

@@ -1,15 +1,16 @@
 """Stores one file of a base (a pretrained model) during its download. If the file's hash is wrong
 at the end, this module finds the neighbour that sent the wrong bytes.
 
-Theory of operation. The job pins whole files, so wrong bytes show only at a file's end. If one
-neighbour has sent all of it, that neighbour is the cause. Otherwise the hash of each sender's range
-is kept, and compared with the same range of the right file once that has arrived.
+Theory of operation. The job lists only the hash of each whole file, so wrong bytes are noticed only
+when a file is complete. If one neighbour has sent the whole file, that neighbour is the cause.
+Otherwise the hash of each sender's range is kept, and compared with the same range of the right
+file once the right file has been downloaded.
 
 Rules kept here:
 - the file only grows at its end, so its length says where to go on, also after a restart;
 - no neighbour is blamed for bytes from before a restart: a power cut may have damaged them.
 
-All methods use the disk, and so belong into a thread. They raise OSError.
+All methods use the disk, so call them in a thread. They raise OSError.
 """
 
 from __future__ import annotations
@@ -19,12 +20,14 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 BLOCK_BYTES = 1 << 20
-EARLIER = ""  # in place of a sender
-MAX_DOUBTED = 1000  # ranges; overflow rule: the oldest are forgotten
+EARLIER = ""  # stands for the unknown sender of the bytes from before a restart
+MAX_DOUBTED = 1000  # The maximum number of doubted ranges. Overflow rule: the oldest are forgotten.
 
 
 @dataclass(frozen=True, slots=True)
 class _Range:
+    """A range of the file's bytes, with the neighbour that sent it."""
+
     sender: str
     begin: int
     end: int
@@ -33,8 +36,13 @@ class _Range:
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """The result of a file's check. The neighbours in `wrong` have certainly sent wrong bytes.
-    Those in `doubted` have sent parts of a wrong file, so they may have."""
+    """The result of a file's check.
+
+    | `is_right`: whether the file has the expected hash.
+    - `wrong`: the neighbours that have certainly sent wrong bytes.
+    - `doubted`: the neighbours that have sent parts of a wrong file, and so may have sent wrong
+      bytes.
+    """
 
     is_right: bool
     wrong: frozenset[str] = frozenset()
@@ -42,7 +50,9 @@ class Checked:
 
 
 class PartialFile:
-    """A file that will have `size` bytes with the hash `sha256`; `received` of them are here."""
+    """A file that is being downloaded. It will have `size` bytes and the hash `sha256`. `received`
+    is the number of bytes so far.
+    """
 
     def __init__(self, path: Path, size: int, sha256: str) -> None:
         self.path = path
@@ -50,7 +60,8 @@ class PartialFile:
         self.sha256 = sha256
         self.received = 0
         self._ranges: list[_Range] = []
-        self._doubted: list[_Range] = []  # of copies that were wrong
+        # The ranges of earlier, wrong copies of the file, with their hashes.
+        self._doubted: list[_Range] = []
 
     def scan_disk(self) -> None:
         """Read the file's length from the disk, so that the download resumes there."""
@@ -74,7 +85,9 @@ class PartialFile:
         self._ranges.append(_Range(sender, begin, self.received))
 
     def check(self) -> Checked:
-        """Compare the complete file with its hash. A wrong one begins again."""
+        """Compare the complete file with its hash. A wrong file is emptied, so that its download
+        begins again.
+        """
         if self._hash(0, self.size) == self.sha256:
             doubted = self._doubted
             self._doubted = []
@@ -84,9 +97,10 @@ class PartialFile:
             return Checked(True, frozenset(wrong))
         senders = frozenset(part.sender for part in self._ranges)
         if len(senders) > 1:
-            known = [part for part in self._ranges if part.sender != EARLIER]
+            ranges_with_sender = [part for part in self._ranges if part.sender != EARLIER]
             self._doubted += [
-                replace(part, sha256=self._hash(part.begin, part.end)) for part in known
+                replace(part, sha256=self._hash(part.begin, part.end))
+                for part in ranges_with_sender
             ]
             del self._doubted[:-MAX_DOUBTED]
         self._empty()

@@ -1,15 +1,19 @@
 """Transfers the files of a base (a pretrained model) between two neighbours, in pieces. `Asker`
 requests a piece, and `read_piece` answers the request.
 
-A piece is an ordinary blob of the data link, so it has the link's encryption, relays and limits of
-bandwidth. Its Want has the file's SHA-256 as scope, `base LENGTH` as stream and the offset as
-version.
+A piece travels like any other large payload (a `Blob`) over the link to a neighbour. So it has the
+link's encryption, relays and bandwidth limits. The request for a piece is a `Want` with these
+fields:
+- `scope`: the file's SHA-256;
+- `stream`: the text "base LENGTH", with the piece's length in bytes;
+- `version`: the piece's offset in the file.
 
 Rules kept here:
 - a piece takes about PIECE_S on its connection and has at most MAX_BYTES. So memory does not grow
-  with the base, a cut loses little, and a round's message on the same link is not delayed for long;
+  with the base, an interruption loses little, and a model that training sends over the same link is
+  not delayed for long;
 - while this peer trains, the neighbours that fetch a base take turns. Together they then use as
-  much of the connection as one partner of a round.
+  much of the connection as one neighbour that trains with this peer.
 """
 
 from __future__ import annotations
@@ -26,14 +30,16 @@ from overlay.wire.messages import Offer, Want
 
 STREAM = "base"
 FIRST_VERSION = 18  # the first protocol version with bases
-# A piece costs two round trips besides its bytes: 10 % of PIECE_S across a continent.
+# The target duration of a piece. A piece costs two round trips besides its bytes, which is 10 % of
+# PIECE_S across a continent.
 PIECE_S = 1.0
 MIN_BYTES = 1 << 17
 MAX_BYTES = 1 << 22
-TURN_S = 2 * PIECE_S  # after which the next neighbour gets a piece, also if the last is not done
+# After this time the next neighbour gets a piece, even if the last piece is not done.
+TURN_S = 2 * PIECE_S
 # A neighbour that has not begun to send a piece after this time is given up.
 OFFER_S = 60.0
-# Why a neighbour gives no piece.
+# The reasons why a neighbour gives no piece.
 LACKS = "it does not have it"
 COMING = "it is still fetching it"
 GATED = "the base is gated, so each owner downloads it"
@@ -45,7 +51,7 @@ def is_piece(want: Want) -> bool:
 
 
 class Asker:
-    """Requests pieces of one neighbour, in a length that suits the connection."""
+    """Requests pieces from one neighbour, in a length that suits the connection."""
 
     def __init__(self, overlay: Group, peer: str) -> None:
         self._overlay = overlay
@@ -53,8 +59,9 @@ class Asker:
         self._length = MIN_BYTES
 
     async def piece(self, sha256: str, offset: int, left: int) -> memoryview:
-        """The next bytes from `offset` on of a file of which `left` are missing. Raises
-        FetchFailed."""
+        """Download the next piece of a file, from `offset` on. `left` is the number of bytes that
+        are still missing. Raises FetchFailed.
+        """
         length = min(self._length, left)
         began = trio.current_time()
 
@@ -75,14 +82,19 @@ class Asker:
 
 
 def next_length(length: int, took_s: float) -> int:
-    """The length of the next piece. Powers of two, so that their memory is used again."""
+    """Return the length for the next piece, given that `length` bytes took `took_s` seconds.
+
+    Lengths are powers of two, so that the memory of earlier pieces can be reused.
+    """
     if took_s < PIECE_S / 2:
         return min(MAX_BYTES, 2 * length)
     return max(MIN_BYTES, length // 2) if took_s > 1.5 * PIECE_S else length
 
 
 async def read_piece(file: Path, size: int, want: Want) -> Blob:
-    """The piece that a neighbour requests of a `file` with `size` bytes. Raises FetchFailed."""
+    """Read the piece that a neighbour requests, from a `file` with `size` bytes. Raises
+    FetchFailed.
+    """
     match = re.fullmatch(rf"{STREAM} ([0-9]{{1,9}})", want.stream)
     length = int(match[1]) if match else 0
     if not 0 < length <= MAX_BYTES or not 0 <= want.version <= size - length:
@@ -97,7 +109,8 @@ async def read_piece(file: Path, size: int, want: Want) -> Blob:
         data = await trio.to_thread.run_sync(read)
     except OSError:
         raise FetchFailed("it cannot read its copy") from None
-    # With the same name, a piece goes on over a new link where it was cut.
+    # The same piece always gets the same name, so that an interrupted transfer can resume over a
+    # new link.
     name = hashlib.sha256(f"{want.scope} {want.version} {length}".encode()).digest()[:16]
     return Blob(0, "", 0, data, name)
 
@@ -112,7 +125,9 @@ class Turns:
         self._done = trio.Event()
 
     async def wait(self, peer: str) -> None:
-        """Wait for a neighbour's turn. Its request also shows that its last piece has arrived."""
+        """Wait for a neighbour's turn. A new request also shows that this neighbour's last piece
+        has arrived, which ends its previous turn.
+        """
         if peer == self._peer:
             self._done.set()
         async with self._queue:

@@ -2,11 +2,17 @@
 round (`merge`). Two partners fetch each other's models, unless these are equal. To find that out,
 they first send a *sketch*: a few numbers that are computed from the model.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
+- a *step* of the merge is one exchange of models with the *partners* that a graph assigns for it;
+- a *digest* is a hash of a model's exact bits.
+
 Rules kept here:
-- a peer goes on to its next step when it is done with all partners of this one: each has fetched
-  its model, or is ahead, or takes no part any more. So a model is needed for one step only;
-- models that hardly differ by their sketches are sent only if their digests say that the bits
-  differ;
+- a peer goes on to its next step when it is done with all partners of the current step: each
+  partner has fetched this peer's model, or is ahead, or no longer takes part. So a model is needed
+  for one step only;
+- models whose sketches are nearly equal are sent only if their digests say that the bits differ;
 - partners may still train their last rounds, or have slow connections. A step waits for them while
   they take part, up to a limit.
 """
@@ -41,13 +47,14 @@ CHECK_S = 1.0
 
 @dataclass(slots=True)
 class Partner:
-    """How far the exchanges with a neighbour are."""
+    """The state of the exchanges with one neighbour."""
 
     fetched_step: int = 0  # the last step in which it has fetched this peer's model
     received_step: int = 0  # the last step in which its model has arrived here
     failed: int = 0  # the last step in which its model could not be fetched
-    is_absent: bool = False  # waiting for it has timed out
-    offered: MergeStep | None = None  # in this peer's current step; it may be further by now
+    is_absent: bool = False  # True if waiting for it has timed out
+    # Its offer for this peer's current step; it may have gone on to a later step since.
+    offered: MergeStep | None = None
     model: Buffer = field(default_factory=bytearray)
 
 
@@ -55,11 +62,13 @@ class Partner:
 class Step:
     """The result of one step.
 
-    `models` has the partners' models that differed from this peer's. `agrees` is true if an active
-    partner has this peer's model, and `differs` if one has another. A partner that is ahead may
-    differ and send nothing. `records` has `MergeStep.records` of each partner whose model was
-    exchanged or was equal. `digests` has the digests of those `models` that differ from this peer's
-    only by rounding."""
+    | `models`: the partners' models that differed from this peer's model.
+    - `agrees`: true if an active partner has the same model as this peer.
+    - `differs`: true if an active partner has a different model. A partner that is ahead may differ
+      and send nothing.
+    - `records`: `MergeStep.records` of each partner whose model was exchanged or was equal.
+    - `digests`: the digests of the `models` that differ from this peer's only by rounding.
+    """
 
     models: dict[str, Buffer]
     agrees: bool
@@ -82,9 +91,10 @@ class MergeExchange:
         fragments: int,
         has_merged: Callable[[str], bool],
     ) -> None:
-        """Models count as equal up to the distance `equal` between their sketches. A model has
-        `fragments` parts, and successive steps exchange one each. `has_merged` says whether a peer
-        has its final model."""
+        """Two models count as equal if their sketches differ by less than `equal`. A model has
+        `fragments` parts, and each step exchanges one part. `has_merged(peer)` returns whether a
+        peer has its final model.
+        """
         self._has_merged = has_merged
         self._fragments = fragments
         self._local = local
@@ -99,20 +109,26 @@ class MergeExchange:
 
     @property
     def others_step(self) -> int:
-        """The step that most of the merging neighbours have reached, 0 without any. A single one
-        may claim any step."""
+        """The median step of the neighbours that are merging; 0 if there are none. The median is
+        used because a single neighbour may claim any step.
+        """
         notes = map(self._local.view.merging, self._local.overlay.links)
         steps = sorted(note.step for note in notes if note is not None)
         return steps[(len(steps) - 1) // 2] if steps else 0
 
     def first_step(self, period: int) -> int:
-        """Where a late peer begins: with the slowest neighbour, which may be waiting for it, unless
-        that one is more than a `period` of steps behind the others."""
-        usual = self.others_step
+        """Return the step at which a peer that comes late begins.
+
+        That is the step of the slowest neighbour, which may be waiting for this peer. A neighbour
+        that is more than `period` steps behind the others is ignored.
+        """
+        median_step = self.others_step
         links = self._local.overlay.links
         notes = map(self._local.view.merging, filter(self._takes_part, links))
-        steps = [note.step for note in notes if note is not None and note.step >= usual - period]
-        return max(1, min([usual, *steps]))
+        steps = [
+            note.step for note in notes if note is not None and note.step >= median_step - period
+        ]
+        return max(1, min([median_step, *steps]))
 
     @property
     def is_alone(self) -> bool:
@@ -122,7 +138,7 @@ class MergeExchange:
     # Messages and requests from neighbours.
 
     def on_note(self, peer: str, note: MergeStep | Fetched) -> None:
-        """A neighbour offers its model, or has fetched this peer's."""
+        """Handle a neighbour's note that it offers its model, or has fetched this peer's model."""
         partner = self._partners[peer]
         if isinstance(note, MergeStep):
             partner.is_absent = False
@@ -132,20 +148,20 @@ class MergeExchange:
             partner.fetched_step = note.step
 
     def on_linked(self, peer: str) -> None:
-        """A new link: repeat what the neighbour may have missed."""
+        """Repeat over a new link the notes that the neighbour may have missed."""
         if self._own_offer is not None:
             self._send_note(peer, self._own_offer)
         if step := self._partners[peer].received_step:
             self._send_note(peer, Fetched(self._run, step))
 
     def on_lost(self, peer: str) -> None:
-        """A neighbour has left or is no longer one, or its learner has restarted."""
+        """Forget a neighbour that is gone, or whose training process has restarted."""
         self._partners.pop(peer, None)
 
     on_restarted = on_lost
 
     def provide(self, peer: str, want: Want) -> Blob:
-        """This peer's model. Raises FetchFailed."""
+        """Return this peer's model for the current step. Raises FetchFailed."""
         if self._blob is None or self._blob.version != want.version:
             raise FetchFailed(f"step {want.version} of the merge is not served")
         return self._lies.get(peer, self._blob)
@@ -162,9 +178,14 @@ class MergeExchange:
         limit_s: float,
         records: float = 0.0,
     ) -> Step:
-        """Offer this peer's model, and fetch those of the partners that differ from it. `row()` are
-        the partners by the current member table; after `limit_s` the missing ones are left
-        out. `records` as in `MergeStep`."""
+        """Run one step: offer this peer's model, and fetch the partners' models that differ from
+        it.
+
+        | `outgoing`, `model`: the bytes of this peer's model, and its sketch and digest.
+        - `row`: returns the partners, according to the current member table.
+        - `limit_s`: after this time, missing partners are left out.
+        - `records`: this peer's weight, sent as `MergeStep.records`.
+        """
         self._blob = Blob(step, self._layout, 0, outgoing.message)
         self._lies = {peer: Blob(step, self._layout, 0, lie) for peer, lie in outgoing.lies.items()}
         self._own_offer = MergeStep(self._run, step, model.sketch, records, model.digest)
@@ -189,7 +210,7 @@ class MergeExchange:
         for peer in row():
             self._partners[peer].is_absent |= not self._is_done(peer, began)
         self._blob = None
-        self._lies = {}  # large models need the memory
+        self._lies = {}  # free the memory; models can be large
         active = [peer for peer in row() if self._takes_part(peer)]
         models = {peer: self._take(peer) for peer in row() if self._is_exchanged(peer)}
         offers = {
@@ -272,8 +293,9 @@ class MergeExchange:
         return max(abs(value - own_value) for value, own_value in pairs) < self._equal
 
     def compare(self, peers: Iterable[str]) -> tuple[list[str], list[str]]:
-        """Split the `peers` that have merged into those with this peer's model, and those with
-        another."""
+        """Split the `peers` that have merged into two lists: the peers with this peer's model, and
+        the peers with a different model.
+        """
         merged = [peer for peer in peers if self._local.view.merging(peer) is not None]
         equal = [peer for peer in merged if self._is_equal(peer)]
         return equal, [peer for peer in merged if peer not in equal]

@@ -1,12 +1,24 @@
 """Runs the merge at one peer. The merge follows the last round, and gives all peers the same model
 (`learner.job.merging`).
 
-Theory of operation. In each step, a peer averages with one partner of a graph whose period gives
-all peers their exact average. Then models differ only by rounding, and in the next period the bits
-with the lowest digest spread to all. A last period only compares sketches and digests. A
-lost exchange or a peer that has left shows there as a difference, and the graph is repeated. A peer
-that comes too late takes the model of the peers that have finished. If records are weighted, each
-model goes with a mass, and the result is the weighted average (`learner.job.sizes`).
+Theory of operation. The merge runs in *steps*. In each step, a peer averages its model with one
+partner. The partners follow from a sequence of graphs, which repeats after its *period*. The
+sequence is built so that one period gives all peers the exact average.
+
+After the first period, the models differ only by rounding. In the next period, the model with the
+lowest *digest* (the hash of its bits) spreads to all peers. A last period only compares digests and
+*sketches* (a few numbers computed from a model). A lost exchange, or a peer that has left, shows
+there as a difference, and the period is repeated. A peer that comes too late takes the model of the
+peers that have finished.
+
+If the job weights peers by their numbers of training records, each model travels with a weight, its
+*mass*, and the result is the weighted average (`learner.job.sizes`). With a Byzantine-robust rule,
+the average is not *exact*: the peers only mix for a fixed number of steps.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment.
 """
 
 from __future__ import annotations
@@ -58,7 +70,7 @@ class MergeAtEnd:
         counter: RoundCounter,
         lies: bool,
     ) -> None:
-        """`lies`: this peer attacks its neighbours, for tests of robustness."""
+        """`lies` is true if this peer sends forged models, for tests of robustness."""
         self._local = local
         self._learner = learner
         self._job = job
@@ -67,7 +79,8 @@ class MergeAtEnd:
         self._is_exact = not job.robust.active
         self._left_out = frozenset[str]()
         self._fragments = job.gossip.fragments
-        self._masses: list[float] = []  # by fragment, if records are weighted
+        # This peer's mass for each fragment; used only if peers are weighted by records.
+        self._masses: list[float] = []
         local.progress.results.merged = None  # an earlier learner may have merged
         self.exchange = MergeExchange(
             local,
@@ -86,13 +99,16 @@ class MergeAtEnd:
         *,
         before_step: Callable[[], Awaitable[None]],
     ) -> RoundResult | None:
-        """Merge this peer's model with those of the others. `start_from` is
-        `Bootstrapper.take_final`. `before_step` waits while training is paused.
+        """Merge this peer's model with the models of the other peers.
 
-        Returns the metrics, None if no other peer took part. Raises LearnerFailed, LearnerDied."""
+        `start_from` replaces this peer's model by other peers' models (`Bootstrapper.take_final`).
+        `one_model` checks the result. `before_step` waits while training is paused.
+
+        Returns the metrics, None if no other peer took part. Raises LearnerFailed, LearnerDied.
+        """
         local = self._local
         began = trio.current_time()
-        traffic = self._local.overlay.traffic()
+        traffic_before = self._local.overlay.traffic()
         await self._wait_for_links()
         self._masses = [float(local.sizes.own)] * self._fragments
         period = self._graph.period * self._fragments
@@ -113,7 +129,7 @@ class MergeAtEnd:
             outcome, digest = await self._step(step)
             if outcome.models and outcome.models.keys() == outcome.digests.keys():
                 await self._keep_lowest(step, outcome, digest)
-                outcome.models.clear()  # the next step's models get their memory
+                outcome.models.clear()  # free the memory for the next step's models
                 equal_steps = 0
                 agrees = False
                 continue
@@ -142,8 +158,8 @@ class MergeAtEnd:
             reported=evaluation.figures or None,
             consensus_distance=0.0 if agrees or merged["equal"] else distance,
             round_s=trio.current_time() - began,
-            bytes_sent=local.overlay.traffic().data_sent - traffic.data_sent,
-            bytes_received=local.overlay.traffic().data_received - traffic.data_received,
+            bytes_sent=local.overlay.traffic().data_sent - traffic_before.data_sent,
+            bytes_received=local.overlay.traffic().data_received - traffic_before.data_received,
             missing=0,
             merged=model_count,
             evaluation=evaluation,
@@ -162,8 +178,9 @@ class MergeAtEnd:
         return overlay.graph.exact or overlay.graph.topology
 
     def _is_over(self, steps: int, equal_steps: int) -> bool:
-        """Whether the merge ends after `steps` steps. In the last `equal_steps` of them, all
-        partners had the same model as this peer."""
+        """Whether the merge is over after `steps` steps. `equal_steps` is the number of most recent
+        steps in which all partners had the same model as this peer.
+        """
         if not self._is_exact:
             members = len(self._local.overlay.graph.learners())
             return steps >= robust_exchanges(members) * self._fragments
@@ -184,7 +201,9 @@ class MergeAtEnd:
                     await self._local.changed()
 
     async def _step(self, step: int) -> tuple[Step, str]:
-        """Exchange models with the partners of a step. Also returns the digest of this peer's."""
+        """Exchange models with the partners of a step. Returns the result, and the digest of this
+        peer's model.
+        """
         local = self._local
         learner = self._learner
         lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
@@ -214,7 +233,9 @@ class MergeAtEnd:
         return self._graph.row(self._local.overlay.my_id, self._graph_index(step))
 
     async def _average(self, step: int, outcome: Step) -> float | None:
-        """Average with a step's models, if there are any. Returns how far they were apart."""
+        """Average this peer's model with the models that a step has brought, if any. Returns the
+        distance between the models.
+        """
         models = outcome.models
         weights = self._weights(step, outcome)
         own_weight = max(0.0, 1.0 - sum(weights[peer] for peer in models))
@@ -226,8 +247,9 @@ class MergeAtEnd:
         return merged.distance
 
     async def _keep_lowest(self, step: int, outcome: Step, own_digest: str) -> None:
-        """Of models that differ only by rounding, keep the one with the lowest digest."""
-        self._weights(step, outcome)  # the masses are averaged all the same
+        """Among models that differ only by rounding, keep the model with the lowest digest."""
+        # Called only to average the masses, which must happen in every step.
+        self._weights(step, outcome)
         peer = min(outcome.digests, key=outcome.digests.__getitem__)
         if outcome.digests[peer] > own_digest:
             await self._learner.call(Merge(step, 1.0, (), ()), Merged)
@@ -238,7 +260,9 @@ class MergeAtEnd:
             self._local.trust.refuse(peer, NOT_FINITE, "in the merge")
 
     def _weights(self, step: int, outcome: Step) -> dict[str, float]:
-        """The weights of a step's models. Masses are averaged here, also between equal models."""
+        """Return the mixing weights of a step's models. This also updates this peer's mass, even if
+        the models are equal.
+        """
         row = self._row(step)
         weighs = weighs_records(self._job)
         partners = {*outcome.models, *outcome.records} if weighs else outcome.models.keys()
@@ -254,16 +278,21 @@ class MergeAtEnd:
         return weights
 
     async def _take_result(self, start_from: StartFrom, one_model: OneModel) -> bool:
-        """Take the model of the peers that have finished, where only sketches compare them: with
-        rounded values, or earlier releases. Returns whether this peer has it afterwards."""
+        """Take the model of the neighbours that have already finished. Returns whether this peer
+        has that model afterwards.
+
+        This is done only where models cannot be compared by their hashes, but only by sketches: if
+        values are sent rounded, or with earlier releases.
+        """
         local = self._local
         number = self._local.progress.position.round
         finished = local.view.finished(local.train_state(), local.overlay.links)
         if any(map(one_model.is_compared, finished)):
             return False
-        equal, others = self.exchange.compare(finished)
-        if self._is_exact and others:
-            is_taken = await start_from(others) is not None
-            self._counter.jump_to(number)  # only the model is theirs
+        equal, differing = self.exchange.compare(finished)
+        if self._is_exact and differing:
+            is_taken = await start_from(differing) is not None
+            # Take only their model, and keep this peer's round number.
+            self._counter.jump_to(number)
             return is_taken
         return self._is_exact and bool(equal)

@@ -1,11 +1,18 @@
-"""Check that an exact merge has left the same bits everywhere, and repair it if not.
+"""Checks that all members have exactly the same model after the *merge* (the averaging that follows
+the last round), and repairs this peer's model if they do not.
 
-The model that *prevails* is the one whose holders have together trained the most rounds. A *donor*
-is a neighbour that can give it.
+If members have different models, one model *prevails*: the model whose holders have together
+trained the most rounds. A *donor* is a neighbour that can give that model.
 
 A crash, a stall or a cut network can split the merge, and a peer can miss it. So each peer posts
 the hash of its model (`daemon.job.posting.final_models`), and waits for those of the others. If
-another model prevails, the peer takes that one from a neighbour.
+another model prevails, the peer takes that model from a neighbour.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *study* is a job that lists the institutions that take part, its *sites*;
+- the *tally* is this peer's count of how much it has trained in a run.
 """
 
 from __future__ import annotations
@@ -24,7 +31,8 @@ from learner.protocol.messages import HashModel, ModelHashed
 
 StartFrom = Callable[[Sequence[str]], Awaitable[int | None]]
 
-# A donor that gave no model, or not the announced one, is asked again after a time that doubles.
+# A donor that gave no model, or not the model that it announced, is asked again after a delay that
+# doubles.
 FIRST_RETRY_S = 1.0
 MAX_RETRY_S = 600.0
 # A guess at how much later than this peer the others evaluate, save and post their models.
@@ -32,14 +40,16 @@ CONFIRM_S = 5.0
 
 
 class OneModel:
-    """Posts this peer's final model of one run, and replaces it by the one that prevails."""
+    """Announces this peer's final model of one run, and replaces it if another model prevails."""
 
     def __init__(
         self, setup: Setup, exchange: Exchange, models: FinalModels, start_from: StartFrom
     ) -> None:
-        """`start_from` replaces this peer's model by that of some donors
-        (`Bootstrapper.take_final`)."""
-        self.repeats = 0  # the rounds that this peer has trained alone before its end
+        """`start_from` replaces this peer's model by the model of some donors
+        (`Bootstrapper.take_final`).
+        """
+        self.repeats = 0  # the rounds that this peer has repeated alone before its end
+        # False if the job's settings leave the peers with different models on purpose.
         self.is_expected = not why_models_differ(setup.job, is_merged=True)
         self._local = setup.local
         self._is_study = bool(setup.job.study.sites)
@@ -59,7 +69,9 @@ class OneModel:
         unmixed_rounds = 0
         if tally is not None and rounds:
             unmixed_rounds = tally.unmixed_rounds + self.repeats
-            if not self._local.progress.position.earlier:  # the rounds' numbers have gone on
+            # This run has continued the round numbers of the earlier runs, so their counts belong
+            # to it.
+            if not self._local.progress.position.earlier:
                 unmixed_rounds += tally.earlier_unmixed_rounds
         self._models.post_model(hashed, rounds, unmixed_rounds=unmixed_rounds)
         return hashed
@@ -79,7 +91,8 @@ class OneModel:
         if not self.is_expected:
             return
         local = self._local
-        self._exchange.on_model_replaced()  # its copy for other peers is from before the merge
+        # The copy that other peers can fetch dates from before the merge.
+        self._exchange.on_model_replaced()
         await self.post()
         until = trio.current_time() + merge_patience_s(local.progress)
         while trio.current_time() < until:
@@ -117,12 +130,16 @@ class OneModel:
         return has_arrived
 
     def _is_due(self) -> bool:
-        """Whether to take a model now. Members that still merge may yet change which prevails."""
+        """Whether to take a model now. Not while members still merge, because they may yet change
+        which model prevails.
+        """
         may_try = trio.current_time() >= self._retry_at
         return may_try and not self._models.merging() and bool(self._donors())
 
     def _donors(self) -> list[str]:
-        """Return the neighbours with the model that prevails, unless this peer keeps its own."""
+        """Return the neighbours that have the prevailing model. The list is empty if this peer has
+        that model too, or keeps its own model.
+        """
         local = self._local
         holders = self._models.prevailing()
         if local.overlay.my_id in holders or self._keeps_model():
@@ -130,8 +147,11 @@ class OneModel:
         return [peer for peer in local.view.donors(local.train_state(), 0) if peer in holders]
 
     def _keeps_model(self) -> bool:
-        """Whether the run has ended here with a model that no other one may replace: an imported
-        one, one that a study has evaluated, or one that this peer has trained without others."""
+        """Whether this peer's final model must not be replaced.
+
+        That holds for an imported model, for a model that a study has evaluated, and for a model
+        that this peer has trained without others.
+        """
         tally = self._local.contribution.tally
         if tally is None or not tally.model_sha256:
             return False
@@ -143,7 +163,8 @@ class OneModel:
         if not (holders := self._models.prevailing()):
             return False
         outvoted = self._models.posted().keys() - holders.keys()
-        if local.overlay.my_id in outvoted:  # it keeps its model, and so may they
+        # This peer keeps a model that does not prevail, and those members may do the same.
+        if local.overlay.my_id in outvoted:
             return False
         states = [local.view.state(peer) for peer in outvoted]
         own_state = local.train_state()

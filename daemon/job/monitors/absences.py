@@ -1,7 +1,8 @@
 """Records which training members are away, and since when. The list survives restarts.
 
-The member table drops a dead member after a day; this list keeps longer absences for the
-owner.
+The member table drops a dead member after a day. This list keeps longer absences, so that they can
+be shown to the user. It is saved in the daemon's database (the *store*). `local` is the state that
+the tasks of one job share.
 """
 
 from __future__ import annotations
@@ -13,9 +14,10 @@ from dataclasses import dataclass
 from daemon.events import Event
 from daemon.job.state.local_peer import LocalPeer
 
-KEY = "absent"  # in the store
+KEY = "absent"  # the store's key for the list, which maps each member's id to (name, Unix time)
+# An absence is no longer shown after 60 days.
 FORGET_S = 60 * 86400.0
-# Members that are back, or that do not return by themselves.
+# The events that end an absence: the member is back, or it will not return by itself.
 PRESENT_OR_OUT = (
     "member.joined",
     "member.returned",
@@ -23,19 +25,21 @@ PRESENT_OR_OUT = (
     "member.revoked",
     "member.expired",
 )
-MAX_NAMED = 50  # overflow rule: the oldest absence is forgotten
+MAX_NAMED = 50  # The maximum length of the list. Overflow rule: the oldest absence is forgotten.
 
 
 @dataclass(frozen=True, slots=True)
 class Absence:
-    """A member that is away, and `since` when, in Unix time."""
+    """A member that is away. `since` is the Unix time at which it was declared dead."""
 
     name: str
     since: float
 
 
 def absences(local: LocalPeer) -> list[Absence]:
-    """Members that train and are away without having left, the newest first."""
+    """Return the training members that are away and have not left on purpose, the newest absence
+    first.
+    """
     live = local.overlay.members.is_live
     now = time.time()
     absent = [
@@ -50,8 +54,8 @@ async def watch_absences(local: LocalPeer) -> None:
     """Keep the list in the store up to date. Runs for ever."""
     with local.events.subscribe("member.") as events:
         async for event in events:
-            known = _read(local)
-            if (changed := _apply_event(known, event, local)) != known:
+            stored_absences = _read(local)
+            if (changed := _apply_event(stored_absences, event, local)) != stored_absences:
                 local.remember({KEY: json.dumps(changed)})
 
 
@@ -69,9 +73,11 @@ def _apply_event(
         record = local.overlay.members.get(peer)
         if record is None or not record.learner:
             return known
-        newest = {**known, peer: (local.sites.name_in(record), event.at)}
-        oldest_first = sorted(newest, key=lambda member: Absence(*newest[member]).since)
-        return {member: newest[member] for member in oldest_first[-MAX_NAMED:]}
+        with_new_absence = {**known, peer: (local.sites.name_in(record), event.at)}
+        oldest_first = sorted(
+            with_new_absence, key=lambda member: Absence(*with_new_absence[member]).since
+        )
+        return {member: with_new_absence[member] for member in oldest_first[-MAX_NAMED:]}
     if event.kind in PRESENT_OR_OUT:
         return {other: absence for other, absence in known.items() if other != peer}
     return known

@@ -1,15 +1,23 @@
-"""Keeps the best model of a run: by default the one with the lowest loss.
+"""Keeps the best model of a run: by default, the model with the lowest loss on held-out records.
 
-Training can make a model worse, for example if another owner's labels are wrong. The best one lies
-beside the checkpoints, as `gossipctl model export` would write it.
+Training can make a model worse, for example if another owner's labels are wrong. The best model is
+saved next to the checkpoints, in the format of `gossipctl model export`.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- *held-out* records are used for evaluation, and not for training;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *store* is the daemon's database on disk.
 
 Rules kept here:
-- it is chosen on one half of the held-out records, and its metrics are of the other half. If they
-  are too few, none is chosen (`choice`);
-- a run keeps the way in which its best model was first chosen, so that scores compare. That of an
-  earlier release is marked as chosen on the records that report it;
+- the best model is chosen on one half of the held-out records, and its reported metrics come from
+  the other half. If there are too few records, no best model is chosen (`choice`);
+- a run keeps the way in which its best model was first chosen, so that scores compare. A best model
+  from an earlier release is marked as chosen on the SAME records that its metrics come from;
 - when the data have changed, the choice begins anew. The earlier file is set aside, not deleted;
-- a script's finished run keeps its best model, also if the script then evaluates in another way.
+- a script's finished run keeps its best model, even if the script then evaluates in another way.
 """
 
 from __future__ import annotations
@@ -34,7 +42,8 @@ from learner.protocol.messages import Evaluated, Export, Exported
 FILE = "best.safetensors"
 STORED = "best_model"
 SET_ASIDE = "best-on-earlier-data.safetensors"
-# Writing takes at most this share of the time, so a large model may miss a better round.
+# Writing the file takes at most this fraction of the time, so a large model may miss a better
+# round.
 SHARE = 0.05
 
 
@@ -42,7 +51,9 @@ class BestModel:
     """The best model of one run so far."""
 
     def __init__(self, local: LocalPeer, learner: Learner, folder: Path, by: str) -> None:
-        """`folder` has the run's checkpoints; `by` is the job's `training.best_by`."""
+        """`folder` holds the run's checkpoints. `by` names the metric that decides
+        (`training.best_by`).
+        """
         self._by = by
         self._choice = Choice(by)
         self._local = local
@@ -58,8 +69,12 @@ class BestModel:
         stored: dict[str, Any] = json.loads(self._local.store.get(STORED, "{}"))
         if stored.get("run") != progress.run:
             return None
-        is_same = stored.pop("fingerprint", progress.data.fingerprint) == progress.data.fingerprint
-        if not is_same or ("chosen_on" not in stored and stored["round"] <= progress.data.since):
+        is_same_data = (
+            stored.pop("fingerprint", progress.data.fingerprint) == progress.data.fingerprint
+        )
+        if not is_same_data or (
+            "chosen_on" not in stored and stored["round"] <= progress.data.since
+        ):
             try:
                 files.replace(self._path, self._path.with_name(SET_ASIDE))
             except OSError as error:
@@ -67,7 +82,8 @@ class BestModel:
             return None
         if "chosen_on" in stored:
             return cast("BestFigures", stored)
-        if "score" not in stored:  # stored before jobs could name another metric
+        # This entry was stored before jobs could name another metric than the loss.
+        if "score" not in stored:
             stored["score"] = -stored["test_loss"]
         metrics = {"accuracy": stored.get("accuracy"), "loss": stored["test_loss"]}
         return cast("BestFigures", model_figures(stored["round"], metrics, chosen_on=SAME) | stored)
@@ -90,24 +106,24 @@ class BestModel:
         if outcome is not None and outcome.model_sha256:
             return
         began = trio.current_time()
-        part = self._path.with_suffix(".part")
+        unfinished_file = self._path.with_suffix(".part")
         try:
-            part.parent.mkdir(parents=True, exist_ok=True)
-            written, _ = await self._learner.call(Export(str(part), chosen_on), Exported)
-            files.replace(part, self._path)
+            unfinished_file.parent.mkdir(parents=True, exist_ok=True)
+            written, _ = await self._learner.call(Export(str(unfinished_file), chosen_on), Exported)
+            files.replace(unfinished_file, self._path)
         except (LearnerFailed, OSError) as error:
             self._fail(error)
             return
         now = trio.current_time()
         self._next_at = now + (now - began) / SHARE
         # A script may also be judged by a metric of its steps, without an evaluation.
-        shown = written.figures or model_figures(
+        reported = written.figures or model_figures(
             result.round, result.reported or {}, chosen_on=SAME
         )
-        metrics = shown["figures"]
+        metrics = reported["figures"]
         if chosen_on == SAME:
             metrics = {"loss": result.test_loss, "accuracy": result.accuracy_after}
-        progress.results.best = cast("BestFigures", shown) | {
+        progress.results.best = cast("BestFigures", reported) | {
             "run": progress.run,
             "round": result.round,
             "score": score,
@@ -119,7 +135,7 @@ class BestModel:
         self._local.remember({STORED: json.dumps(stored)})
 
     async def see_taken(self, evaluation: Evaluated) -> None:
-        """Like `see`, for a last model that no round of this peer has made."""
+        """Call `see` for a final model that is not the result of one of this peer's rounds."""
         result = RoundResult(
             evaluation.round,
             accuracy_after=evaluation.accuracy,

@@ -1,10 +1,13 @@
-"""Scores a round's model by the metric that the job names in `training.best_by`.
+"""Scores a round's model by the metric that the job names in `training.best_by`. The scores are
+used to choose the best model of a training run, and for early stopping (`training.patience`).
 
 The constants OTHER and SAME say on which records a model is chosen: on *other* records than those
 that report its metrics, or on the *same* ones.
 
-Without I/O. The best model and patience choose on one half of the held-out records, so that the
-other half can report the result (`learner.metadata.model_figures`).
+Choosing and reporting on the same records would make the result look too good. So the *held-out*
+(evaluation) records are split where possible: one half *chooses* the model, and the other half
+reports its metrics (`learner.metadata.model_figures`). A *script* is a user's own training program.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -37,9 +40,11 @@ def score(result: RoundResult, by: str, on: str = SAME) -> float | None:
 class Choice:
     """Tracks on which records a run's models can be compared.
 
-    `on` follows from the last evaluation. It is OTHER for the half that chooses, SAME for all
-    held-out records (if only a script can compute the metric), or '' if there are too few
-    records."""
+    `on` follows from the last evaluation:
+    - OTHER: the half of the records that chooses;
+    - SAME: all held-out records, if only a script can compute the metric;
+    - '': no model can be chosen, because there are too few records.
+    """
 
     def __init__(self, by: str) -> None:
         self._by = by
@@ -47,7 +52,9 @@ class Choice:
         self.on = SAME
 
     def see(self, result: RoundResult) -> bool:
-        """Take a round. Returns whether `on` has changed: earlier scores do not compare then."""
+        """Update `on` from a round's result. Returns whether it has changed; earlier scores are
+        then not comparable with new scores.
+        """
         before = self.on
         choosing = result.choosing
         if choosing is not None:
@@ -60,5 +67,7 @@ class Choice:
         return self.on != before
 
     def score(self, result: RoundResult, on: str = "") -> float | None:
-        """See `score`; None while nothing can be chosen."""
+        """Return a round's score, as the function `score` does. `on` defaults to `self.on`. Returns
+        None while no model can be chosen.
+        """
         return score(result, self._by, on or self.on) if self.on else None

@@ -1,16 +1,25 @@
 """Detects a collapse: the model suddenly loses much of what it has learnt. A *drop* is such a
 change for the worse in one metric, so a loss that rises is a drop too.
 
-Without I/O. `decline` finds slow declines, and needs many evaluations for that. Here each metric is
+The module `decline` finds slow declines, and needs many evaluations for that. Here each metric is
 compared with the median of its recent values. A drop must be large, far beyond the metric's own
 noise, and more than a single bad round. It lasts until the metric has recovered.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- *held-out* records are used for evaluation, and not for training;
+- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
+- a *score* is a metric for which larger values are better, such as the accuracy;
+- a metric's *level* is the median of its recent values.
 
 Rules kept here:
 - the losses of GANs and of reinforcement learning rise in healthy runs. So a training loss counts
   only if it had fallen clearly or explodes, and a later good evaluation overrules it;
-- a script's own metric counts if its direction is known: from `training.best_by`, from its name,
-  or from the way that training has moved a result of `evaluate`;
-- a new partner may bring other data, so the values before it are no measure.
+- a script's own metric counts if its direction is known: from `training.best_by`, from its name, or
+  from the way that training has moved a result of `evaluate`;
+- a new partner may bring other data, so values from before it joined are not compared with later
+  values.
 """
 
 from __future__ import annotations
@@ -36,18 +45,29 @@ from gossipd.tasks.metrics import METRICS, is_larger_better
 from learner.job.settings import Job
 
 COLLAPSED = "collapsed"  # the kind of the warning
-RECENT = 15  # values; their median hardly moves in the few rounds that a divergence takes
-MIN_VALUES = 5  # fewer say little about the noise, so only extreme drops count
-# A drop exceeds so many median changes between successive values. For normal noise, these are about
-# standard deviations; twice the usual three allow for heavy tails and for thousands of rounds.
+# How many recent values are kept. Their median hardly moves in the few rounds that a divergence
+# takes.
+RECENT = 15
+# Fewer values than this say little about the noise, so then only extreme drops count.
+MIN_VALUES = 5
+# A drop must exceed this many times the median change between successive values. For normal noise,
+# that median is about one standard deviation. Twice the usual three deviations allow for heavy
+# tails, and for thousands of rounds.
 NOISE_FACTOR = 6.0
-ERRORS = 3.0  # standard errors of an accuracy, as in `decline`
-LOST_SHARE = 1 / 3  # of a score: with two classes, from 75 % to guessing
-LOSS_FACTOR = 2.0  # for a cross-entropy, the probability of the right answer is squared
-EXPLOSION = 10.0  # times the largest loss so far, which is usually that of the untrained model
-MIN_EXPLODED = 1.0  # about the cross-entropy of guessing; a site with one class may begin near 0
-# A drop is reported when the last good value is so many rounds old. So a few bad batches are not,
-# and a script that evaluates seldom need not do so twice.
+ERRORS = 3.0  # a drop of the accuracy must exceed this many standard errors, as in `decline`
+# A score must lose this fraction of its level. With two classes, that is from 75 % to guessing.
+LOST_SHARE = 1 / 3
+# A loss must rise by this factor. For a cross-entropy, that squares the probability of the right
+# answer.
+LOSS_FACTOR = 2.0
+# A loss *explodes* above this many times the largest loss so far, which is usually the untrained
+# model's loss.
+EXPLOSION = 10.0
+# An exploded loss must also exceed this, about the cross-entropy of guessing. A peer with one class
+# may begin near 0.
+MIN_EXPLODED = 1.0
+# A drop is reported when the last good value is this many rounds old. So a few bad batches are not
+# reported, and a script that evaluates seldom need not evaluate twice.
 MIN_ROUNDS = 3
 MAX_METRICS = 100  # overflow rule: a script's further names are not watched
 
@@ -61,17 +81,20 @@ class Series:
     def __init__(self, name: str) -> None:
         self._name = name
         self._recent: deque[float] = deque(maxlen=RECENT)
-        self._rounds: deque[int] = deque(maxlen=RECENT)  # of these values
+        self._rounds: deque[int] = deque(maxlen=RECENT)  # the rounds of these values
         self._first = 0.0
         self._first_round = 0
-        self._largest = 0.0  # in magnitude
+        self._largest = 0.0  # the largest magnitude so far
         self.newest: float | None = None
-        self.good_round = 0  # of the last value that was no drop
+        self.good_round = 0  # the round of the last value that was not a drop
         self.suspected: MetricDrop | None = None
 
     def add(self, number: int, value: float, *, is_score: bool | None, records: float) -> None:
-        """Take the value of a round. Larger is better if it `is_score`; None if that is unknown.
-        `records`: on how many an accuracy rests, 0 if that is unknown."""
+        """Add the value of round `number`, and check it for a drop.
+
+        `is_score` is true if larger values are better, and None if that is unknown. `records` is
+        the number of records behind an accuracy; 0 if that is unknown.
+        """
         self.newest = value
         if self.suspected is not None and self.suspected.lasts_at(value):
             return
@@ -91,8 +114,10 @@ class Series:
         self._rounds.clear()
 
     def has_held(self, number: int, *, is_score: bool) -> bool:
-        """Tell whether the metric is about as good as before round `number`. Values from the first
-        half of that time are those of a model that had less to lose."""
+        """Whether the metric is now about as good as it was before round `number`.
+
+        Values from before round `number / 2` are ignored, because the model then had less to lose.
+        """
         values = zip(self._rounds, self._recent, strict=True)
         before = [value for round, value in values if number / 2 <= round < number - 1]
         if not before or self.suspected is not None or self.good_round < number:
@@ -124,23 +149,28 @@ class Series:
         return None if limit is None else MetricDrop(self._name, number, level, value, limit)
 
     def _score_limit(self, value: float, level: float, records: float) -> float | None:
-        """Return the score at which a drop to `value` is over, None if it is no collapse."""
+        """Check whether a score's fall from `level` to `value` is a collapse. Returns the score at
+        which that collapse would be over; None if it is not a collapse.
+        """
         if level - value <= LOST_SHARE * abs(level):
             return None
         if value >= min(self._recent) and level - self._first < LOST_SHARE * abs(level):
-            return None  # it has been as low lately, and not because it was still learning
+            # The score has been this low recently, and not because the model was still learning.
+            return None
         # A model that was wrong more often than right may only have guessed another class.
         if len(self._recent) < MIN_VALUES and level < 1 / 2:
             return None
         if records:
-            between = (level + value) / 2
-            if level - value <= ERRORS * math.sqrt(max(0.0, between * (1 - between)) / records):
+            midpoint = (level + value) / 2
+            if level - value <= ERRORS * math.sqrt(max(0.0, midpoint * (1 - midpoint)) / records):
                 return None
         return level - LOST_SHARE / 2 * abs(level)
 
     def _loss_limit(self, value: float, level: float) -> float | None:
-        """Return the loss at which a rise to `value` is over, None if it is no collapse."""
-        is_known = len(self._recent) >= MIN_VALUES
+        """Check whether a loss's rise from `level` to `value` is a collapse. Returns the loss at
+        which that collapse would be over; None if it is not a collapse.
+        """
+        has_enough_values = len(self._recent) >= MIN_VALUES
         has_learnt = min(self._recent) >= 0 and self._first > LOSS_FACTOR * level
         limit = max(LOSS_FACTOR * level, (self._first + level) / 2)
         if self._name == TRAINING_LOSS and not has_learnt:
@@ -150,29 +180,34 @@ class Series:
         # A late joiner's first loss is that of a trained model, so a return to it is no collapse.
         if self._name == TRAINING_LOSS and self._first_round > 1 and value < MIN_EXPLODED:
             return None
-        return limit if is_known and has_learnt and value > limit else None
+        return limit if has_enough_values and has_learnt and value > limit else None
 
 
 class Collapse:
     """Watches all metrics of one run."""
 
     def __init__(self, job: Job, drops: Sequence[MetricDrop] = (), *, data_since: int = 0) -> None:
-        """`drops`: those before a restart. The rounds up to `data_since` had other data."""
+        """`drops` are the drops that were found before a restart. The rounds up to `data_since` had
+        other data, and are ignored.
+        """
         self._job = job
         self._data_since = data_since
         self._drops = {drop.name: drop for drop in drops if drop.round > data_since}
         self._series: dict[str, Series] = {}
         self._evaluated = {ACCURACY, LOSS}  # the names of metrics on held-out records
         self._records = 0.0
-        self._partners: deque[int] = deque(maxlen=RECENT // 2)  # of the last rounds
+        # The number of partners in each of the last rounds.
+        self._partners: deque[int] = deque(maxlen=RECENT // 2)
 
     @property
     def drops(self) -> tuple[MetricDrop, ...]:
-        """The drops that last."""
+        """The drops that have not recovered yet."""
         return tuple(self._drops.values())
 
     def add(self, result: RoundResult) -> Verdict:
-        """Warn from a collapse until the model has recovered."""
+        """Check a round's metrics. The verdict has a warning from a collapse until the model has
+        recovered.
+        """
         if result.round <= self._data_since:
             return Verdict()
         partners = result.neighbours or 0
@@ -193,7 +228,7 @@ class Collapse:
     def end(self, number: int, metrics: Mapping[str, float]) -> Verdict:
         """Judge the final model by the newest `metrics`. No later round can confirm a drop."""
         held_out = {name: value for name, value in metrics.items() if name != TRAINING_LOSS}
-        # An unchanged value may be that of an earlier round, which says nothing about this model.
+        # An unchanged value may come from an earlier round, and then says nothing about this model.
         changed = {name: value for name, value in held_out.items() if value != self._newest(name)}
         self._take(number, changed)
         self._judge(number, held_out, min_rounds=0)
@@ -220,7 +255,8 @@ class Collapse:
             series = self._series.get(name)
             if series is None or series.suspected is None or not self._is_watched(name):
                 continue
-            # Rounds without steps have no training loss, so only its bad rounds count.
+            # Rounds without steps have no training loss, so for that metric only the rounds since
+            # its drop count.
             since = series.suspected.round - 1 if name == TRAINING_LOSS else series.good_round
             if number - since >= min_rounds:
                 self._drops.setdefault(name, series.suspected)
@@ -237,8 +273,11 @@ class Collapse:
         )
 
     def _is_watched(self, name: str) -> bool:
-        """Leave out a script's other reports, such as its learning rate or parts of its loss, and
-        the task's metrics, which may rest on a few events."""
+        """Whether a drop of this metric counts as a collapse.
+
+        It does not for a script's other reports, such as its learning rate or parts of its loss.
+        Nor does it for the task's special metrics, which may rest on a few events.
+        """
         if name == TRAINING_LOSS or name in self._evaluated:
             return True
         if not self._job.trains_script or (self._records and name in METRICS):

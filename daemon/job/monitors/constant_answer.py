@@ -1,9 +1,13 @@
 """Checks whether the model beats the *constant answer*: a baseline that ignores the inputs, such as
 always predicting the most frequent class (`learner.metadata.constant_answer`).
 
-Without I/O. A healthy model starts behind, so there are three steps: training does not "go well"
-until the model is ahead; the owner is warned once it has had its time; and at the end, the last
-evaluation counts.
+A healthy model starts behind the baseline. So the check has three steps:
+- until the model is ahead, its `standing` is "not yet", and the status does not say that training
+  goes well;
+- once the model has had enough time and is still not ahead, the user is warned;
+- at the end of training, the last evaluation decides.
+
+This is one of the *monitors*, which see the result of each round (`monitors`). It does no I/O.
 """
 
 from __future__ import annotations
@@ -21,14 +25,22 @@ from learner.metadata.constant_answer import DEAD, FAR, is_ahead, is_unclear, sh
 from learner.protocol.messages import Scores
 
 NO_BETTER = "no better"  # the kind of the warning
-SUCCESSIVE = 3  # evaluations that warn: the model of a single round may be an outlier
-# The model has half of the run to get ahead, and in a long run so many steps. This is a guess.
+# This many successive evaluations must be bad, because the model of a single round may be an
+# outlier.
+SUCCESSIVE = 3
+# The model has half of the run to get ahead, but at most this many training steps. This is a guess.
 STEPS = 1000
-LOSSES = 5  # rounds whose training losses are averaged
+LOSSES = 5  # the number of recent rounds whose training losses are averaged
 
 
 class ConstantAnswer:
-    """Watches the evaluations of one run. `shortfall` is the warning for the owner, or empty."""
+    """Watches the evaluations of one training run.
+
+    | `standing`: how the model compares with the constant answer; '' without held-out data.
+    - `shortfall`: the cause and a remedy if the model is not ahead in time; otherwise empty.
+    - `is_harmed`: whether dead units, or the averaging with other peers, explain the shortfall.
+    - `scores`: the results of the last evaluation.
+    """
 
     def __init__(self, job: Job, *, has_held_out: bool) -> None:
         self.standing: Standing = "not yet" if has_held_out else ""
@@ -40,10 +52,13 @@ class ConstantAnswer:
         self._due_round = min(training.rounds / 2, STEPS / max(1, training.local_steps))
         self._times_behind = 0  # successive evaluations in which the model was not ahead
         self._losses: deque[float] = deque(maxlen=LOSSES)
-        self._mixing_costs: deque[float] = deque(maxlen=SUCCESSIVE)  # of the mixing, in accuracy
+        # How much accuracy the averaging with other peers has cost in each of the last evaluations.
+        self._mixing_costs: deque[float] = deque(maxlen=SUCCESSIVE)
 
     def add(self, result: RoundResult) -> Verdict:
-        """Warn while the model is behind, although it has had its time."""
+        """Check a round's evaluation. The verdict has a warning if the model is behind although it
+        has had enough time.
+        """
         if result.loss is not None and math.isfinite(result.loss):
             self._losses.append(result.loss)
         if (scores := result.scores) is None:
@@ -52,12 +67,14 @@ class ConstantAnswer:
             self._mixing_costs.append(result.accuracy_before - result.accuracy_after)
         self.scores = scores
         self._times_behind = 0 if is_ahead(scores) else self._times_behind + 1
+        # A model with many dead units is judged without waiting.
         has_had_time = result.round >= self._due_round or scores.dead >= DEAD
         return self._judge(scores, is_due=has_had_time and self._times_behind >= SUCCESSIVE)
 
     def end(self, last: Scores | None) -> Verdict:
-        """Training has ended, with a model that has these scores, or else those of the last
-        evaluation."""
+        """Judge the final model by its scores `last`, or by the last evaluation if `last`
+        is None.
+        """
         scores = last or self.scores
         return Verdict() if scores is None else self._judge(scores, is_due=True)
 

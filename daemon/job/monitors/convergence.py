@@ -1,4 +1,9 @@
-"""Detect convergence: the model hardly changes, and the neighbours' models are nearly equal."""
+"""Detects that training has converged: this peer's model hardly changes in a round, and the
+neighbours' models are nearly equal to it.
+
+This is one of the *monitors*, which see the result of each round (`monitors`). The thresholds are
+the job's settings `training.converged_…`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,9 @@ from learner.job.settings import Training
 
 
 class Convergence:
-    """Counts the successive rounds that meet the job's thresholds, from the learner's start on."""
+    """Counts the successive rounds that meet the job's thresholds, since the training process
+    started.
+    """
 
     def __init__(self, settings: Training, report: Callable[[str, dict[str, Any]], None]) -> None:
         self._settings = settings
@@ -19,18 +26,20 @@ class Convergence:
         self._rounds = 0
 
     def add(self, result: RoundResult) -> Verdict:
-        """Report convergence when it is reached, and stop if the job says so."""
+        """Check a round. Report convergence when it is reached, and ask for a stop if the job says
+        so.
+        """
         settings = self._settings
         change = result.change
         distance = result.consensus_distance
-        met = (
+        meets_thresholds = (
             not result.is_restored
             and change is not None
             and distance is not None
             and change < settings.converged_change
             and distance < settings.converged_distance
         )
-        self._rounds = self._rounds + 1 if met else 0
+        self._rounds = self._rounds + 1 if meets_thresholds else 0
         if self._rounds == settings.converged_rounds:
             self._report("train.converged", {"round": result.round})
         is_reached = self._rounds >= settings.converged_rounds

@@ -1,9 +1,14 @@
-"""Warns the owner if the model slowly gets worse on the held-out records.
+"""Warns the user if the model slowly gets worse on the held-out (evaluation) records. This is one
+of the *monitors*, which see the result of each round (`monitors`). It does no I/O.
 
-Without I/O. A single evaluation says little, so means of WINDOW successive ones are compared, and a
-drop counts only if it is larger than chance. The best rounds are chosen on one half of the records,
-and compared with the last ones on the other half. If records are too few to choose, the last rounds
-are compared with the mean of all earlier ones.
+A single evaluation says little. So the means of WINDOW successive evaluations are compared, and a
+drop counts only if it is larger than chance. What the last rounds are compared with depends on
+`chosen_on`:
+- OTHER: the best rounds are *chosen* on one half of the records. They are compared with the last
+  rounds on the other half, which *reports*;
+- SAME: the records cannot be split, so all of them both choose and report;
+- '': there are too few records to choose. The last rounds are compared with the mean of all earlier
+  rounds.
 """
 
 from __future__ import annotations
@@ -21,14 +26,16 @@ from learner.metadata.model_figures import OTHER, SAME
 
 WORSE = "worse"  # the kind of the warning
 WINDOW = 5
-# A drop of the accuracy counts from this fraction on, and from so many standard errors.
+# A drop of the accuracy counts if it exceeds both MIN_DROP and ERRORS standard errors.
 MIN_DROP = 0.02
 ERRORS = 3.0
-MIN_RISE = 0.1  # of the loss, relative, if there is no accuracy
+MIN_RISE = 0.1  # without an accuracy, the loss must rise by this fraction
 
 
 class _Evaluation(NamedTuple):
-    """An evaluation's accuracy or negative loss, on the records that choose and that report."""
+    """An evaluation's accuracy or negative loss, on the half of the records that chooses, and on
+    the half that reports.
+    """
 
     round: int
     choosing: float
@@ -46,13 +53,16 @@ class Decline:
     def _begin(self, chosen_on: str) -> None:
         self._chosen_on = chosen_on
         self._last: deque[_Evaluation] = deque(maxlen=WINDOW)
-        self._best = _Evaluation(0, -math.inf, -math.inf)  # means of a window
+        self._best = _Evaluation(0, -math.inf, -math.inf)  # the means of the best window so far
         self._earlier_sum = 0.0
-        self._earlier = 0  # of the evaluations before the window
+        self._earlier = 0  # the number of evaluations before the current window
 
     def add(self, result: RoundResult) -> Verdict:
-        """Warn while the last evaluations are worse than earlier ones."""
-        if result.evaluation is not None:  # all that is known of a script that returns only numbers
+        """Check a round's evaluation. The verdict has a warning while the last evaluations are
+        worse than earlier evaluations.
+        """
+        # For a user's script that returns only numbers, this is the only count of records.
+        if result.evaluation is not None:
             self._samples = max(self._samples, result.evaluation.counted)
         reporting = result.reporting or {
             "accuracy": result.accuracy_after,
@@ -85,7 +95,8 @@ class Decline:
 
     def _warning(self, now: float, reporting: Mapping[str, float | None]) -> Message:
         """Return a warning if the recent mean `now` is clearly worse than before; otherwise an
-        empty one."""
+        empty message.
+        """
         before = self._best.reporting
         earlier_text = f"around round {self._best.round} it was {{}}"
         if self._chosen_on == SAME:
@@ -103,8 +114,9 @@ class Decline:
             )
         midpoint = (before + now) / 2
         count = reporting.get("groups") or self._samples
-        error = math.sqrt(max(0.0, midpoint * (1 - midpoint)) / max(1, count))
-        if before - now <= max(MIN_DROP, ERRORS * error):
+        # The standard error of a proportion.
+        standard_error = math.sqrt(max(0.0, midpoint * (1 - midpoint)) / max(1, count))
+        if before - now <= max(MIN_DROP, ERRORS * standard_error):
             return NO_MESSAGE
         earlier_text = earlier_text.format(f"{100 * before:.1f} %")
         return Message(
@@ -114,8 +126,9 @@ class Decline:
 
 
 def _value(metrics: Mapping[str, float | None]) -> float:
-    """Return the accuracy, or else the negative loss, so that higher is better. NaN without
-    both."""
+    """Return the accuracy, or else the negative loss, so that higher is better. Returns NaN if
+    there is neither.
+    """
     accuracy = metrics.get("accuracy")
     loss = metrics.get("loss")
     if accuracy is not None:

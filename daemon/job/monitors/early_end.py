@@ -2,14 +2,17 @@
 `training.patience`).
 
 Theory of operation. Each peer watches the metric `training.best_by`, usually the loss, on the half
-of its held-out records that chooses (`choice`). When the best value is `patience` rounds old, the
-peer proposes a last round to all others: a few rounds later, so that the proposal arrives in time.
-When every training peer has made a proposal, the latest of these rounds is the last one for all.
+of its held-out (evaluation) records that is used to choose models (`choice`). When the best value
+is `patience` rounds old, the peer proposes a last round to all others: a few rounds later, so that
+the proposal arrives in time. When every training peer has made a proposal, the latest of the
+proposed rounds becomes the last round for all. Proposals travel as *notices*, which are signed
+messages to all members.
 
 Rules kept here:
 - a peer whose model improves again withdraws its proposal, unless the last round is decided;
 - a peer whose held-out records are too few to choose, or fewer than its owner requires for shared
-  metrics, leaves the decision to the others. If all peers do, the job has all its rounds;
+  metrics, *abstains*: it leaves the decision to the others. If all peers abstain, the job trains
+  all its rounds;
 - all proposals are stored, so that a peer does not continue training after a restart.
 """
 
@@ -30,6 +33,7 @@ from learner.job.settings import Training
 
 # A notice passes through the network in this time.
 NOTICE_SPREAD_S = 3.0
+# A proposed last round is at least this many rounds ahead.
 MIN_ROUNDS = 2
 OFF = "off at this peer, because {}. The job ends early only if other peers' models get no better"
 
@@ -52,15 +56,16 @@ class Patience:
         self._progress.ending.patience_off = OFF.format(why_off) if why_off else ""
 
     def add(self, result: RoundResult) -> Verdict:
-        """Propose a last round, or withdraw the proposal. It stops nothing until all peers agree
-        (`EarlyEnd`)."""
+        """Propose a last round, or withdraw the proposal. This stops nothing until all peers agree
+        (`EarlyEnd`).
+        """
         number = result.round
         choice = self._choice
         if not self._rounds:
             return Verdict()
-        is_new = choice.see(result)
+        has_choice_changed = choice.see(result)
         why_off = self._why_off if result.choosing is None else self._why_not(result.choosing)
-        if is_new or why_off != self._why_off:
+        if has_choice_changed or why_off != self._why_off:
             self._begin("" if result.choosing is None else why_off)
         if self._why_off or (score := choice.score(result)) is None:
             return Verdict()
@@ -71,18 +76,24 @@ class Patience:
         elif number - self._best_at >= self._rounds and not self._progress.ending.ends_at:
             pace_s = self._progress.results.pace_s
             rounds = math.ceil(NOTICE_SPREAD_S / pace_s) if pace_s else 0
-            # A plan fixes each turn, and the overlap into it, before the turn ahead of it begins.
+            # On slow connections, one exchange of models can span several rounds. Such spans are
+            # fixed up to two exchanges in advance, so leave room for two of them.
             planned_rounds = 2 * (result.span - 1)
             self._propose(number + max(MIN_ROUNDS, rounds) + planned_rounds)
         return Verdict()
 
     def _propose(self, last_round: int) -> None:
+        """Set this peer's proposal: a round, ABSTAINS, or 0 for no proposal."""
         if last_round != self._progress.ending.ends_at:
             self._progress.ending.ends_at = last_round
             self._local.touch()
 
     def _why_not(self, choosing: Mapping[str, float | None]) -> str:
-        """Why these records must not end the job, '' if they may. A proposal goes to all peers."""
+        """Say why this peer must abstain, or '' if it need not.
+
+        A proposal goes to all peers and reveals something about the records, so the limits for
+        shared metrics apply.
+        """
         if not choosing:
             return "too few records are held out to choose"
         if choosing.get(self._choice.name, 0.0) is None:
@@ -111,7 +122,9 @@ class EarlyEnd:
             await local.news()
 
     def _decided(self) -> int:
-        """The last round for all, 0 while any peer's model still improves."""
+        """Return the agreed last round; 0 while any peer's model still improves, or if all peers
+        abstain.
+        """
         local = self._local
         members = self._local.overlay.members
         proposals = self._notices.read(END, local.progress.run)

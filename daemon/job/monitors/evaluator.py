@@ -1,10 +1,15 @@
-"""Evaluates a round's model before and after its mixing, and measures whether each neighbour's
-model helps or harms it.
+"""Evaluates a round's model before and after *mixing* (averaging with the neighbours' models), and
+measures whether each neighbour's model helps or harms this peer's model.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *owner* is the person or organization that runs a peer;
+- *held-out* records are used for evaluation, and not for training.
 
 Rules kept here:
-- at each evaluation the effect of one neighbour's model is measured (it is "judged") on this
-  peer's held-out samples (`learner.exchange.influence`). Neighbours take turns. This takes a small
-  share of the time, even if the job wants an evaluation after every round;
+- at each evaluation the effect of one neighbour's model is measured (it is "judged") on this peer's
+  held-out samples (`learner.exchange.influence`). Neighbours take turns. Judging takes only a small
+  fraction of the time, even if the job wants an evaluation after every round;
 - what is found about neighbours is for this peer's owner, and is never sent.
 """
 
@@ -43,14 +48,17 @@ class Evaluator:
         self._learner = learner
         self._evaluations = Evaluations(settings, configured.test_samples, trio.current_time())
         self._is_due = False
-        self._judges = False  # in this round
-        self._results: list[Evaluated] = []  # in this round: before and after the mixing
+        self._judges = False  # whether a neighbour is judged in this round
+        # This round's evaluations, before and after the mixing.
+        self._results: list[Evaluated] = []
         self._turn = 0  # selects the neighbour that is judged next
-        self._next_at = -math.inf  # the earliest time for that
+        self._next_at = -math.inf  # the earliest time at which a neighbour is judged again
         local.influence.clear()
 
     def begin(self, number: int, done: LocalDone, *, span: int = 1) -> None:
-        """The `span` rounds up to `number` have done their local training."""
+        """Decide whether to evaluate, after the local training of the `span` rounds that end with
+        round `number`.
+        """
         self._evaluations.worked(done.steps, done.seconds)
         now = trio.current_time()
         is_due = any(self._evaluations.is_due(number - before, now) for before in range(span))
@@ -63,12 +71,14 @@ class Evaluator:
         return self._is_due
 
     async def before_mixing(self) -> None:
-        """Evaluate, if it is due, while the neighbours' messages are transferred."""
+        """Evaluate the unmixed model, if that is due. This runs while the neighbours' models are
+        transferred.
+        """
         if self._is_due:
             self._results.append((await self._learner.call(Evaluate(is_brief=True), Evaluated))[0])
 
     def whom_to_judge(self, senders: Collection[str]) -> str:
-        """The neighbour whose turn it is, '' for none."""
+        """Return the sender whose model is judged in this round; '' for none."""
         self._judges = self._is_due and bool(senders) and trio.current_time() >= self._next_at
         if not self._judges:
             return ""
@@ -76,7 +86,9 @@ class Evaluator:
         return sorted(senders)[self._turn % len(senders)]
 
     async def after_mixing(self) -> None:
-        """Evaluate the mixed model, and compare it with one without the judged message."""
+        """Evaluate the mixed model. If a neighbour is judged, compare the result with a model that
+        was mixed without that neighbour.
+        """
         if not self._is_due:
             return
         self._results.append(await self.evaluate())
@@ -95,13 +107,18 @@ class Evaluator:
 
     @property
     def results(self) -> tuple[Evaluated | None, Evaluated | None]:
-        """This round's evaluations before and after the mixing, None if none was due."""
+        """This round's evaluations before and after the mixing; both are None if no evaluation was
+        due.
+        """
         return (self._results[0], self._results[1]) if self._results else (None, None)
 
 
 def harmful(influence: dict[str, Judged]) -> Sequence[str]:
-    """The neighbours whose models make this peer's worse, if they are a minority. If most
-    of them do, it is this peer's data that differ."""
+    """Return the neighbours whose models make this peer's model worse.
+
+    The list is empty if they are more than half of the judged neighbours, because then it is this
+    peer's data that differ.
+    """
     harming = [
         peer
         for peer, judged in influence.items()

@@ -1,13 +1,18 @@
-"""Enters a training script's run into the table of runs (`run_table`), with its final figures.
+"""Enters a script's run into the stored table of runs (`run_table`), with the run's final metrics
+(its *figures*). A *script* is a user's own training program, and a *run* is one training by it. A
+run can span several submissions of the job, its *versions*. Its `Outcome` says how it ended.
 
 Rules kept here:
-- the figures are stored without an await, before the script is told that the run has ended. So a
-  next run cannot come between;
-- they are stored once. A restart, or a script that evaluates in another way, changes nothing. If
-  another model replaces the final one, they are only marked as those of an earlier model;
+- the figures are stored without an await, before the script is told that the run has ended. So the
+  next run cannot begin before they are stored;
+- the figures are stored only once. A restart, or a script that evaluates in another way, changes
+  nothing. If another model replaces the final model, the figures are only marked as belonging to an
+  earlier model;
 - a script may still report figures of the final model, as a Trainer does after its last epoch. The
-  first value of each counts, unless `evaluate` has given one;
-- only further training withdraws them, as after a crash before the last checkpoint was written.
+  first reported value of each figure counts, unless the script's function `evaluate` has already
+  given that figure;
+- only further training deletes the stored figures, as after a crash before the last checkpoint was
+  written.
 """
 
 from __future__ import annotations
@@ -44,11 +49,15 @@ from learner.job.settings import Job
 from learner.metadata.model_figures import OTHER
 from learner.protocol.messages import Evaluated, ModelHashed
 
-MAX_METRICS = 100  # overflow rule: further reported ones are not entered
+# The maximum number of figures reported after the end. Overflow rule: further figures are not
+# entered.
+MAX_METRICS = 100
 
 
 class FinalFigures:
-    """A monitor of one run. It stores nothing for a job that has no table."""
+    """Collects the metrics of each round of one run, and stores the final metrics. It does nothing
+    for a job whose runs are not in the table.
+    """
 
     def __init__(self, local: LocalPeer, job: Job) -> None:
         self._local = local
@@ -56,19 +65,23 @@ class FinalFigures:
         self._run = local.progress.run
         self._round = 0
         self._newest: dict[str, float] = {}  # the last value of each metric in any round
-        self._measured_in: dict[str, int] = {}  # and that round
+        # The round in which each of these values was measured.
+        self._measured_in: dict[str, int] = {}
         self._was_evaluated = False
-        self._has_trained = False  # since this learner has started
+        self._has_trained = False  # whether a round was trained since the training process started
         self._row: Row | None = None
 
     def add(self, result: RoundResult) -> Verdict:
-        """See `Monitor`."""
+        """Remember a round's metrics. The first newly trained round enters the run into
+        the table.
+        """
         if not is_in_table(self._job):
             return Verdict()
         self._round = result.round
         metrics = newest_metrics(result)
         self._newest |= metrics
-        if result.merged is None:  # the merge repeats the last round's
+        # The result of the final averaging only repeats the last round's metrics.
+        if result.merged is None:
             self._measured_in |= dict.fromkeys(metrics, result.round)
         self._was_evaluated |= has_evaluation(result)
         if not result.is_restored and not self._has_trained:
@@ -77,7 +90,9 @@ class FinalFigures:
         return Verdict()
 
     def finish(self, evaluation: Evaluated | None, *, is_alone: bool) -> None:
-        """The run has ended with a model that has this `evaluation`."""
+        """Store the run's outcome, unless it has one. `evaluation` is the evaluation of the final
+        model.
+        """
         if not is_in_table(self._job):
             return
         table = self._local.run_table
@@ -86,7 +101,7 @@ class FinalFigures:
             return
         last = evaluation.last if evaluation is not None else {}
         last_round = evaluation.round if evaluation is not None else self._round
-        final = {*last.get("figures", ()), TRAIN_LOSS}
+        final_names = {*last.get("figures", ()), TRAIN_LOSS}
         outcome = Outcome(
             at=time.time(),
             round=last_round,
@@ -98,13 +113,15 @@ class FinalFigures:
             earlier_metrics={
                 name: number
                 for name, number in self._measured_in.items()
-                if number < last_round and name not in final
+                if number < last_round and name not in final_names
             },
         )
         table.put({outcome_key(row.versions[0]): encoded(outcome)})
 
     def see_model(self, hashed: ModelHashed) -> None:
-        """Take the hashes of the final model, after `finish` and its checkpoint."""
+        """Add the hashes of the final model to the outcome. Call this after `finish`, and after the
+        final checkpoint.
+        """
         local = self._local
         if self._row is None or (outcome := local.run_table.outcome_of(self._run)) is None:
             return
@@ -144,11 +161,13 @@ class FinalFigures:
 
 
 def add_reported(table: RunTable, run: str, metrics: Mapping[str, float]) -> list[str]:
-    """Enter what a script has reported after the end of a version. Returns the names that count."""
+    """Add the metrics that a script has reported after the end of the version `run`. Returns the
+    names of the metrics that were accepted.
+    """
     if (outcome := table.outcome_of(run)) is None:
         return []
-    final = {*outcome.last.get("figures", ()), *outcome.reported, TRAIN_LOSS}
-    names = [name for name in metrics if name not in final]
+    final_names = {*outcome.last.get("figures", ()), *outcome.reported, TRAIN_LOSS}
+    names = [name for name in metrics if name not in final_names]
     names = names[: MAX_METRICS - len(outcome.reported)]
     earlier = outcome.earlier_metrics
     table.change_outcome(
@@ -161,7 +180,9 @@ def add_reported(table: RunTable, run: str, metrics: Mapping[str, float]) -> lis
 
 
 def _counts_of(evaluation: Evaluated | None) -> tuple[int, ...]:
-    """See `Outcome.counts`. Behind a script's own numbers, only a lower bound is known."""
+    """Return the value for `Outcome.counts`. If a script returns only its own numbers, only a lower
+    bound of the count is known.
+    """
     if evaluation is None:
         return ()
     if evaluation.scores is None:

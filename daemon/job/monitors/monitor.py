@@ -1,4 +1,9 @@
-"""The interface of a monitor. A new one is a class and an entry in the list of `Monitors`."""
+"""Defines the interface of a *monitor*: an object that sees the result of each training round, and
+watches for one thing, such as a collapse of the model.
+
+To add a monitor, write a class with the method `add`, and add it to the list in
+`daemon.job.monitors.monitors.Monitors`.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +19,17 @@ from gossipd.messages import Message
 class Verdict:
     """What a monitor concludes from the rounds so far."""
 
-    # By kind. An empty message ends a warning; a kind that is left out stays as it is.
+    # The warnings for the user, by their kind. An empty message ends the warning of that kind. A
+    # kind that is left out keeps its current warning.
     warnings: Mapping[str, Message] = field(default_factory=dict)
-    stop: bool = False  # this peer trains no further round
+    stop: bool = False  # True if this peer is to train no further round
 
 
 class Monitor(Protocol):
-    """Watches the rounds of one run."""
+    """Watches the rounds of one training run."""
 
     def add(self, result: RoundResult) -> Verdict:
-        """Take the next round. After a restart, the stored rounds come first (`is_restored`)."""
+        """Examine the next round's result.
+
+        After a restart, the results of the stored rounds are passed first, with `is_restored` set.
+        """

@@ -2,6 +2,16 @@
 monitor watches for one thing, such as a collapse of the model or a slow connection.
 
 A warning stays until its reason ends. It is reported as an event once each time it begins.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- the *author* of a job is the member that submitted it;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- the *constant answer* is a baseline that ignores the inputs: it predicts the class frequencies, or
+  the mean;
+- the *store* is the daemon's database on disk.
 """
 
 from __future__ import annotations
@@ -26,8 +36,10 @@ from learner.job.reasons import SLOW_LINE, SLOW_WORK, joined
 from learner.job.settings import Job
 from learner.protocol.messages import Configured, Scores
 
-# What the job's author is told about a slow peer, by the kind of its warning.
+# The reason code that tells the job's author why this peer is slow, by the kind of this peer's
+# warning.
 SLOW = {LINE: SLOW_LINE, WORK: SLOW_WORK}
+# The store's key for the scores of a script's final model.
 STORED = "last_scores"
 
 
@@ -43,11 +55,13 @@ class Monitors:
         history: Sequence[RoundResult],
         privacy_warning: Callable[[], Message],
     ) -> None:
-        """`history`: the run's last stored rounds, oldest first."""
+        """`history` has the run's last stored rounds, the oldest first. `privacy_warning` returns
+        the current warning about the privacy budget.
+        """
         self._local = local
         self._privacy_warning = privacy_warning
         self._trains_script = job.trains_script
-        self._warnings: dict[str, Message] = {}  # by kind
+        self._warnings: dict[str, Message] = {}  # the current warnings, by kind
         self.stop = False  # whether a monitor has ended the training
         self._pace = Pace(
             job,
@@ -77,7 +91,7 @@ class Monitors:
         self._show()
 
     def add(self, result: RoundResult) -> None:
-        """A round has ended."""
+        """Pass a round's result to all monitors, and update the warnings."""
         self._add(result)
         self._show()
 
@@ -87,6 +101,7 @@ class Monitors:
             self._take(monitor.add(result), result)
 
     def _take(self, verdict: Verdict, result: RoundResult) -> None:
+        """Apply a monitor's verdict, and report each warning that begins."""
         self.stop |= verdict.stop
         for kind, reason in verdict.warnings.items():
             if not reason:
@@ -97,26 +112,29 @@ class Monitors:
             self._warnings[kind] = reason
 
     def on_finished(self, last: Scores | None) -> None:
-        """Training has ended. `last` are the scores of its model, if they are known."""
+        """Let the monitors judge the final model. `last` has its scores, or is None if they are not
+        known.
+        """
         local = self._local
         progress = self._local.progress
-        model = [progress.run, progress.position.round]
-        if self._trains_script:  # after a restart, the script is not there to evaluate again
+        model_key = [progress.run, progress.position.round]
+        # Store the scores, because after a restart the script is not there to evaluate again.
+        if self._trains_script:
             if (last := last or self._constant.scores) is not None:
-                local.remember({STORED: json.dumps([model, asdict(last)])})
+                local.remember({STORED: json.dumps([model_key, asdict(last)])})
             else:
                 stored_model, *stored_scores = json.loads(local.store.get(STORED, "[null]"))
-                if stored_model == model:
+                if stored_model == model_key:
                     last = Scores(**stored_scores[0])
         result = RoundResult(progress.position.round)
         self._take(self._constant.end(last), result)
         self._take(self._collapse.end(result.round, metrics_of(progress.results.metrics)), result)
         self._show()
 
-    # Warnings that do not come from a round's result. The status has them after the next round.
+    # Warnings that do not come from a round's result. The status shows them after the next round.
 
     def warn(self, kind: str, reason: Message) -> bool:
-        """Set a warning, and report it if its text is new. Returns whether it is."""
+        """Set a warning, and report it if its text is new. Returns whether the text is new."""
         if self._warnings.get(kind) == reason:
             return False
         self._warnings[kind] = reason
@@ -124,19 +142,21 @@ class Monitors:
         return True
 
     def end_warning(self, kind: str) -> None:
-        """The reason for a warning is gone."""
+        """Remove a warning, because its reason is gone."""
         self._warnings.pop(kind, None)
 
     # Whether the run ends without the other peers.
 
     @property
     def is_alone(self) -> bool:
-        """Whether the last rounds mixed with no other peer, although there are some."""
+        """Whether this peer averaged with no other peer in the last rounds, although there are
+        other peers.
+        """
         return self._pace.is_alone
 
     @property
     def alone_rounds(self) -> int:
-        """How many of the last rounds mixed with no other peer."""
+        """In how many of the last rounds this peer averaged with no other peer."""
         return self._pace.alone_rounds
 
     @property
@@ -145,11 +165,15 @@ class Monitors:
         return self._warnings.get(ALONE, NO_MESSAGE)
 
     def forget_rounds_alone(self) -> None:
-        """The end of the run has shown that the other peers were there."""
+        """Reset the count of rounds alone, because the end of the run has shown that the other
+        peers were there.
+        """
         self._pace.alone_rounds = 0
 
     def on_merged(self) -> None:
-        """The merge has mixed this peer's model with the others, even if no round did."""
+        """End the warning about being alone. The merge has averaged this peer's model with the
+        others, even if no round did.
+        """
         self.forget_rounds_alone()
         self.end_warning(ALONE)
         self._show()
@@ -167,7 +191,7 @@ class Monitors:
         if progress.health.drops != self._collapse.drops:
             progress.health.drops = self._collapse.drops
             self._local.remember({DROPS_KEY: encode_drops(self._collapse.drops, progress.run)})
-        first = [
+        most_important = [
             self._warnings.get(COLLAPSED, NO_MESSAGE),
             self._privacy_warning(),
             self._warnings.get(NO_BETTER, NO_MESSAGE),
@@ -178,7 +202,7 @@ class Monitors:
             for kind, text in self._warnings.items()
             if kind not in (COLLAPSED, NO_BETTER, WORSE)
         ]
-        progress.health.own_warnings = [*filter(None, [*first, *others])]
+        progress.health.own_warnings = [*filter(None, [*most_important, *others])]
         progress.health.is_harmed = self._constant.is_harmed
         progress.health.alone_rounds = self.alone_rounds
         slow = joined([SLOW[kind] for kind in self._warnings if kind in SLOW])

@@ -1,11 +1,21 @@
-"""Warns the owner if this peer mixes with no other peer, or is slower than its neighbours. Each
-warning has measurements, and says what to do. `Pace` is one of the monitors that see each round's
-result.
+"""Warns the owner if this peer *mixes* (averages its model) with no other peer, or is slower than
+its neighbours. Each warning has measurements, and says what to do. `Pace` is one of the monitors
+that see each round's result.
 
-Without I/O. Rules kept here:
+Rules kept here:
 - only successive rounds count, because single rounds are often slow or without partners;
 - a peer is alone only if it has, or had, other peers to mix with: the single peer of a network
   trains without a warning.
+
+Terms:
+- the *owner* is the person or organization that runs a peer;
+- the *author* of a job is the member that submitted it;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *founder* is the member that created the network;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
+- an *exchange* is the transfer of models between two peers. Over a slow connection (*line*), it can
+  take several rounds;
+- *local work* is a round's training steps.
 """
 
 from __future__ import annotations
@@ -20,15 +30,15 @@ from learner.job.pace import MAX_SCALE
 from learner.job.settings import Job
 
 # Warn after this many successive rounds without another peer's model. If an exchange takes several
-# rounds, warn only after the time of EXCHANGES of them.
+# rounds, warn only after the time of EXCHANGES such exchanges.
 ALONE_ROUNDS = 5
 EXCHANGES = 3
 # Warn after this many successive rounds in which the neighbours waited for this peer.
 LATE_ROUNDS = 5
 # The number of stored rounds that are read after a restart.
 REMEMBERED_ROUNDS = 1000
-# The neighbours wait for this peer if they finish their local work earlier by more than this share
-# of its own local work, and by more than LATE_S.
+# The neighbours wait for this peer if they finish their local work earlier by more than this
+# fraction of this peer's local work, and by more than LATE_S.
 LATE_SHARE = 0.5
 LATE_S = 2.0
 
@@ -49,9 +59,12 @@ class Pace:
     has_partners: bool = False  # whether the network has, or had in this run, other training peers
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     _late_rounds: int = 0
-    _capped_rounds: int = 0  # successive ones by the clock that could not be scaled enough
-    _rounds_between: int = 0  # between the last two rounds with another peer's model
-    _exchange_rounds: float = 0.0  # duration of an exchange over a slow connection
+    # In a job with rounds of fixed duration: the successive rounds with too few steps to scale the
+    # update up to the common number of steps.
+    _capped_rounds: int = 0
+    # The number of rounds between the last two rounds that had another peer's model.
+    _rounds_between: int = 0
+    _exchange_rounds: float = 0.0  # the duration of an exchange over a slow connection, in rounds
 
     @property
     def is_alone(self) -> bool:
@@ -60,18 +73,20 @@ class Pace:
         return self.has_partners and self.alone_rounds >= min(min_rounds, self.job.training.rounds)
 
     def add(self, result: RoundResult) -> Verdict:
-        """Warn while this peer is alone, or its connection or its local training is slow."""
+        """Check a round. The verdict has a warning while this peer is alone, or while its
+        connection or its local training is slow.
+        """
         self._count_alone(result)
         if result.is_restored:  # the times of the neighbours and the exchanges are not stored
-            if result.exchanged:  # it took all rounds since the previous exchange
+            if result.exchanged:  # that exchange took all rounds since the previous exchange
                 self._exchange_rounds = max(self._exchange_rounds, self._rounds_between)
             return Verdict({ALONE: self._alone_reason(result) if self.is_alone else NO_MESSAGE})
         local_s = result.local_s or 0.0
         early_s = result.early_s
         self._exchange_rounds = result.exchange_s / (result.round_s or 1.0)
         # Local work delays a round by at most its own duration; the connection causes the rest.
-        late = min(early_s, local_s) > max(LATE_S, LATE_SHARE * local_s)
-        self._late_rounds = self._late_rounds + 1 if late else 0
+        is_late = min(early_s, local_s) > max(LATE_S, LATE_SHARE * local_s)
+        self._late_rounds = self._late_rounds + 1 if is_late else 0
         is_capped = (result.step_scale or 0.0) >= MAX_SCALE
         self._capped_rounds = self._capped_rounds + 1 if is_capped else 0
         reasons = {
@@ -106,7 +121,9 @@ class Pace:
 
     @property
     def _obstacle(self) -> str:
-        """What prevents exchanges over several rounds, if they are not possible."""
+        """The setting that prevents exchanges over several rounds, for jobs that cannot
+        have them.
+        """
         if self.job.robust.active:
             return "robust rules"
         return "gossip.fragments" if self._has_fragments else self.job.algorithm.name
@@ -146,7 +163,9 @@ class Pace:
         exchange_s = result.exchange_s
         if not slow or 2 * slow <= neighbours:
             return NO_MESSAGE
-        if result.plan is not None:  # its messages have no fixed size, and it is of no further help
+        # The job already compresses its messages, so they have no fixed size and there is no
+        # further remedy.
+        if result.plan is not None:
             return Message(
                 f"the connection to {slow} of {neighbours} neighbours is too slow for a round, even"
                 " for compressed messages",
@@ -174,11 +193,11 @@ class Pace:
         job = self.job
         if job.training.round_s and job.trains_script:
             remedy = "a longer training.round_s: one step or validation of this script takes longer"
-        elif job.training.round_s:  # a single step takes longer
+        elif job.training.round_s:  # a single step takes longer than a round
             remedy = "a longer training.round_s, or a smaller training.batch_size"
         elif allows_clock(job):
             remedy = "fewer training.local_steps, a smaller model, or training.round_s"
-        elif job.privacy.secure_aggregation:  # it refuses the async mode
+        elif job.privacy.secure_aggregation:  # secure aggregation does not allow the async mode
             remedy = "fewer training.local_steps, or a smaller model"
         else:
             remedy = 'fewer training.local_steps, a smaller model, or training.mode = "async"'

@@ -1,8 +1,18 @@
-"""Keeps the newest metrics of the status: those of the rounds, and those of the last model.
+"""Updates the metrics that a job's status shows: the metrics of the newest round, and the metrics
+(*figures*) of the last model.
 
 While rounds go on, the status has the newest evaluation and names its round. When the model stands
-still (a pause, a wait, the end, an import), the metrics are those of exactly the weights that
-`gossipctl model export` writes, or there are none. After a stop, they are the checkpoint's.
+still (a pause, a wait, the end, an import), the metrics belong to exactly the weights that
+`gossipctl model export` writes, or no metrics are shown. After a stop, they are the metrics of the
+checkpoint.
+
+Terms:
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- *held-out* records are used for evaluation, and not for training.
 """
 
 from __future__ import annotations
@@ -20,13 +30,18 @@ from gossipd.api.metrics import ModelFigures
 from learner.metadata.model_figures import Figures
 from learner.protocol.messages import Evaluate, Evaluated
 
-SMOOTHING = 0.05  # the newest round's share in the pace
+# The weight of the newest round in the moving average of the round time (`pace_s`).
+SMOOTHING = 0.05
+# The metrics that are measured on held-out records.
 OF_HELD_OUT = ("accuracy_before", "accuracy_after", "test_loss", "reported")
-TRAIN_LOSS = "train_loss"  # among final metrics, where `loss` is that of the evaluation
+# The name of the training loss among final metrics, where `loss` means the evaluation's loss.
+TRAIN_LOSS = "train_loss"
 
 
 def add_round(progress: Progress, result: RoundResult) -> None:
-    """A round has ended. The metrics of the last evaluation stay until the next one."""
+    """Update the status after a round. The metrics of the last evaluation stay until the next
+    evaluation.
+    """
     results = progress.results
     newest = {key: value for key, value in result.to_json().items() if value is not None}
     if result.reported:
@@ -39,6 +54,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     progress.round_at = time.time()
     round_s = result.round_s or 0.0
     partners_s = 0.0
+    # `merged` is set only in the result of the merge, which is not a round.
     if result.merged is None:
         wait_s = result.wait_s or 0.0
         has_overlap = result.plan is not None and result.plan["overlap"] > 0
@@ -55,12 +71,16 @@ def add_round(progress: Progress, result: RoundResult) -> None:
 async def evaluate_last(
     local: LocalPeer, learner: Learner, *, is_mixed: bool = True
 ) -> Evaluated | None:
-    """Evaluate the model unless that is done already. `is_mixed`: no local steps have followed the
-    last mixing. Raises LearnerDied."""
+    """Evaluate the current model, unless that is done already, and show the result. Returns None if
+    the evaluation fails.
+
+    `is_mixed` is true if no local steps have followed the last mixing. Raises LearnerDied.
+    """
     progress = local.progress
     try:
         evaluation, _ = await learner.call(Evaluate(if_changed=True), Evaluated)
-    except LearnerFailed as error:  # the next round meets it again; a pause or the end goes on
+    # Only warn. A next round would meet the error again, and a pause or the end must go on.
+    except LearnerFailed as error:
         progress.results.last = None
         local.report(
             "train.warning",
@@ -76,8 +96,9 @@ async def evaluate_last(
 
 
 def _add_evaluation(results: Results, evaluation: Evaluated, *, is_mixed: bool) -> None:
-    """Show an evaluation as that of the last model. If the model `is_mixed`, the metrics also
-    replace those of the last round."""
+    """Show an evaluation as the last model's metrics. If `is_mixed` is true, they also replace the
+    metrics of the last round.
+    """
     results.last = cast("ModelFigures", evaluation.last) or None
     if not evaluation.last:
         return
@@ -96,13 +117,16 @@ def _add_evaluation(results: Results, evaluation: Evaluated, *, is_mixed: bool) 
 
 
 def show_checkpoint(results: Results, saved: Figures | None) -> None:
-    """A learner has ended or started, so the last model is that of a checkpoint. `saved` are its
-    metrics, if they are known."""
+    """Show a checkpoint's metrics as the last model's metrics, when a learner has ended or started.
+    `saved` is None if they are not known.
+    """
     results.last = cast("ModelFigures | None", saved)
 
 
 def show_final(results: Results, last: Figures) -> None:
-    """The last model is the one with which the run has ended before, so it has the same figures."""
+    """Show the stored final metrics `last` again, because the current model is the model with which
+    the run has ended before.
+    """
     results.last = cast("ModelFigures", last) or None
     if not last:
         return
@@ -119,12 +143,14 @@ def newest_metrics(result: RoundResult) -> dict[str, float]:
 
 
 def final_metrics(newest: Mapping[str, float], last: Figures) -> dict[str, float]:
-    """Complete the figures of the `last` model with the `newest_metrics` of its rounds."""
+    """Return the metrics of the `last` model, completed with the `newest` metrics of the rounds."""
     return {**newest, **_finite(last.get("figures", {}))}
 
 
 def has_evaluation(result: RoundResult) -> bool:
-    """Whether a round has figures on held-out records, as far as a stored one can tell."""
+    """Whether a round has metrics on held-out records. For a stored round, this is judged by its
+    accuracy and loss.
+    """
     if result.evaluation is not None:
         return bool(result.evaluation.last)
     return result.accuracy_after is not None or result.test_loss is not None
@@ -137,6 +163,6 @@ def _finite(metrics: Mapping[str, float | None]) -> dict[str, float]:
 
 
 def forget_held_out(results: Results) -> None:
-    """The data have changed, so the metrics of the earlier held-out records are void."""
+    """Remove the metrics on held-out records, because the data have changed."""
     for name in OF_HELD_OUT:
         results.metrics.pop(name, None)

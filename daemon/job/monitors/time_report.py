@@ -1,5 +1,15 @@
-"""Puts in words where a run's time goes (`daemon.job.state.time_use`), what limits it, and what
-helps. The status, the progress of `gossipd run` and a script's last lines all take them from here.
+"""Describes in words how a run's time is spent, what its bottleneck is, and what would help.
+
+`daemon.job.state.time_use` has the measurements. The job's status, the progress display of `gossipd
+run` and the closing lines in a training script's terminal all take their texts from here.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- a *plan* is the compression and the overlap of training with transfers that the peers choose for
+  slow connections;
+- a *line* is a peer's connection to the internet.
 """
 
 from __future__ import annotations
@@ -19,12 +29,16 @@ from learner.job.sections.plan import PLANS_SINCE
 from learner.job.settings import Job
 
 SEE_MANUAL = "see gossipd manual bandwidth"
-SLOWER = 2  # a connection is named if all others are so many times as quick
+# A connection is named as the bottleneck if all other connections are this many times as fast.
+SLOWER = 2
 
 
 def shorter_waits(job: Job) -> str:
-    """Name the change of a job with which fast peers wait less for slow ones."""
-    if job.training.round_s:  # a single step takes longer there
+    """Return the change of the job's settings that would let fast peers wait less for
+    slow peers.
+    """
+    # Rounds already have a fixed duration, so a single step must take longer than a round.
+    if job.training.round_s:
         return "a longer training.round_s"
     if allows_clock(job):
         return "training.round_s"
@@ -34,7 +48,7 @@ def shorter_waits(job: Job) -> str:
 
 
 class TimeReport:
-    """Describes the current run of a job, which may have a plan."""
+    """Describes the current run of a job. `has_plan` is true if the job has a plan."""
 
     def __init__(self, local: LocalPeer, job: Job, *, has_plan: bool) -> None:
         self._local = local
@@ -43,24 +57,29 @@ class TimeReport:
         self._use = local.progress.time_use
 
     def to_json(self, *, is_over: bool, told_slow: Collection[str] = ()) -> TimeUse:
-        """Return the key `time` of the status. `told_slow` are the members that have said that
-        their connections are too slow for a round."""
-        use = self._use
-        limit, remedy = self._limit_and_remedy(use.limit(is_over=is_over))
-        slow_peers = {*use.slow_peers, *told_slow} - {self._local.overlay.my_id}
+        """Return the value of the key `time` in the job's status.
+
+        `told_slow` lists the members that have reported that their connections are too slow for a
+        round.
+        """
+        time_use = self._use
+        limit, remedy = self._limit_and_remedy(time_use.limit(is_over=is_over))
+        slow_peers = {*time_use.slow_peers, *told_slow} - {self._local.overlay.my_id}
         return {
-            "steps_share": use.judged(is_over=is_over).share,
-            "rounds": use.judged(is_over=is_over).rounds,
-            "bytes_sent": use.whole.bytes_sent,
-            "bytes_received": use.whole.bytes_received,
-            "plan": use.usual_plan if is_over else use.plan,
+            "steps_share": time_use.judged(is_over=is_over).share,
+            "rounds": time_use.judged(is_over=is_over).rounds,
+            "bytes_sent": time_use.whole.bytes_sent,
+            "bytes_received": time_use.whole.bytes_received,
+            "plan": time_use.usual_plan if is_over else time_use.plan,
             "limit": limit,
             "advice": remedy,
             "too_slow": self._too_slow(slow_peers) if slow_peers else "",
         }
 
     def last_lines(self) -> list[str]:
-        """Return the lines for the end of a run; none for a short one without a plan."""
+        """Return the lines to print at the end of a run. A short run without a plan gets no
+        summary.
+        """
         time = self.to_json(is_over=True)
         share = time["steps_share"]
         lines = []
@@ -77,6 +96,9 @@ class TimeReport:
         return lines
 
     def _limit_and_remedy(self, limit: Limit | None) -> tuple[str, str]:
+        """Return the bottleneck in words, and advice against it. Both are '' without a
+        bottleneck.
+        """
         local = self._local
         match limit:
             case None:
@@ -85,7 +107,8 @@ class TimeReport:
                 return self._slowest_line(), self._fewer_bytes()
             case Limit.PARTNERS:
                 slowest = next(iter(local.progress.waits.shares_by_peer()), None)
-                # In lockstep, a partner that gets its messages late also ends its steps late.
+                # If rounds wait for each other, a partner that gets its models late also ends its
+                # steps late. So the real cause is its line.
                 if slowest is not None and slowest == self._slowest_sender():
                     return self._slowest_line(), self._fewer_bytes()
                 who = "other peers" if slowest is None else local.name_of(slowest)
@@ -136,9 +159,10 @@ class TimeReport:
                 "the plan saves what it can without harm to the model. A faster line helps"
                 " (check overlay.upload_limit), or fewer trained weights (LoRA), or a larger batch"
             )
-        elif self._has_plan:  # a job that names its steps has no plan by default
+        elif self._has_plan:  # a job that sets its number of steps has no plan by default
             remedy = self._submit_with(f"{self._longer_rounds()} and plan.auto = true")
-        elif local.progress.model.size_bytes < MIN_MESSAGE_BYTES:  # round trips take the time
+        # The model is so small that round trips take the time, and compression would not help.
+        elif local.progress.model.size_bytes < MIN_MESSAGE_BYTES:
             remedy = self._submit_with(self._longer_rounds())
         else:
             remedy = self._submit_with("plan.auto = true")

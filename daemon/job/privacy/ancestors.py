@@ -1,5 +1,12 @@
-"""Finds the earlier runs whose training is in a run's model, because the run continues them. The
-privacy ledger needs them: a model's ε (its privacy loss) covers the steps of all these runs.
+"""Finds the *ancestors* of a run: the earlier runs whose training is in its model.
+
+A *run* is one training of a job, and can *continue* the model of an earlier run. With differential
+privacy, a model's ε (its privacy loss) has to cover the steps of all its ancestors, so the privacy
+ledger needs them.
+
+Three sources in the daemon's database (the *store*) say which run was continued: this peer's own
+count of its training (the *tally*), the signed statements of the other members that trained, and
+the run's stored events.
 """
 
 from __future__ import annotations
@@ -11,13 +18,15 @@ from daemon.storage.job_store import JobStore
 
 
 def ancestors(store: JobStore, run: str) -> frozenset[str]:
-    """The runs that this one continues at any site of its record, and those that they continue."""
+    """Return the runs that `run` continues at any member that trained it, and, transitively, the
+    runs that these continue.
+    """
     earlier_runs = set[str]()
-    open_runs = [run]
-    while open_runs:
-        new = _continued(store, open_runs.pop()) - earlier_runs - {"", run}
-        earlier_runs |= new
-        open_runs += new
+    runs_to_visit = [run]
+    while runs_to_visit:
+        new_ancestors = _continued(store, runs_to_visit.pop()) - earlier_runs - {"", run}
+        earlier_runs |= new_ancestors
+        runs_to_visit += new_ancestors
     return frozenset(earlier_runs)
 
 

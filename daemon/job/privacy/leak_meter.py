@@ -1,10 +1,17 @@
 """Schedules a membership inference attack on this peer's own model, and stores the result: how well
 neighbours can recognise this peer's training records.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a peer's *message* is the model or update that it sends in a round;
+- the *store* is the daemon's database on disk.
+
 Rules kept here:
-- at most every tenth round is measured, so that measuring takes at most 1 % of the time. Half of
-  the work is done while messages travel;
-- the attack uses models only. A result says so if the messages also have mean gradients;
+- at most every tenth round is measured, and only so often that measuring takes at most 1 % of the
+  time. Half of the work is done while messages travel;
+- the attack uses only models. With the algorithm scaffold, messages also contain mean gradients,
+  and the result then says that the attack has ignored them;
 - the newest result stays in the store, also when the run has ended.
 """
 
@@ -42,27 +49,31 @@ class LeakMeter:
 
     def is_due(self, number: int) -> bool:
         """Whether to measure round `number`."""
-        rested_s = trio.current_time() - self._last_s
+        since_last_s = trio.current_time() - self._last_s
         return (
             self._is_possible
             and not number % EVERY_ROUNDS
-            and rested_s * MAX_TIME_SHARE >= self._cost_s
+            and since_last_s * MAX_TIME_SHARE >= self._cost_s
         )
 
     async def begin(self) -> None:
-        """Measure the message of this round, before the mixing."""
+        """Attack the message that this peer sends in this round, before it is averaged with the
+        neighbours' models.
+        """
         began = trio.current_time()
         await self._learner.call(Attack(), Attacked)
         self._cost_s = trio.current_time() - began
 
     async def end(self, number: int) -> None:
-        """Measure the mixed model, and store the result."""
+        """Attack the averaged model too, and store the result."""
         began = trio.current_time()
         attack, _ = await self._learner.call(Attack(is_mixed=True), Attacked)
         self._last_s = trio.current_time()
         self._cost_s += self._last_s - began
         if attack.right is None:
             return
+        # `right` is the attack's AUC and `error` its uncertainty. `members` and `others` count the
+        # training and held-out records that were tested.
         result = {
             "run": self._run,
             "round": number,

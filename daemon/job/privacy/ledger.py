@@ -2,10 +2,21 @@
 peer's data, and so the privacy budget ε that they have spent. Each round asks the ledger before it
 trains.
 
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *store* is the daemon's database on disk;
+- a round *rests* if it takes no training steps, and only averages (*mixes*) models;
+- a *plan* (`PrivacyPlanned`) says with how much noise, and for how many more rounds, a run may
+  train.
+
 Rules kept here:
 - the steps of a round are written to disk before the learner takes them. After `kill -9` at any
   moment the ledger has at least what was spent; a round that is repeated counts again. With
-  `training.delay`, a round is counted during the exchange before it, where its first steps are;
+  `training.delay`, a round is counted during the previous round's exchange of models, because its
+  first steps are taken then;
 - if a limit is reached, or the ledger cannot be written, the round takes no steps and only mixes
   models, which reveals nothing more about the records;
 - after a restore (`daemon.storage.stale_state`), private training waits until the owner states how
@@ -41,7 +52,9 @@ UNCOUNTED = "record uncounted "
 # The causes: steps of a script without `gossipd.private`, and the weights of an imported file.
 SCRIPT = "script"
 IMPORT = "import"
-MARK_S = 600.0  # between two marks of spent ε (`daemon.snapshots`), each of which all members get
+# The minimum time between two marks that let this peer notice a restore from a snapshot
+# (`daemon.snapshots`). Each mark is sent to all members.
+MARK_S = 600.0
 
 UNSURE = Message(
     "this data directory is from a backup or snapshot, which does not know what was spent since",
@@ -53,7 +66,7 @@ UNSURE = Message(
 
 
 class Ledger:
-    """The private steps of one run."""
+    """Counts the private steps of one run, and enforces the budgets."""
 
     def __init__(
         self, local: LocalPeer, learner: Learner, *, run: str, job: Job, owner: PrivacySettings
@@ -70,7 +83,8 @@ class Ledger:
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
         self._replans = 0
         self._next_mark_at = -math.inf
-        self._counted_ahead = 0  # the round whose steps are in the ledger before it begins
+        # The round whose steps were counted before that round began; 0 for none.
+        self._counted_ahead = 0
         self.is_declared = False
         """Whether a training script has taken steps whose privacy is not checked."""
         self.warning = NO_MESSAGE
@@ -81,12 +95,14 @@ class Ledger:
         return self._plan is not None and self._is_counted and not self._rounds_left
 
     def replan(self) -> None:
-        """The counted steps or the limits have changed."""
+        """Discard the plan, because the counted steps or the limits have changed."""
         self._plan = None
         self._replans = self._replans + 1
 
     def release(self) -> None:
-        """The run has stopped training: other jobs may spend the budget that it had reserved."""
+        """Give the budget that this run has reserved back to the other jobs, because the run has
+        stopped training.
+        """
         self._local.planned_steps.pop(self._run, None)
 
     async def note_uncounted(self, cause: str) -> None:
@@ -105,7 +121,9 @@ class Ledger:
             self._unwritten -= new
 
     async def on_steps(self) -> None:
-        """A round has taken steps; its message is sent next."""
+        """Record if a round has taken steps that ε does not cover. Call this after the steps,
+        before their result is sent.
+        """
         if not self._is_counted and not self.is_declared:
             self.is_declared = True
             self._unwritten.add(SCRIPT)
@@ -113,16 +131,20 @@ class Ledger:
             await self._write_uncounted()
 
     async def unsure(self) -> Message:
-        """Why private training must wait for the owner to declare the spent budget, if so."""
+        """Return a message if private training must wait until the owner declares the spent budget;
+        otherwise an empty message.
+        """
         store = self._store
         if not self._job.privacy.active or not await store.in_thread(store.get, EPSILON_UNKNOWN):
             return NO_MESSAGE
         return UNSURE
 
     async def rests(self, number: int, *, has_ended: bool = False) -> bool:
-        """Whether round `number` only mixes, without training. Otherwise its steps are written to
-        the ledger. A training script that `has_ended` takes no steps. Raises LearnerFailed,
-        LearnerDied."""
+        """Whether round `number` rests. If it does not, its steps are written to the ledger now.
+
+        `has_ended` is true if the training script has ended, and so takes no steps. Raises
+        LearnerFailed, LearnerDied.
+        """
         if not self._job.privacy.active:
             return False
         counted = self._counted_ahead
@@ -146,17 +168,21 @@ class Ledger:
         return True
 
     async def _spend(self, number: int) -> Message:
-        """Count the steps of a round; returns why it must not train, if so."""
+        """Write the steps of a round to the ledger. Returns why the round must not train, or an
+        empty message if it may.
+        """
         store = self._store
         while self._plan is None:
             async with self._local.planned_steps.lock:
                 replans = self._replans
                 new_plan = await self._make_plan(number)
-                if replans == self._replans:  # else the owner has changed the ledger meanwhile
+                # Otherwise the owner has changed the ledger meanwhile, so plan again.
+                if replans == self._replans:
                     self._plan = new_plan
                     self._rounds_left = new_plan.rounds
                     self._reserve(new_plan)
         plan = self._plan
+        # A plan has no sampling rate if a script trains without `gossipd.private`.
         self._is_counted = bool(plan.rate)
         if not self._is_counted:
             return NO_MESSAGE
@@ -185,7 +211,7 @@ class Ledger:
         """Ask the learner how many more rounds the budgets allow, and with how much noise."""
         store = self._store
         owner = self._owner
-        # Read the reserved steps before the spent ones. A round that happens in between is then
+        # Read the reserved steps before the spent steps. A round that happens in between is then
         # counted twice, instead of being missed.
         others = self._local.planned_steps.values()
         planned = [entry for entry in others if entry.steps and entry.run != self._run]
@@ -193,9 +219,11 @@ class Ledger:
         steps = tuple(
             (entry.run == self._run, entry.noise, entry.rate, entry.steps) for entry in taken
         )
-        by_run = await store.in_thread(declared, store)
-        limit = max(1e-6, owner.epsilon - sum(by_run.values())) if owner.epsilon else 0.0
-        command = PlanPrivacy(number, steps, limit, owner.delta, by_run.get(self._run, 0.0))
+        declared_by_run = await store.in_thread(declared, store)
+        limit = max(1e-6, owner.epsilon - sum(declared_by_run.values())) if owner.epsilon else 0.0
+        command = PlanPrivacy(
+            number, steps, limit, owner.delta, declared_by_run.get(self._run, 0.0)
+        )
         plan, _ = await self._learner.call(command, PrivacyPlanned)
         self._local.contribution.on_planned(
             await self._epsilon_of_model(plan) if plan.rate else None
@@ -203,15 +231,18 @@ class Ledger:
         return plan
 
     async def _epsilon_of_model(self, plan: PrivacyPlanned) -> float | None:
-        """The ε that the model will have at most on this peer's records, with the runs that it
-        continues; None if something was not counted."""
+        """Return an upper bound of the ε that the final model will have for this peer's records,
+        including the runs that it continues.
+
+        Returns None if something in these runs was not counted.
+        """
         store = self._store
         runs = {self._run, *await store.in_thread(ancestors, store, self._run)}
         if await store.in_thread(lambda: any(uncounted(store, run) for run in runs)):
             return None
         taken = [entry for entry in await store.in_thread(store.private_steps) if entry.run in runs]
-        by_run = await store.in_thread(declared, store)
-        spending_runs = {*by_run, *(entry.run for entry in taken)}
+        declared_by_run = await store.in_thread(declared, store)
+        spending_runs = {*declared_by_run, *(entry.run for entry in taken)}
         has_ancestor_spent = any(run != self._run and run in runs for run in spending_runs)
         if not has_ancestor_spent:
             return self._job.privacy.epsilon
@@ -219,8 +250,12 @@ class Ledger:
         if plan.rounds:
             steps.append((plan.noise, plan.rate, plan.steps * plan.rounds))
         counted, _ = await self._learner.call(CountPrivacy(tuple(steps)), PrivacyCounted)
-        # Further digits would tell about the number of records.
-        return math.ceil(100 * (counted.epsilon + sum(by_run.get(run, 0) for run in runs))) / 100
+        # Round up to two decimals. Further digits would reveal something about the number of
+        # records.
+        return (
+            math.ceil(100 * (counted.epsilon + sum(declared_by_run.get(run, 0) for run in runs)))
+            / 100
+        )
 
     def _why_spent(self) -> Message:
         spent = Message(
@@ -234,5 +269,7 @@ class Ledger:
 
 
 def uncounted(store: JobStore, run: str) -> list[str]:
-    """The causes (SCRIPT, IMPORT) why a run has revealed more than its counted steps."""
+    """Return the causes (SCRIPT, IMPORT) for which a run has revealed more than its
+    counted steps.
+    """
     return store.get(UNCOUNTED + run).split()

@@ -1,10 +1,14 @@
-"""Keep a learner's process from one run of an experiment to the next.
+"""Keeps the *learner* (the daemon's child process that runs PyTorch) alive from one run of an
+experiment to the next.
 
-A new process imports PyTorch, which takes longer than a small run. So a task of its own holds the
-process, and lends it to one run after the other.
+A *run* is one training. An *experiment* is a series of runs that a user's training script does with
+the same hyperparameters, such as the folds of a cross-validation.
+
+A new process imports PyTorch, which takes longer than a small run. So a separate Trio task holds
+the process, and lends it to one run after the other.
 
 Rules kept here:
-- a learner is kept only if no command was interrupted, so that it waits for the next one;
+- a learner is kept only if no command was interrupted, so that it is ready for the next command;
 - a learner that runs a job's code is never kept: that code may have changed.
 """
 
@@ -26,18 +30,23 @@ from learner.protocol.shared_memory import Payload
 from learner.sandbox.confinement import Reach
 
 R = TypeVar("R", bound=Reply)
-# Opens a new learner, which ends with the block. The function names the run that it has.
+# A context manager that starts a new learner, which ends with the block. Its first argument returns
+# the name of the learner's current run. Its second argument lists the files that a sandboxed
+# learner may use, or is None for no sandbox.
 StartLearner = Callable[[Callable[[], str], Reach | None], AbstractAsyncContextManager[Learner]]
 
 
 def may_share_learner(job: Job, following: Job) -> bool:
-    """Whether the learner of `job` may go on with the `following` one."""
+    """Whether the learner of `job` may be reused for the `following` job."""
     runs_code = job.local_names() or following.local_names()
     return job.trains_script and following.experiment.number > 0 and not runs_code
 
 
 class _HeldLearner:
-    """A `Learner` that knows whether a command is unanswered."""
+    """Wraps a `Learner`, and counts the commands that it has not answered.
+
+    Setting the event `release` ends the learner, and `has_ended` is set when that is done.
+    """
 
     def __init__(self, learner: Learner) -> None:
         self.open_commands = 0
@@ -56,6 +65,7 @@ class _HeldLearner:
         payload: Sequence[Payload] = (),
         between: Between | None = None,
     ) -> tuple[R, Buffer]:
+        # The count is not lowered if the call is cancelled, or if the learner dies.
         self.open_commands += 1
         try:
             reply = await self._learner.call(command, answer, payload, between)
@@ -79,7 +89,7 @@ class LearnerKeeper:
         self._board = board
         self._held: _HeldLearner | None = None
         self._run = ""
-        self._job: Job | None = None  # of the run
+        self._job: Job | None = None  # the job of that run
 
     @property
     def has_learner(self) -> bool:
@@ -88,8 +98,11 @@ class LearnerKeeper:
 
     @contextlib.asynccontextmanager
     async def lend(self, run: str, job: Job, reach: Reach | None) -> AsyncIterator[Learner]:
-        """Open a learner for a run of `job`. It ends with the block, unless another run has been
-        posted by then that may share it. Raises LearnerDied."""
+        """Provide a learner for a run of `job`, for the duration of the block.
+
+        The learner ends with the block, unless another run has been submitted by then that may
+        reuse it. Raises LearnerDied.
+        """
         if self._job is None or not may_share_learner(self._job, job):
             await self.release()
         self._run = run
@@ -118,6 +131,7 @@ class LearnerKeeper:
                 await held.has_ended.wait()
 
     async def _hold(self, reach: Reach | None, task_status: trio.TaskStatus[_HeldLearner]) -> None:
+        """Start a learner, and keep it alive until it is released."""
         held = None
         try:
             async with self._start_learner(lambda: self._run, reach) as learner:

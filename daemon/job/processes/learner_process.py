@@ -1,4 +1,8 @@
-"""Start the learner process, send it commands, and end it.
+"""Starts the *learner* (the daemon's child process that holds the model and runs PyTorch), sends it
+commands over a socket, and ends it.
+
+A command or reply can have a large *payload*, such as a model, which travels through shared memory.
+`Loans` tracks the shared memory that the two processes have passed to each other.
 
 Rules kept here:
 - one command at a time, with exactly one reply. During long work the learner pauses between
@@ -35,12 +39,15 @@ Between = Callable[[Working], Awaitable[None]]
 # How long a learner may take to exit after its channel is closed; then it is killed.
 EXIT_TIMEOUT_S = 0.5
 READ_BYTES = 1 << 16
-# PyTorch then asks for large pages, and new tensors take half as long to fill.
+# With this variable, PyTorch asks the system for huge memory pages, and new tensors take half as
+# long to fill.
 LEARNER_ENVIRONMENT = {"THP_MEM_ALLOC_ENABLE": "1"}
 
 
 class LearnerDied(Exception):
-    """The learner process has ended. `was_killed`: by the system, as when memory runs out."""
+    """The learner process has ended. `was_killed` is true if the system killed it, as it does when
+    memory runs out.
+    """
 
     def __init__(self, reason: str, *, was_killed: bool = False) -> None:
         super().__init__(reason)
@@ -48,8 +55,11 @@ class LearnerDied(Exception):
 
 
 class LearnerFailed(Exception):
-    """The learner could not execute a command. `kind` is as in `Failed` of the learner's protocol.
-    `reason_code` is what other members are told (`learner.job.reasons`), or ''."""
+    """The learner could not execute a command.
+
+    `kind` says what has failed, such as "data" or "model" (see `Failed` in the learner's protocol).
+    `reason_code` is the code that other members are told (`learner.job.reasons`), or ''.
+    """
 
     def __init__(self, kind: str, message: Message | str, reason_code: str = "") -> None:
         super().__init__(message)
@@ -85,7 +95,9 @@ class LearnerProcess:
     """A running learner process."""
 
     def __init__(self, sock: socket.socket, process: trio.Process, loans: Loans) -> None:
-        """`sock` does not block. Trio's own sockets would take a task step for each call."""
+        """`sock` is a non-blocking standard socket. A Trio socket would yield to the scheduler at
+        each call, which costs time.
+        """
         self._socket = sock
         self._loans = loans
         self._process = process
@@ -103,7 +115,9 @@ class LearnerProcess:
         payload: Sequence[Payload] = (),
         between: Between | None = None,
     ) -> tuple[R, Buffer]:
-        """See Learner.call. Cancelling a call kills the learner, because a reply would be lost."""
+        """Send a command, as `Learner.call` describes. Cancelling a call kills the learner, because
+        its reply would be lost.
+        """
         reply, data = await self._ask(command, payload)
         while isinstance(reply, Working):
             if between is not None:
@@ -125,7 +139,8 @@ class LearnerProcess:
         """Send one command and read its reply. Waiting tasks are served in order."""
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
-            self._lock.acquire_nowait()  # other tasks run while the reply is awaited
+            # Take the lock without yielding; other tasks can run while the reply is awaited.
+            self._lock.acquire_nowait()
         except trio.WouldBlock:
             await self._lock.acquire()
         try:
@@ -156,7 +171,10 @@ class LearnerProcess:
         return await self._receive()
 
     async def _send(self, frame: bytes, descriptors: list[int]) -> None:
-        """The learner has read all earlier frames, so the first bytes never wait."""
+        """Write a frame to the socket, with the file descriptors of its payload.
+
+        The learner has read all earlier frames, so the first `send` never blocks.
+        """
         sock = self._socket
         rest = memoryview(frame)
         sent = channels.send(sock, frame, descriptors)
@@ -165,11 +183,15 @@ class LearnerProcess:
             sent = sock.send(rest)
 
     async def _receive(self) -> tuple[Reply, Buffer]:
-        """Nothing follows a reply, so one call can read all of a small one."""
+        """Read one reply and its payload.
+
+        No data follow a reply, so a single read cannot go beyond it, and is enough for a small
+        reply.
+        """
         await trio.lowlevel.wait_readable(self._socket)
-        begin, descriptors = channels.receive(self._socket, READ_BYTES, 1)
+        first_bytes, descriptors = channels.receive(self._socket, READ_BYTES, 1)
         try:
-            data = bytearray(begin)
+            data = bytearray(first_bytes)
             await self._read(data, PREFIX.size)
             prefix = data[: PREFIX.size]
             body = data[PREFIX.size :]
@@ -201,9 +223,12 @@ class LearnerProcess:
 async def open_learner(
     log_file: Path, pool: Pool, *, nice: int, reach: Reach | None = None
 ) -> AsyncIterator[Learner]:
-    """Start a learner that writes its output to `log_file`, and end it with the block. `pool` is
-    the shared memory for the models that it receives. With a `reach`, the learner can use only the
-    system's files, those listed in it, and a folder for temporary files.
+    """Start a learner that writes its output to `log_file`, and end it with the block.
+
+    | `pool`: the shared memory for the models that it receives.
+    - `nice`: how far to lower its priority; 0 leaves it.
+    - `reach`: if given, the learner is sandboxed. It can use only the system's files, the files
+      that `reach` lists, and a folder for temporary files.
 
     Raises LearnerDied if the process cannot be started.
     """
@@ -215,7 +240,8 @@ async def open_learner(
         loans = stack.enter_context(contextlib.closing(Loans()))
         try:
             if nice:
-                with contextlib.suppress(OSError):  # already ended, or not permitted: harmless
+                # The process has already ended, or the call is not permitted. Both are harmless.
+                with contextlib.suppress(OSError):
                     processes.lower_priority(process.pid, nice)
             async with open_unwrapping_nursery() as nursery:
                 nursery.start_soon(bound_log, log_file)
@@ -252,9 +278,11 @@ async def _spawn(channel: socket.socket, log: IO[bytes], reach: Reach | None) ->
     process = await trio.lowlevel.open_process(command, **options)
     processes.end_with_this_process(process.pid)
     if process.stdin is not None:
-        # Without this input the learner exits. If it has ended, the first command says why.
+        # Where the channel is passed through stdin, the learner exits without that input. If it has
+        # ended, the first command reports why.
         with trio.CancelScope(shield=True), contextlib.suppress(trio.BrokenResourceError):
-            async with process.stdin:  # the pipe's buffer takes all of it
+            # The pipe's buffer takes the whole input, so this does not block.
+            async with process.stdin:
                 await process.stdin.send_all(channels.input_to_pass(channel, process.pid))
     return process
 

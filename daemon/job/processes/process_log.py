@@ -1,5 +1,9 @@
-"""Limit the size of the logs of the learner and of the training script. They write to the files
-themselves, as do their C libraries and child processes."""
+"""Limits the size of the log files of the daemon's child processes: the training process and the
+user's training script.
+
+These processes write to the files directly, and so do their C libraries and their own children. So
+the daemon cannot rotate the logs while writing, and checks their size periodically instead.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,8 @@ from pathlib import Path
 
 import trio
 
-# The maximum size of a log and of its older part in `….log.1`, checked every CHECK_S.
+# The maximum size of a log, and of the file `….log.1` that keeps its older part. It is checked
+# every CHECK_S.
 MAX_LOG_BYTES = 8 << 20
 CHECK_S = 1.0
 
@@ -22,12 +27,13 @@ async def bound_log(log_file: Path) -> None:
 
 
 def shorten(log_file: Path) -> None:
-    """Move the newest part of a log that is too long to a file beside it, `….log.1`.
+    """If a log is too long, copy its newest MAX_LOG_BYTES to the file `….log.1` next to it, and
+    empty the log.
 
     The file is copied and truncated instead of renamed, because the writing processes keep it open.
     Text written between the two steps is lost.
     """
-    with contextlib.suppress(OSError):  # the disk is full, or the owner moved the log
+    with contextlib.suppress(OSError):  # the disk is full, or the user has moved the log
         if log_file.stat().st_size <= MAX_LOG_BYTES:
             return
         with log_file.open("r+b") as log:
@@ -39,7 +45,9 @@ def shorten(log_file: Path) -> None:
 
 
 def last_line(log_file: Path) -> str:
-    """The last line with text, '' if there is none."""
+    """Return the last non-empty line of a log, shortened to 300 characters; '' if there is no such
+    line.
+    """
     with contextlib.suppress(OSError), log_file.open("rb") as log:
         log.seek(max(0, log.seek(0, os.SEEK_END) - 4096))
         lines = log.read().decode(errors="replace").splitlines()

@@ -1,4 +1,9 @@
-"""Ask a program of the learner (`learner.programs`) without blocking the daemon."""
+"""Runs a short task in a child process, without blocking the daemon.
+
+The daemon does not import PyTorch. For work that needs such libraries, it sends a `Question` to a
+*program*: a child process that answers once and exits. `learner.programs` defines this protocol,
+and has a blocking version of `ask`.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,8 @@ from learner.sandbox.confinement import Reach
 
 log = logging.getLogger("gossipd.train")
 
-LOGGED_CHARACTERS = 4000  # of what a child printed before it died
+# If a child dies, this many characters from the end of its output are logged.
+LOGGED_CHARACTERS = 4000
 
 
 async def ask(
@@ -24,12 +30,18 @@ async def ask(
     nice: int | None = None,
     variables: Mapping[str, str] | None = None,
 ) -> Answer:
-    """As `learner.programs.ask`, with further environment `variables`. If this is cancelled, the
-    child is ended. Raises ProgramFailed, OSError."""
+    """Start the program that answers `question`, and return its answer.
+
+    | `reach`: the files that the child may use; None for no sandbox.
+    - `nice`: how far to lower the child's priority.
+    - `variables`: further environment variables for the child.
+
+    If this call is cancelled, the child is ended. Raises ProgramFailed, OSError.
+    """
     with prepared(question, reach=reach, nice=nice) as call:
         environment = {**call.environment, **(variables or {})}
         command, options = popen_arguments(call.command, env=environment)
-        done = await trio.run_process(
+        completed_process = await trio.run_process(
             command,
             stdin=call.stdin,
             capture_stdout=True,
@@ -38,7 +50,7 @@ async def ask(
             **options,
         )
     try:
-        return answer_in(done, question)
+        return answer_in(completed_process, question)
     except ProgramFailed as error:
         if error.output:
             log.warning("%s printed: %s", question.answered_by, error.output[-LOGGED_CHARACTERS:])

@@ -1,7 +1,10 @@
 """Decides which files the code of a job may read and write.
 
-A job can bring its own model code, which then runs in a sandboxed learner. A `Reach` lists the
-paths that this sandbox allows.
+A job can bring its own model code, which then runs in a sandboxed *learner* (the daemon's child
+process that trains). A `Reach` lists the paths that this sandbox allows.
+
+A *run* is one training of a job, and has a folder of checkpoints. A *base* is a pretrained model.
+If only a head is trained on it, the base's outputs (the *features*) are cached in a folder.
 """
 
 from __future__ import annotations
@@ -24,22 +27,27 @@ from learner.sandbox.confinement import Reach
 
 
 def reach_of(config: Config, job: Job, folder: Path) -> Reach | None:
-    """The limits for a job's code: it may read this peer's data and write to the `folder` of
-    models and to that of its features, which are created here. None for a job without code, which
-    needs no limits."""
+    """Return the sandbox limits for a job's code; None for a job without code, which needs no
+    sandbox.
+
+    The code may read this peer's data. It may write to the run's `folder` and to the folder of its
+    features. Both folders are created here.
+    """
     if not job.brings_code:
         return None
     folder.mkdir(parents=True, exist_ok=True)
-    written = [folder]
+    writable_folders = [folder]
     if (features := features_folder(config, job)) is not None:
-        with contextlib.suppress(OSError):  # the learner tells the owner
+        with contextlib.suppress(OSError):  # the learner reports a missing folder to the user
             feature_folders.keep(features)
-            written.append(features)
-    return replace(reach_to_read(config, job), write=tuple(map(str, written)))
+            writable_folders.append(features)
+    return replace(reach_to_read(config, job), write=tuple(map(str, writable_folders)))
 
 
 def features_folder(config: Config, job: Job) -> Path | None:
-    """Where the features of a job's frozen base are kept; None if it has none."""
+    """Return the folder for the features of a job's frozen base; None if the job caches no
+    features.
+    """
     model = job.model
     source = config.data.source or job.data.source
     if (base := job.base) is None or model.trained != "head" or job.trains_script:
@@ -50,37 +58,43 @@ def features_folder(config: Config, job: Job) -> Path | None:
 
 
 def reach_to_read(config: Config, job: Job) -> Reach:
-    """The files that the job's code may read."""
+    """Return a `Reach` with the files that the job's code may read."""
     data = path_of(config.data.source or job.data.source)
-    models = config.data_dir / "checkpoints"  # a run may continue an earlier one
+    models = config.data_dir / "checkpoints"  # a run may continue the model of an earlier run
     base = "" if (pinned := job.base) is None else str(folder_of(config.bases_dir, pinned))
-    named = [data, str(config.datasets), str(models), base, *config.learner.code_reads]
-    read = tuple(str(Path(path).expanduser().absolute()) for path in named if path)
+    readable_paths = [data, str(config.datasets), str(models), base, *config.learner.code_reads]
+    read = tuple(str(Path(path).expanduser().absolute()) for path in readable_paths if path)
     return Reach(read=read, secrets=config.secrets)
 
 
 @asynccontextmanager
 async def written_for(target: Path, folder: Path, job: Job) -> AsyncIterator[Path]:
-    """The path to which a process with the job's code writes the file `target`. Such code can write
-    only into its `folder`, so the file is moved to `target` afterwards. Raises OSError."""
+    """Yield the path to which a learner should write the file `target`.
+
+    A sandboxed learner can write only into the run's `folder`. It then gets a path in that folder,
+    and the file is moved to `target` after the block. Raises OSError.
+    """
     if not job.brings_code:
         yield target
         return
-    inside = folder / f"for-{target.name}"
+    path_in_folder = folder / f"for-{target.name}"
     try:
-        inside.touch()
-        mode = inside.stat().st_mode  # from the umask; a confined process cannot set it
-        yield inside
-        inside.chmod(mode)
-        await trio.to_thread.run_sync(shutil.move, inside, target)
+        path_in_folder.touch()
+        # Remember the mode that the umask gives; a sandboxed process cannot set it.
+        mode = path_in_folder.stat().st_mode
+        yield path_in_folder
+        path_in_folder.chmod(mode)
+        await trio.to_thread.run_sync(shutil.move, path_in_folder, target)
     finally:
-        inside.unlink(missing_ok=True)
+        path_in_folder.unlink(missing_ok=True)
 
 
 @asynccontextmanager
 async def readable(file: Path, folder: Path, job: Job) -> AsyncIterator[Path]:
-    """The path from which a process with the job's code reads a file of the owner. If necessary,
-    this is a temporary copy in its `folder`. Raises OSError."""
+    """Yield a path from which a learner can read the user's `file`.
+
+    For a sandboxed learner, that may be a temporary copy in the run's `folder`. Raises OSError.
+    """
     if not job.brings_code or file.is_relative_to(folder.parent):
         yield file
         return

@@ -1,4 +1,9 @@
-"""Run the owner's training script (`learner.script`) when the learner waits for one.
+"""Starts the owner's training script as a child process, and restarts it after a crash.
+
+A *script* is a user's own PyTorch program. It connects to the *learner*, the daemon's process that
+averages its model with other peers. If the setting `learner.script` names a command, this module
+runs that command whenever the learner waits for a script. The *owner* is the person who runs this
+peer.
 
 A script's *turn* is the time in which it takes a round's training steps.
 
@@ -7,7 +12,7 @@ Rules kept here:
   again, after a growing delay;
 - a script that ends with exit code 0, or before its first turn, is not restarted: it has finished,
   or it has a mistake that its owner must correct. It starts again with `gossipctl train start`, or
-  with the next job, such as the first run of another experiment;
+  with the next job, such as the first run with other hyperparameters;
 - a script that has to end gets time to save. All of its processes end with it.
 """
 
@@ -31,6 +36,8 @@ from gossipd.system import shell
 from gossipd.system.files import replace
 from gossipd.system.processes import Kind, ProcessTree, open_log, popen_arguments
 
+# The delay before a restart doubles up to the maximum. It is reset after a script has run for
+# STABLE_S.
 FIRST_RESTART_S = 0.5
 MAX_RESTART_S = 60.0
 STABLE_S = 120.0
@@ -51,15 +58,18 @@ class ScriptProcess:
         self._board = board
         self._config = config
         self._log = config.data_dir / "script.log"
+        # `_problem` says why the script is not restarted, and `_crash` why it is being restarted.
         self._problem = NO_MESSAGE
         self._crash = NO_MESSAGE
         self._tries = 0  # the number of calls of `retry`
-        self._scope = trio.CancelScope()  # of the running process
-        self._ended = trio.Event()  # set while none runs
+        self._scope = trio.CancelScope()  # cancelling this scope ends the running process
+        self._ended = trio.Event()  # set while no script runs
         self._ended.set()
 
     def while_missing(self, reason: str) -> Activity:
-        """Return the activity of a learner that waits for a script, with advice for the owner."""
+        """Return what the status shows while the learner waits for a script, with advice for the
+        owner.
+        """
         if self._problem:
             return Activity(State.FAILED, self._problem)
         if self._config.learner.script:
@@ -76,7 +86,7 @@ class ScriptProcess:
         return Activity(State.NO_SCRIPT, Message(reason, remedy))
 
     def retry(self) -> None:
-        """Run the script again even if it has ended by itself or has failed."""
+        """Allow the script to start again, even if it has ended by itself or has failed."""
         self._problem = NO_MESSAGE
         self._crash = NO_MESSAGE
         self._tries += 1
@@ -90,11 +100,13 @@ class ScriptProcess:
                 await self._local.news()
             began = trio.current_time()
             tries = self._tries
-            code, last_turn = await self._run_once()
-            had_turn = last_turn is not None
-            has_crashed = code != 0 and last_turn == self._tries  # a script outlives a new job
+            code, tries_at_last_turn = await self._run_once()
+            had_turn = tries_at_last_turn is not None
+            # A script can outlive a change of the job. It has crashed only if it had a turn in the
+            # current job.
+            has_crashed = code != 0 and tries_at_last_turn == self._tries
             if tries != self._tries and not has_crashed:
-                continue  # it ran for an earlier job, or its owner ended it
+                continue  # the script ran for an earlier job, or its owner ended it
             if code == 0 or not had_turn:
                 self._problem = self._why_ended(code)
                 self._local.report(
@@ -133,8 +145,11 @@ class ScriptProcess:
         )
 
     async def _run_once(self) -> tuple[int, int | None]:
-        """Run the script to its end. Returns its exit code, and the number of calls of `retry` at
-        its last turn; None if it had no turn."""
+        """Run the script to its end.
+
+        Returns its exit code, and the value of `_tries` at its last turn. That value is None if the
+        script had no turn.
+        """
         code = 0
         last_turn: int | None = None
 
@@ -164,10 +179,12 @@ class ScriptProcess:
         return code, last_turn
 
     async def _start(self) -> tuple[trio.Process, ProcessTree]:
-        """Start the script in a process tree of its own, with its output in a new log. The last
-        log is kept beside it: it may have the traceback of a crash."""
+        """Start the script in a process tree of its own, with its output in a new log file.
+
+        The previous log is kept next to it, because it may have the traceback of a crash.
+        """
         config = self._config
-        with contextlib.suppress(OSError):  # there is none yet
+        with contextlib.suppress(OSError):  # there is no previous log yet
             replace(self._log, self._log.with_name(f"{self._log.name}.1"))
         self._log.write_bytes(b"")
         with open_log(self._log) as log:

@@ -1,14 +1,20 @@
-"""Writes a run's record (`statements`) into an exported model, signs the file, and verifies such
-files. The signature over the whole file is called its *seal*.
+"""Writes into an exported model file who has trained the model, signs the file, and verifies such
+files. Each *site* (a member that trained) has signed a *statement* about its part. All statements
+of a training run are its *record*, also called its provenance (`statements`). The signature over
+the whole file is called its *seal*.
 
 The file stays plain safetensors. Its metadata get two more keys:
 
-- `gossipd.seal`, the first of the header: the SHA-256 of the file with zeros in the place of the
-  seal, and the exporter's signature of that, as hex digits. So no byte can change unnoticed;
+- `gossipd.seal`, the first key of the header: the SHA-256 of the file with zeros in place of the
+  seal, followed by the exporter's signature of that hash, as hex digits. So no byte can change
+  unnoticed;
 - `gossipd.record`: the sites' signed statements, and the certificates with which to check them.
 
 The certificates need not be valid any more: a model outlives its network. A seal has no time, so
 equal models give equal files.
+
+The *authority* is the network's root certificate. A *chain* is a member's certificate chain.
+`signer.word(purpose, fields)` signs the fields, and returns the signer's chain and the signature.
 """
 
 from __future__ import annotations
@@ -44,9 +50,11 @@ FORMAT = 1
 SEAL = "gossipd.seal"
 RECORD = "gossipd.record"
 METADATA = "__metadata__"
-EXPORT = "export"  # what the seal's signature is for
+EXPORT = "export"  # the purpose that the seal's signature names
+# The seal has a fixed position in the file, right after these bytes of the header.
 BEFORE_SEAL = f'{{"{METADATA}":{{"{SEAL}":"'.encode()
 SEAL_AT = PREFIX_BYTES + len(BEFORE_SEAL)
+# The seal has a SHA-256 and a signature, with two hex digits for each byte.
 SEAL_BYTES = 2 * (32 + SIGNATURE_BYTES)
 PIECE_BYTES = 1 << 20
 
@@ -62,11 +70,15 @@ CHANGED = "it was changed after its export, or damaged. Ask its site for the fil
 
 
 class NotVerified(Exception):
-    """The message completes "FILE is not verified: …"."""
+    """A file cannot be verified. The message completes the sentence "FILE is not verified: …"."""
 
 
 class Enclosed(msgspec.Struct, frozen=True):
-    """The value of `gossipd.record`. `chain` is the exporter's."""
+    """The value of the metadata key `gossipd.record`.
+
+    `chain` is the exporter's certificate chain. `signed` has the sites' statements. `model_sha256`
+    is the hash of the run's final model.
+    """
 
     format: int
     authority: bytes
@@ -78,9 +90,16 @@ class Enclosed(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """What a file has proved. `model_sha256` is of its own tensors, which need not be the final
-    ones of the `record`. Without certificates, `network` is '' and `exporter` None: anybody could
-    have written the file."""
+    """The result of verifying a file.
+
+    | `model_sha256`: the hash of the file's tensors. It can differ from the hash of the run's final
+    model, which is in `record`.
+    - `network`: the network's id.
+    - `exporter`: the member that signed the file.
+
+    In a network without certificates, `network` is '' and `exporter` is None: anybody could have
+    written the file.
+    """
 
     model_sha256: str
     record: Record
@@ -91,20 +110,26 @@ class Verified:
 def seal(path: Path, record: Record, signer: Signer) -> int:
     """Put a record into an exported file and sign it, atomically. Returns the file's size in bytes.
     Raises OSError, and ValueError for a file that is not safetensors."""
+    # Sign an empty statement, only to get this peer's certificate chain.
     chain, _ = signer.word(EXPORT, ())
     enclosed = Enclosed(
         FORMAT, signer.authority, chain, record.run, record.model_sha256, record.signed
     )
-    sealed = path.with_name(f".{path.name[:200]}.sealed")
+    temporary_path = path.with_name(f".{path.name[:200]}.sealed")
     # The source closes first, since Windows cannot replace an open file.
-    with whole_file(path, sync="nothing", unfinished=sealed) as file, path.open("rb") as source:
-        shutil.copymode(path, sealed)
+    with (
+        whole_file(path, sync="nothing", unfinished=temporary_path) as file,
+        path.open("rb") as source,
+    ):
+        shutil.copymode(path, temporary_path)
         header = _header(source)
         metadata = {SEAL: "0" * SEAL_BYTES, RECORD: msgspec.json.encode(enclosed).decode()}
+        # The two new keys come first, and replace any old values of these keys.
         metadata = {**metadata, **header.pop(METADATA, {}), **metadata}
-        head = json.dumps({METADATA: metadata, **header}, separators=(",", ":")).encode()
-        head += b" " * (-len(head) % 8)  # the values begin at a multiple of 8
-        file.write(len(head).to_bytes(PREFIX_BYTES, "little") + head)
+        header_bytes = json.dumps({METADATA: metadata, **header}, separators=(",", ":")).encode()
+        # Pad the header, so that the tensors' values begin at a multiple of 8.
+        header_bytes += b" " * (-len(header_bytes) % 8)
+        file.write(len(header_bytes).to_bytes(PREFIX_BYTES, "little") + header_bytes)
         shutil.copyfileobj(source, file, PIECE_BYTES)
         size = file.tell()
         digest = _file_sha256(file)
@@ -120,9 +145,9 @@ def verify(path: Path) -> Verified:
         beginning = file.read(SEAL_AT + SEAL_BYTES)
         if beginning[PREFIX_BYTES:SEAL_AT] != BEFORE_SEAL:
             raise NotVerified(NO_RECORD)
-        stamp = beginning[SEAL_AT:].decode("latin-1")
+        seal_text = beginning[SEAL_AT:].decode("latin-1")
         digest = _file_sha256(file)
-        if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", stamp) is None:
+        if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", seal_text) is None:
             raise NotVerified(CHANGED)
         try:
             file.seek(0)
@@ -133,9 +158,10 @@ def verify(path: Path) -> Verified:
                     "its provenance is of a later version of gossipd; upgrade this one"
                 )
             enclosed = msgspec.json.decode(text, type=Enclosed)
-            network, exporter = _check(enclosed, digest, bytes.fromhex(stamp[len(digest) :]))
+            network, exporter = _check(enclosed, digest, bytes.fromhex(seal_text[len(digest) :]))
             record = Record(enclosed.run, enclosed.model_sha256, enclosed.signed)
-            record.to_json()  # reads every statement
+            # Called only to decode every statement; an invalid statement raises an error.
+            record.to_json()
             return Verified(_tensors_sha256(file, header), record, network, exporter)
         except (BadCertificate, ValueError, KeyError, TypeError, OverflowError, RecursionError):
             raise NotVerified(f"its provenance or its header is not valid, so {CHANGED}") from None
@@ -173,7 +199,9 @@ def author_of(
 
 
 def _header(file: IO[bytes]) -> dict[str, Any]:
-    """Read the header at the beginning of a file; its values come next. Raises ValueError."""
+    """Read the safetensors header at the beginning of a file, and leave the file at the tensors'
+    values. Raises ValueError.
+    """
     size = int.from_bytes(file.read(PREFIX_BYTES), "little")
     header = json.loads(file.read(size)) if size <= MAX_HEADER_BYTES else None
     if not isinstance(header, dict):

@@ -2,11 +2,23 @@
 in a run, and the statements of all sites make the run's `Record`. Reports and exported models show
 it; `posting.record_keeper` collects it.
 
+Terms:
+- a *run* is one training of a job. It can *continue* the model of an earlier run, and then
+  *inherits* that run's parts;
+- a *site* is an institution that trains. It runs a *member* (a daemon), which can be replaced over
+  time;
+- a `Part` summarizes what one site has contributed to a model;
+- a *gap* is a reason why a `Record` may not name all contributors (see GAPS);
+- the fields `records` and `held_out` count examples in the data, and have nothing to do with
+  `Record`;
+- ε and δ are the parameters of differential privacy.
+
 Rules kept here:
-- a site is its certified name, or without one a member. Members of one site count as one;
-- a site is in the model if it took steps in the run, or in a run that this one continues;
-- what a site says of itself is not checked, only that it has said so;
-- what could not be recorded is a gap. A record with one may omit sites, but names no wrong one.
+- a site is identified by the name in its member's certificate. If the certificate has no such name,
+  the member counts as a site of its own. Several members of one site count as one site;
+- a site is in the model if it took steps in the run, or in a run that this run continues;
+- only a statement's signature is checked, and not whether its content is true;
+- a record with a gap may omit sites, but it never names a site that has not contributed.
 """
 
 from __future__ import annotations
@@ -22,10 +34,13 @@ from gossipd.api.record import ModelPart, SignedRecord
 from overlay.identity.certificates import Chain, site_of
 from overlay.identity.ids import MAX_CHAIN, short
 
-# A statement is signed as a notice (`daemon.job.posting.notices`) on this topic.
+# A statement is signed like any notice (a message to all members, `daemon.job.posting.notices`).
+# These are the purpose and the topic that the signature covers.
 NOTICE = "notice"
 TOPIC = "statement"
-MAX_SIGNED_SITES = 64  # overflow rule: further ones are the gap MANY
+# The maximum number of sites in a record. Overflow rule: with more sites, the record gets the gap
+# MANY.
+MAX_SIGNED_SITES = 64
 OLDER = "older"
 IMPORTED = "imported"
 MANY = "many"
@@ -43,10 +58,17 @@ ShortText = Annotated[str, msgspec.Meta(max_length=128)]
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
-    """A site's part in a model. `is_certified`: an issuer has signed its `name`. `records` are
-    those that it trained on: None if it does not tell, and a power of two unless `is_exact`. It
-    took steps in `rounds` rounds, or in more unless it `has_ended`. `epsilon` and `delta` as in
-    `Statement`."""
+    """One site's contribution to a model.
+
+    | `name`: the site's name.
+    - `peer`: the id of its member.
+    - `is_certified`: true if `name` comes from the member's certificate.
+    - `records`: the number of examples that it trained on; None if it does not tell.
+    - `is_exact`: false if `records` is rounded to a power of two.
+    - `rounds`: the rounds in which it took steps. This is a lower bound until `has_ended` is true.
+    - `has_ended`: whether the run has ended at that site.
+    - `epsilon`, `delta`: its privacy loss; `epsilon` is None without a guarantee.
+    """
 
     name: ShortText
     peer: ShortText
@@ -81,12 +103,26 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
 class Statement(msgspec.Struct, frozen=True, kw_only=True):
     """What a member says of its part in a run; later releases may add fields.
 
-    `job_sha256` is of the job's text, `model_sha256` of the member's final model ('' before the
-    end). `is_shared`: another member has got its model with these steps or `inherited` parts.
-    `seconds` is the sum of its rounds, between the Unix times `began_at` and `ended_at`.
-    `data_digest` is an HMAC of its records, whose key stays with it. `members` are the short ids of
-    those in its record at the end. `epsilon` bounds what this run and the runs that it continues
-    have spent on its records, at `delta`; None unless all their steps are private."""
+    | `name`: the member's name.
+    - `gossipd`: its release of gossipd.
+    - `job_sha256`: the hash of the job's text.
+    - `model_sha256`: the hash of the member's final model; '' before the run's end.
+    - `is_shared`: whether another member has received a model with this member's steps or inherited
+      parts.
+    - `records`, `held_out`: its numbers of training and evaluation examples; None if it does not
+      tell.
+    - `is_exact`: false if `records` is rounded to a power of two.
+    - `data_digest`: an HMAC of its data. The key stays with the member.
+    - `rounds`: the number of rounds in which it took steps.
+    - `seconds`: the total duration of its rounds.
+    - `began_at`, `ended_at`: the Unix times between which it trained.
+    - `epsilon`, `delta`: a bound on the privacy loss of its data, in this run and the runs that it
+      continues. `epsilon` is None unless all their steps used differential privacy.
+    - `continues`: the run whose model this run continues, or ''.
+    - `inherited`: the sites' parts in that earlier model.
+    - `gaps`: keys of GAPS.
+    - `members`: after the end, the short ids of the members in this member's record.
+    """
 
     name: ShortText = ""
     gossipd: ShortText = ""
@@ -115,7 +151,11 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Signed(msgspec.Struct, frozen=True):
-    """A statement as its member has signed it: the fields of its notice."""
+    """A statement with its signature.
+
+    `peer` is the signer's id, `text` the statement as JSON, `at` the Unix time of signing, and
+    `chain` the signer's certificate chain.
+    """
 
     peer: ShortText
     text: str
@@ -129,7 +169,7 @@ class Signed(msgspec.Struct, frozen=True):
 
     @property
     def part(self) -> Part:
-        """The member's own part, with its certified name if it has one."""
+        """The member's own contribution, under its certified site name if it has such a name."""
         statement = self.read()
         site = site_of(self.chain)
         return Part(
@@ -146,17 +186,24 @@ class Signed(msgspec.Struct, frozen=True):
 
 
 def makers(statements: Iterable[Statement], model_sha256: str) -> frozenset[str]:
-    """The short ids of the members in a finished model, according to those that ended with it. If
-    none did, it is an average of the others' final models. Empty until one has ended."""
+    """Return the short ids of the members that contributed to the final model with this hash.
+
+    The lists of the members that ended with this model are used. If no member ended with it, it is
+    an average of the others' final models, so all final statements are used. The result is empty
+    until a member has ended.
+    """
     ended = [statement for statement in statements if statement.model_sha256]
-    same = [statement for statement in ended if statement.model_sha256 == model_sha256]
-    return frozenset(peer for statement in same or ended for peer in statement.members)
+    with_same_model = [statement for statement in ended if statement.model_sha256 == model_sha256]
+    return frozenset(peer for statement in with_same_model or ended for peer in statement.members)
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The statements of the sites in a run's model, which has `model_sha256` at its holder ('' if
-    the run has not ended there)."""
+    """The statements of all sites in a run's model.
+
+    `model_sha256` is the hash of the final model at the peer that holds this record; '' if the run
+    has not ended there.
+    """
 
     run: str
     model_sha256: str = ""
@@ -164,33 +211,40 @@ class Record:
 
     @property
     def sites(self) -> list[Part]:
-        """The parts of the sites that took steps in this run, sorted by name."""
-        in_turn = sorted(
+        """The parts of the sites that took steps in this run itself, sorted by name. Inherited
+        parts are not included.
+        """
+        oldest_first = sorted(
             self.signed, key=lambda signed: (signed.part.has_ended, signed.read().ended_at)
         )
-        return added(part for signed in in_turn if (part := signed.part).rounds)
+        return added(part for signed in oldest_first if (part := signed.part).rounds)
 
     @property
     def inherited(self) -> list[Part]:
-        """The sites' parts in the runs that this one continues. If members report different parts
-        for a site, the most complete one counts."""
+        """The sites' parts in the runs that this run continues. If members report different parts
+        for a site, the most complete part counts.
+        """
         parts = [part for signed in self.signed for part in signed.read().inherited]
         parts.sort(key=lambda part: (part.has_ended, part.rounds, part.peer))
         return _by_name({part.key: part for part in parts}.values())
 
     @property
     def gaps(self) -> list[str]:
-        """Why sites may be missing: keys of GAPS, or those of a later release."""
+        """The reasons why sites may be missing: keys of GAPS, or keys that a later release has
+        added.
+        """
         return sorted({gap for signed in self.signed for gap in signed.read().gaps})
 
     @property
     def parts(self) -> list[Part]:
-        """All sites in the model, with their rounds of all runs."""
+        """The parts of all sites in the model: `inherited` and `sites` added up."""
         return added([*self.inherited, *self.sites])
 
     @property
     def epsilon(self) -> float | None:
-        """The highest ε of any site in the model; None if that of one is not known."""
+        """The highest ε of any site in the model; None if any site's ε is unknown, or the record
+        has a gap.
+        """
         known = [part.epsilon for part in self.parts if part.epsilon is not None]
         return max(known) if known and len(known) == len(self.parts) and not self.gaps else None
 
@@ -238,15 +292,19 @@ class Record:
 
 
 def added(parts: Iterable[Part]) -> list[Part]:
-    """Add up the parts of each site, which are given in the order of time. The result has the
-    rounds of all parts, and the records of the last."""
+    """Combine the parts of each site into one part. `parts` must be in the order of time.
+
+    A combined part has the sum of the rounds, and the number of examples of the last part.
+    """
     sites: dict[str, Part] = {}
     for part in parts:
         before = sites.get(part.key, Part(name="", peer="", has_ended=True))
         rounds = min(before.rounds + part.rounds, 2**53 - 1)
         has_ended = before.has_ended and part.has_ended
-        is_same = before.peer == part.peer
-        delta = max(before.delta, part.delta) if is_same else min(1.0, before.delta + part.delta)
+        is_same_member = before.peer == part.peer
+        delta = (
+            max(before.delta, part.delta) if is_same_member else min(1.0, before.delta + part.delta)
+        )
         sites[part.key] = msgspec.structs.replace(
             part, rounds=rounds, has_ended=has_ended, epsilon=_epsilon(before, part), delta=delta
         )
@@ -254,14 +312,18 @@ def added(parts: Iterable[Part]) -> list[Part]:
 
 
 def _epsilon(before: Part, part: Part) -> float | None:
-    """Combine the ε of two parts of a site. A member's ε includes its earlier runs, but not those
-    of another member of its site."""
+    """Combine the ε of two parts of a site.
+
+    A member's ε already includes its own earlier runs, so two parts of the same member give their
+    maximum. Parts of different members are added.
+    """
     if not before.rounds or part.epsilon is None:
         return part.epsilon
     if before.epsilon is None:
         return None
     if before.peer == part.peer:
         return max(before.epsilon, part.epsilon)
+    # The cap keeps the sum within the range that the type `Epsilon` accepts.
     return min(before.epsilon + part.epsilon, 2**35)
 
 
@@ -270,5 +332,9 @@ def _by_name(parts: Iterable[Part]) -> list[Part]:
 
 
 def unrecorded(gaps: Sequence[str]) -> bool:
-    """Whether members may have trained that the record does not name."""
+    """Whether members may have trained the model without being named in a record with these gaps.
+
+    IMPORTED does not count, because it refers to a model from a file, and not to a member that
+    trained.
+    """
     return bool({*gaps} - {IMPORTED})

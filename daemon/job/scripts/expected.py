@@ -1,11 +1,16 @@
-"""Tell the other members that they can expect this peer's script, so that a run waits for it.
+"""Tells the other members that this peer will run a training script, so that a new run waits for
+it.
+
+A *script* is a user's own training program, and a *run* is one training by the scripts of all
+peers. An *experiment* is a series of runs with the same hyperparameters. This peer speaks through a
+*notice*, a signed message to all members.
 
 A member is *expected* if its daemon starts the script itself (--train), if `gossipd run` has
-started it, or if it has trained the run before. Each member says that of itself, so all wait for
-the same ones (`daemon.job.training.features.FirstRound`).
+started it, or if it has trained the previous run. Each member announces this about itself, so all
+peers wait for the same members (`daemon.job.training.features.FirstRound`).
 
-The notice also says how far the script is. By that, a partner's script tells an experiment that is
-being trained from one that was interrupted, and may be replaced in a moment.
+The notice also says how far the script is. From that, another peer's script can distinguish an
+experiment that is being trained from an interrupted experiment, which may be replaced in a moment.
 """
 
 from __future__ import annotations
@@ -19,10 +24,10 @@ from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import SCRIPT
 
-HAS_TRAINED_KEY = "trained last script run"  # in the store
+HAS_TRAINED_KEY = "trained last script run"  # the key in the daemon's database
 # The texts of the notice.
 STARTING = "starting"  # `gossipd run` has started the script, which has not found its run yet
-ATTACHED = "attached "  # and the id of the run to which the script was sent last
+ATTACHED = "attached "  # followed by the id of the run to which the script was sent last
 EXPECTED = "expected"
 
 
@@ -38,19 +43,22 @@ class ExpectedScript:
         *,
         starts_script: bool,
     ) -> None:
-        """`first`: this peer in the network's first job."""
+        """`first` is this peer's state in the network's first job. `starts_script` is true if this
+        daemon starts the script itself.
+        """
         self._first_job = first
         self._local = local
         self._notices = notices
         self._board = board
         self._starts_script = starts_script
+        # The number of `gossipd run` commands that are running a script now.
         self._launchers = 0
         self._script_run = ""
         self._has_trained = bool(local.store.get(HAS_TRAINED_KEY))
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        """Open the block in which a script of `gossipd run` runs."""
+        """Mark this peer's script as started by `gossipd run`, for the duration of the block."""
         self._launchers += 1
         self._script_run = ""
         self._local.touch()
@@ -62,7 +70,7 @@ class ExpectedScript:
             self._local.touch()
 
     def on_sent_to(self, run: str) -> None:
-        """This peer's script is about to attach to the run with this id."""
+        """Record that this peer's script is about to attach to the run with this id."""
         if run != self._script_run:
             self._script_run = run
             self._local.touch()
@@ -75,11 +83,12 @@ class ExpectedScript:
         others = local.trainers.live_others() - local.members.left_out
         if any(texts.get(peer) == ATTACHED + run for peer in others):
             return True
-        states = local.view.states().values()  # a large network has no such notices
+        # A large network has no such notices, so also look at the neighbours' states.
+        states = local.view.states().values()
         return any(state.run == run and state.life is State.TRAINING for state in states)
 
     def is_starting_at_leader(self) -> bool:
-        """Whether another live member has submitted the job, and is STARTING a script."""
+        """Whether the job was submitted by another live member, whose script is STARTING."""
         posted = self._board.posted
         leader = None if posted is None else posted.brief()["author"]
         if leader not in self._local.trainers.live_others():
@@ -97,11 +106,13 @@ class ExpectedScript:
             await local.news()
 
     def _can_sign(self) -> bool:
-        """With a wrong clock, this peer's certificate is not valid, and neighbours would take its
-        notice for a forgery."""
+        """Whether this peer's certificate is valid now. With a wrong clock it is not, and
+        neighbours would treat the notice as forged.
+        """
         return self._local.overlay.signer.knows(self._first_job.overlay.members.me)
 
     def _text(self) -> str | None:
+        """Return the text for the notice; None withdraws the notice."""
         if self._notices.is_large_network:
             return None
         if self._script_run and self._script_run == self._local.progress.run:
@@ -111,7 +122,9 @@ class ExpectedScript:
         return EXPECTED if self._launchers or self._starts_script or self._has_trained else None
 
     def _follow_run(self) -> None:
-        """Note whether this peer trains the current run, once any peer does."""
+        """Update and store whether this peer trains the current run. It counts as not training once
+        another peer has completed a round while this peer has no script.
+        """
         local = self._local
         posted = self._board.posted
         has_trained = self._has_trained

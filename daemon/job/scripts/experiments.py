@@ -1,7 +1,17 @@
-"""Remember which versions of the job belong to which experiment.
+"""Remembers which submissions of the job belong to which experiment, so that a restarted script
+finds the runs that it has already done.
 
-An experiment is known by its config and by its template (`daemon.job.training.templates`), as far
-as that decides the training.
+Terms:
+- a *script* is a user's own training program, and its *config* is its hyperparameters;
+- an *experiment* is all *runs* (trainings) of a script with one config, such as the folds of a
+  cross-validation. It has a number, and each of its runs has a name;
+- each submission of the job is a *version*. A run has several versions if it was interrupted and
+  submitted again;
+- a peer *leads* an experiment if it submits its runs. It makes them from the *template*: the job as
+  the user wrote it (`daemon.job.training.templates`).
+
+An experiment is recognized by its config, and by those settings of its template that affect the
+training.
 """
 
 from __future__ import annotations
@@ -18,14 +28,14 @@ from gossipd.script.config_values import Config, are_equal
 from learner.job.settings import Experiment, Job
 from learner.schema import table_without
 
-EXPERIMENTS_KEY = "experiments"  # in the store
+EXPERIMENTS_KEY = "experiments"  # the key in the daemon's database
 
 
 class KnownExperiment(msgspec.Struct):
     """An experiment of which this peer has seen a run."""
 
     config: dict[str, Any]
-    template_digest: str = ""  # '' unless this peer has led it
+    template_digest: str = ""  # a hash of the template; '' unless this peer has led the experiment
     versions: dict[str, list[str]] = {}  # by a run's name: the ids of its versions, oldest first
 
 
@@ -38,21 +48,23 @@ class Experiments:
         self._known = msgspec.json.decode(stored, type=dict[int, KnownExperiment])
 
     def on_led(self, number: int, template: Job) -> None:
-        """This peer has submitted a run of an experiment, from this template."""
+        """Record that this peer has submitted a run of experiment `number` from this template."""
         known = self._known.get(number)
         if known is not None and known.template_digest != (digest := template_digest(template)):
             known.template_digest = digest
             self._save()
 
     def on_corrected(self, assumed: Job, template: Job) -> None:
-        """The experiments that this peer has led from the `assumed` template had this one."""
+        """Correct the template of the experiments that this peer has led from a guessed (`assumed`)
+        template.
+        """
         digest = template_digest(assumed)
         for number, known in self._known.items():
             if known.template_digest == digest:
                 self.on_led(number, template)
 
     def on_posted(self, posted: PostedJob) -> None:
-        """Enter a version of the job."""
+        """Add a new version of the job to its experiment, if it belongs to an experiment."""
         experiment = posted.job.experiment
         if not experiment.number or posted.run in self.versions(experiment):
             return
@@ -67,15 +79,20 @@ class Experiments:
         self._local.remember({EXPERIMENTS_KEY: msgspec.json.encode(self._known).decode()})
 
     def versions(self, experiment: Experiment) -> list[str]:
-        """Return the ids of the versions that have trained one run, the oldest first."""
+        """Return the ids of the versions that have trained the run that `experiment` names, the
+        oldest first.
+        """
         known = self._known.get(experiment.number)
         if known is None or not are_equal(known.config, experiment.config):
             return []
         return known.versions.get(experiment.run, [])
 
     def related_versions(self, job: Job, *, also: str = "") -> list[str] | None:
-        """Return the only versions whose checkpoints matter to a run of `job`, and the version
-        `also`; None if all do. So a sweep's runs do not begin more slowly the more it has."""
+        """Return the versions whose checkpoints matter to a run of `job`, plus the version `also`.
+        None means that all versions matter.
+
+        Reading only these checkpoints keeps the start of a run fast, however many runs a sweep has.
+        """
         if not job.experiment.number:
             return None
         return [version for version in {*self.versions(job.experiment), also} if version]
@@ -88,7 +105,7 @@ class Experiments:
     def has_finished_run(self, number: int) -> bool:
         """Whether any run of an experiment has ended here."""
         versions = self._known[number].versions.values()
-        return any(self.is_finished(of_run[-1]) for of_run in versions)
+        return any(self.is_finished(run_versions[-1]) for run_versions in versions)
 
     def is_finished(self, version: str) -> bool:
         """Whether the version with this id has ended here, with a final model."""
@@ -102,8 +119,9 @@ class Experiments:
         return sorted(self._known.items(), key=lambda item: item[0], reverse=True)
 
     def led_before(self, config: Config, template: Job, *, after: int) -> int:
-        """Return the number of the newest experiment with this config and template, if it is above
-        `after`; else 0."""
+        """Return the number of the newest experiment that this peer has led with this config and
+        template. Returns 0 if there is none, or if its number is not above `after`.
+        """
         digest = template_digest(template)
         for number, known in self.newest_first():
             if known.template_digest == digest and are_equal(known.config, config):
@@ -112,8 +130,11 @@ class Experiments:
 
 
 def template_digest(template: Job) -> str:
-    """Hash what decides the result of a run. Settings at their defaults are left out, so a release
-    that adds one keeps the digest."""
+    """Hash the settings that decide the result of a run.
+
+    Settings at their defaults are left out, so the digest stays the same when a release adds a
+    setting.
+    """
     table = table_without(
         template, lambda setting, value: setting.continues or value == setting.default
     )

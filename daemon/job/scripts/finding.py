@@ -1,4 +1,5 @@
-"""Decide which run a training script gets. The script asks again until it may attach.
+"""Decides which run a training script gets when it asks its daemon. The script asks again until it
+may *attach*, which means connect to a run and train it. The table shows the answers:
 
     the run that it asks for      at the leader               at another peer
     has ended here                gets its model              gets its model
@@ -8,12 +9,24 @@
 A *plain* script has neither a config nor a name for its run. It attaches to the job as it is,
 unless that is a run of an experiment, or the script was started with --fresh.
 
+Terms:
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *leader* is the peer that submitted the current job, and whose script begins each new run;
+- the *owner* is the person or organization that runs a peer;
+- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
+  folds of a cross-validation;
+- each submission of the job is a *version*, which trains one run;
+- the other peers *follow* the leader;
+- the *template* is the job as the leader's owner wrote it.
+
 Rules kept here:
-- a script stays in the experiment of its first run. If the leader begins another, it is refused;
-- a new run never replaces one that another script trains here, or that the others are ending;
+- a script stays in the experiment of its first run. If the leader begins another experiment, the
+  script is refused;
+- a new run never replaces a run that another script trains here, or that the others are ending;
 - the next run of an experiment does not end a pause or a stop, as other submissions do. Nor does a
-  script go on to it after its daemon has interrupted the run before;
-- a script gets no values that its owner has yet to approve.
+  script go on to the next run after its daemon has interrupted the previous run;
+- a script gets no hyperparameters that its owner has yet to approve.
 """
 
 from __future__ import annotations
@@ -69,8 +82,14 @@ class Action(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a script asks for. `experiment` is the number of the one to which it has attached
-    before, if it has. With --fresh, `fresh_after` is the job's version at its start."""
+    """What a script asks for.
+
+    | `name`: the name of the run, or ''.
+    - `config`: its hyperparameters.
+    - `experiment`: the number of the experiment to which the script has attached before; None if it
+      has not attached yet.
+    - `fresh_after`: with --fresh, the job's version when the script started; otherwise None.
+    """
 
     name: str
     config: Config
@@ -88,12 +107,13 @@ class Answer:
     """The action, and what it needs."""
 
     action: Action
-    reason: str = ""  # to wait or to refuse
+    reason: str = ""  # why the script has to wait, or is refused
+    # The number of the experiment; 0 for none.
     experiment: int = 0
-    version: str = ""  # to attach to; '' for whichever is current
+    version: str = ""  # the version to attach to; '' for whichever version is current
     is_finished: bool = False  # whether that version has ended here
     is_idle: bool = False  # at a peer that follows: whether no other script trains the experiment
-    job: Job | None = None  # to submit
+    job: Job | None = None  # the job that the script is to submit
 
 
 class RunFinder:
@@ -113,9 +133,13 @@ class RunFinder:
         is_stopped: Callable[[], bool],
         why_interrupted: Callable[[], str],
     ) -> None:
-        """`template` returns the job from which the leader makes a run. `has_script` asks the
-        learner whether a script is attached. `is_stopped`: by this peer's owner. `why_interrupted`
-        says why the daemon has told a script of the current run to finish, if it has."""
+        """Four arguments are callbacks:
+        - `template` returns the job from which the leader makes a run.
+        - `has_script` asks the training process whether a script is attached.
+        - `is_stopped` returns whether this peer's owner has stopped training.
+        - `why_interrupted` returns why the daemon has told a script of the current run to finish,
+          or ''.
+        """
         self._local = local
         self._board = board
         self._experiments = experiments
@@ -126,9 +150,12 @@ class RunFinder:
         self._has_script = has_script
         self._is_stopped = is_stopped
         self._why_interrupted = why_interrupted
-        self._ending_since = ("", 0.0)  # a version, and the Trio time since which the next waits
+        # A version, and the Trio time since which the next run has waited for its end.
+        self._ending_since = ("", 0.0)
         self.replaced_run = ""
-        """The run in whose place a script was told to submit a new one, even with an equal job."""
+        """The run that a script was told to replace by a new submission, even if the job
+        is equal.
+        """
 
     def leads(self, *, is_founder: bool) -> bool:
         """Whether this peer's script submits the runs."""
@@ -148,8 +175,12 @@ class RunFinder:
     # The config, at a peer that follows.
 
     def choose_experiment(self, values: Config, fresh_after: int | None) -> tuple[Answer, Config]:
-        """Choose the experiment for a script whose owner has set `values`; without any, the current
-        one. Returns its config too."""
+        """Choose the experiment for a script at a peer that follows. Returns the answer and the
+        experiment's config.
+
+        `values` are the hyperparameters that the owner has set. If there are none, the current
+        experiment is chosen.
+        """
         posted = self._board.posted
         if posted is None:
             return Answer(Action.WAIT, NO_JOB), {}
@@ -172,7 +203,7 @@ class RunFinder:
         return self._waits.for_leader(f"{self._leader} has not begun {wanted} yet")
 
     def _why_not_given(self, number: int, posted: PostedJob) -> str:
-        """Say why a script may not have an experiment's values yet; '' if it may."""
+        """Say why a script may not get an experiment's config yet; '' if it may."""
         if number != posted.job.experiment.number:
             has_trained = self._experiments.has_finished_run(number)
             return "" if has_trained else GONE_ON.format(self._leader)
@@ -188,11 +219,13 @@ class RunFinder:
         return self._experiments.is_finished(posted.run)
 
     def _is_idle(self, number: int) -> bool:
-        """Whether an experiment is over or interrupted. Then the next may be about to begin."""
+        """Whether an experiment is over or interrupted. The leader may then be about to begin the
+        next experiment.
+        """
         return self._is_past(number) or not self._expected.is_trained_elsewhere()
 
     def _is_before_fresh(self, number: int, fresh_after: int | None) -> bool:
-        """Whether a script that follows with --fresh passes over an experiment."""
+        """Whether a following script that was started with --fresh skips experiment `number`."""
         return fresh_after is not None and number <= fresh_after and self._is_past(number)
 
     @property
@@ -227,7 +260,9 @@ class RunFinder:
         return stop and f"training was stopped {stop}"
 
     def _refusal_to_skip(self, request: Request) -> Answer | None:
-        """Refuse a script that asks for its next run, although the current one was interrupted."""
+        """Refuse a script that asks for its next run although the current run was interrupted.
+        Returns None if there is no reason to refuse.
+        """
         posted = self._board.posted
         if posted is None or request.experiment != posted.job.experiment.number:
             return None
@@ -240,7 +275,8 @@ class RunFinder:
     async def _find_plain(self, request: Request, *, leads: bool) -> Answer:
         posted = self._board.posted
         if posted is None or not posted.job.trains_script:
-            return Answer(Action.ATTACH)  # the script finds no learner, and says why
+            # The script will find nothing to attach to, and reports why.
+            return Answer(Action.ATTACH)
         current = posted.job.experiment
         if current.number and request.experiment is not None:
             return Answer(Action.REFUSE, f"{self._leader} has begun {current} in its place")
@@ -271,7 +307,8 @@ class RunFinder:
         wanted = Experiment(number, request.config, request.name)
         if (answer := self._known_run(wanted) or self._refusal_to_skip(request)) is not None:
             return answer
-        # An interrupted run goes on. A new one has no earlier model (`checkpoint_folders`).
+        # An interrupted run continues its model. A new run finds no earlier model to continue
+        # (`checkpoint_folders`).
         training = replace(template.training, start="continue")
         job = replace(template, training=training, experiment=wanted)
         is_same = posted is not None and posted.job.experiment.number == number
@@ -299,7 +336,8 @@ class RunFinder:
         if not self._is_past(number):
             finding = f"{self._leader} trains {current}, and this script asks for {wanted}"
             reason = self._waits.for_leader(finding)
-        # The others may have ended it while this peer was away.
+        # The others may have ended the wanted run while this peer was away, so the script can try
+        # to fetch its model.
         return Answer(Action.WAIT, reason, experiment=number, version=posted.run)
 
     def _followed_experiment(self, request: Request, posted: PostedJob) -> int:
@@ -314,7 +352,9 @@ class RunFinder:
         return current if current in numbers else next(iter(numbers), 0)
 
     def _known_run(self, wanted: Experiment) -> Answer | None:
-        """Attach to a run that has ended here or is the current one; None for any other."""
+        """Return the answer ATTACH if the `wanted` run has ended here or is the current run;
+        otherwise None.
+        """
         posted = self._board.posted
         if version := self._experiments.finished_version(wanted):
             return Answer(
@@ -345,8 +385,10 @@ class RunFinder:
         return replace(answer, version=posted.run)
 
     def _still_ending(self, posted: PostedJob) -> set[str]:
-        """Return the members at which a run that has ended here still needs a moment. A Byzantine
-        one may never end, so they count for MAX_ENDING_S at most."""
+        """Return the members that are still ending a run that has ended here.
+
+        A Byzantine member may never end, so the set is empty after MAX_ENDING_S.
+        """
         local = self._local
         now = trio.current_time()
         if self._ending_since[0] != posted.run:

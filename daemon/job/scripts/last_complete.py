@@ -1,14 +1,19 @@
-"""Keep the last model that all owners of a script's run have trained.
+"""Saves the last model that all participants of a run have trained, in case one of them stops
+early.
 
-A model soon forgets the records of an owner who has stopped, so that one may be better than the
-final model. It lies beside the checkpoints, as `gossipctl model export` would write it.
+A *run* is one training by users' own training programs (*scripts*). Its *owners* are the members
+that are expected to train it (`owners`).
+
+A model soon forgets the data of an owner that has stopped. So the saved model may be better than
+the final model. It is stored next to the checkpoints, in the format of `gossipctl model export`.
 
 Rules kept here:
-- it is the model after the first round that ends without an owner. Keeping the one before would
-  take a copy in every round;
+- the saved model is the model after the first round in which an owner is missing. Keeping the model
+  of the round before would need a copy in every round;
 - a script that crashes again and again is back for a moment each time. So an owner has *returned*
-  only when all have trained for as long as one may be absent (`owners.MIN_SHARE`);
-- it is deleted at the end if no owner was missing, or if all have returned.
+  only when all owners have trained together for as many rounds as an owner may be absent
+  (`owners.MIN_SHARE`);
+- the file is deleted at the end if no owner was missing, or if all have returned.
 """
 
 from __future__ import annotations
@@ -31,20 +36,22 @@ MIN_RETURN_ROUNDS = 2
 
 
 class LastComplete:
-    """That model of one run."""
+    """Saves and deletes that model in one run."""
 
     def __init__(self, local: LocalPeer, learner: Learner, *, job: Job, folder: Path) -> None:
-        """`folder` has the run's checkpoints."""
+        """`folder` holds the run's checkpoints."""
         self._local = local
         self._learner = learner
         self._job = job
         self._run = folder.name
         self._path = folder / FILE
-        self._is_whole = False  # whether all train: from the beginning, or after a return
-        self._stopped_in: int | None = None  # the last round without an owner, after such a time
+        # Whether all owners train, either from the beginning or after a return.
+        self._is_whole = False
+        # The last round in which an owner was missing after all had trained; None if there is none.
+        self._stopped_in: int | None = None
 
     async def after_round(self, number: int, *, are_all_training: bool) -> None:
-        """Keep the model if an owner has just stopped. Raises LearnerDied."""
+        """Save the model if an owner has stopped in round `number`. Raises LearnerDied."""
         rounds = self._job.training.rounds
         if are_all_training:
             return_rounds = max(MIN_RETURN_ROUNDS, (1 - MIN_SHARE) * rounds)
@@ -54,6 +61,7 @@ class LastComplete:
         self._is_whole = False
         if has_stopped or self._stopped_in is not None:
             self._stopped_in = number
+        # An owner that stops later does not count as missing, so no model is needed.
         if has_stopped and number <= MIN_SHARE * rounds:
             try:
                 self._path.parent.mkdir(parents=True, exist_ok=True)
@@ -63,13 +71,17 @@ class LastComplete:
                 self._local.report("checkpoint.failed", {"reason": reason})
 
     def on_end(self) -> None:
-        """Enter the model into the run's record, which has its owners by now."""
+        """Enter the saved model's round into the run's stored outcome, or delete the model if it is
+        not needed.
+
+        Call this after the run's owners have been entered into the outcome.
+        """
         table = self._local.run_table
         if (outcome := table.outcome_of(self._run)) is None:
             return
         if self._is_whole or outcome.is_complete:
             self._delete()
-        with contextlib.suppress(OSError, ValueError, KeyError):  # there is no such model
+        with contextlib.suppress(OSError, ValueError, KeyError):  # no such model was saved
             number = json.loads(read_metadata(self._path)[EXPORTED])["round"]
             table.change_outcome(self._run, last_complete_round=number)
 

@@ -1,15 +1,26 @@
-"""Give a peer the final model of a run that has ended without it.
+"""Lets a peer download the final model of a run that has ended without it, and serves such models
+to other peers.
 
-A script goes through the runs of its experiment in order. One that joins late, or comes back after
-a crash, so asks for runs that the job has left behind.
+A script goes through the runs of its experiment in order. So a script that joins late, or comes
+back after a crash, asks for runs that the others have already finished.
+
+Terms:
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
+  folds of a cross-validation;
+- each submission of the job is a *version*, which trains one run;
+- the *leader* is the peer that submitted the current job, and whose script begins each new run;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- a *robust rule* is a way of averaging that limits the influence of Byzantine peers;
+- a *donor* is a neighbour that gives its model.
 
 Rules kept here:
 - only runs of the current experiment are given, to members that may get the current run's model;
-- a donor gives what any member could fetch from it at that run's end: the joint model, or in a job
-  without a merge its own;
-- the leader is asked first, because its script has gone on with that model. If a single neighbour
-  may be Byzantine, no model is given;
-- a model that a donor's owner has imported stays at home, and so does one that is not final.
+- a donor gives what any member could fetch from it at that run's end: the common final model or, in
+  a job without a merge, the donor's own model;
+- the leader is asked first, because its script has gone on with that model. If any neighbour may be
+  Byzantine, no model is given;
+- a donor never gives a model that its user has imported from a file, or a model that is not final.
 """
 
 from __future__ import annotations
@@ -47,7 +58,8 @@ from overlay.wire.messages import Offer, Want
 
 log = logging.getLogger("gossipd.train")
 
-STREAM = "earlier"  # and a space, and the run's name
+# A model is requested under the stream name "earlier NAME", with the run's name.
+STREAM = "earlier"
 
 
 def why_not_shared(job: Job) -> str:
@@ -65,15 +77,17 @@ class MissedRuns:
         experiments: Experiments,
         path_of: Callable[[str], Path],
     ) -> None:
-        """`path_of` returns where the checkpoints of the run with an id are."""
+        """`path_of(run)` returns the folder of a run's checkpoints."""
         self._local = local
         self._board = board
         self._experiments = experiments
         self._stored_at = path_of
-        self._experiment = 0  # the number of the last one
+        self._experiment = 0  # the number of the last experiment
 
     async def provide(self, want: Want) -> tuple[str, Blob]:
-        """Return the id of the run's version, and its model. Raises FetchFailed."""
+        """Serve a neighbour's request for an earlier run. Returns the id of the run's version, and
+        its model. Raises FetchFailed.
+        """
         posted = self._board.posted
         if posted is None or why_not_shared(posted.job):
             raise FetchFailed("this peer gives no model of an earlier run")
@@ -97,7 +111,9 @@ class MissedRuns:
         return version, Blob(metadata.round, metadata.layout, 0, weights)
 
     def received(self, wanted: Experiment) -> str:
-        """Return the name by which the learner finds a run's fetched model; '' without one."""
+        """Return the file name under which the training process finds a run's downloaded model; ''
+        if it has not been downloaded.
+        """
         path = self._path_of(wanted)
         return path.name if path.exists() else ""
 
@@ -116,8 +132,11 @@ class MissedRuns:
 
     @contextlib.asynccontextmanager
     async def fetched_final(self, version: str, outcome: Outcome) -> AsyncIterator[Path | None]:
-        """Fetch the final model of a run that has ended here, into a file for this block. None if
-        no neighbour has given a model with the outcome's hash. Raises OSError."""
+        """Download the final model of a run that has ended here, and yield the path of a temporary
+        file with it.
+
+        Yields None if no neighbour has given a model with the outcome's hash. Raises OSError.
+        """
         path = self._stored_at(f"{RECEIVED}final")
         try:
             download = await self._download_final(version, outcome)
@@ -145,7 +164,9 @@ class MissedRuns:
         return None
 
     def _donors(self, posted: PostedJob) -> Iterator[str]:
-        """Yield the neighbours to ask, each while it has a link."""
+        """Yield the neighbours to ask, the leader first. A neighbour that has lost its link
+        meanwhile is skipped.
+        """
         local = self._local
         if not posted.job.experiment.number or why_not_shared(posted.job):
             return
@@ -158,7 +179,9 @@ class MissedRuns:
     async def _download(
         self, peer: str, posted: PostedJob, name: str, max_bytes: int
     ) -> tuple[str, memoryview] | None:
-        """Return the digest of a neighbour's layout, and its weights; None if it gives none."""
+        """Download a run's model from a neighbour. Returns the digest of its tensors' layout and
+        its weights; None if the neighbour gives no model.
+        """
 
         def check(offer: Offer) -> None:
             if offer.size_bytes > max_bytes:
@@ -179,7 +202,9 @@ class MissedRuns:
         return None
 
     def on_posted(self, posted: PostedJob) -> None:
-        """When another experiment begins, delete the models that were fetched for the last one."""
+        """When another experiment begins, delete the models that were downloaded for other
+        experiments.
+        """
         number = posted.job.experiment.number
         if number in (0, self._experiment):
             return
@@ -199,7 +224,9 @@ async def _is_final(weights: memoryview, outcome: Outcome) -> bool:
 
 
 def _may_share(text: str, posted: PostedJob) -> bool:
-    """Whether the model of the job with this text may go to the current job's recipients."""
+    """Whether the model of an earlier job may be given to the members of the current job. `text` is
+    the earlier job as JSON.
+    """
     earlier = job_from_json(text, source="the checkpoint's job")
-    further = posted.job.study.recipients_beyond(earlier.study.recipients)
-    return not (further or why_not_shared(earlier))
+    new_recipients = posted.job.study.recipients_beyond(earlier.study.recipients)
+    return not (new_recipients or why_not_shared(earlier))

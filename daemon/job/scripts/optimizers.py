@@ -1,11 +1,20 @@
-"""Compare the optimizers of the owners' scripts, so that no run has other settings than it seems.
+"""Compares the optimizer settings of the peers' training scripts, and warns if they differ.
+Otherwise a run could silently train with different hyperparameters at different peers.
 
 The job's author tells all members its script's settings, in a notice on the topic OPTIMIZER. Every
-other member compares its own with these, and tells only those that differ.
+other member compares its own settings with these, and announces only the settings that differ.
+
+Terms:
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *author* of a job is the member that submitted it;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *owner* is the person or organization that runs a peer;
+- a *private* job uses differential privacy, and ε is its privacy budget.
 
 Rules kept here:
-- a member whose optimizer agrees sends nothing. In a private job, one that differs sends the names
-  of the settings, but not its values, which its owner may have fitted to the records;
+- a member whose optimizer agrees sends nothing. In a private job, a member that differs sends the
+  names of the settings, but not their values, which its owner may have fitted to the records;
 - only settings that both optimizers have are compared, because releases of PyTorch add some;
 - a difference is a warning, not a refusal: owners may want it.
 """
@@ -28,14 +37,18 @@ from learner.protocol.messages import ScriptTold, TellScript
 
 Settings = Mapping[str, str]  # as from `gossipd.script.optimizers.Optimizers.settings`
 
-ASK_S = 1.0  # between two rounds, another script may take the place of the last one unnoticed
+# How often the script's settings are read again. Another script may replace the script between two
+# rounds, without any event.
+ASK_S = 1.0
 # These choose an implementation for the owner's device, and do not change what a step computes.
 OF_DEVICE = ("foreach", "fused", "capturable", "differentiable")
 # With these limits, the settings fit into a notice.
 MAX_SETTINGS = 24
-MAX_NAME = 40  # characters
-MAX_VALUE = 300  # characters; enough for the learning rates of 25 groups
-WITHHELD = ""  # in place of a value
+MAX_NAME = 40  # the maximum length of a setting's name, in characters
+# The maximum length of a value, in characters; enough for the learning rates of 25 parameter
+# groups.
+MAX_VALUE = 300
+WITHHELD = ""  # sent in place of a value in a private job
 NUMBER = re.compile(r"(?<![\w.])\d+(\.\d*)?(e[-+]?\d+)?(?![\w.])")
 REMEDY = (
     "A script's own flags and edits reach no other owner. To give all the same values, declare them"
@@ -57,16 +70,20 @@ class OptimizerCheck:
         self._is_private = posted.job.privacy.active
         self._own: Settings | None = None  # None while no script is attached
         self._asked_at = -math.inf
-        self._compared: tuple[Settings | None, int] = (None, -1)  # with this version of the notices
+        # The inputs of the last comparison: this script's settings, and the version of the notices.
+        self._compared: tuple[Settings | None, int] = (None, -1)
         self._warning = ""
 
     def on_new_script(self) -> None:
-        """Another script has attached."""
+        """Read the settings again at the next call of `warning`, because another script has
+        attached.
+        """
         self._asked_at = -math.inf
 
     async def warning(self) -> str:
-        """Tell the others what they need to know, and return the warning for this peer's script, or
-        ''. Raises LearnerDied."""
+        """Publish this peer's notice, and return the warning for this peer's script, or ''. Raises
+        LearnerDied.
+        """
         if trio.current_time() >= self._asked_at + ASK_S:
             self._asked_at = trio.current_time()
             reply, _ = await self._learner.call(TellScript(""), ScriptTold)
@@ -91,15 +108,23 @@ class OptimizerCheck:
         if self._is_private and me != author:
             shared = dict.fromkeys(shared, WITHHELD)
         self._notices.publish(OPTIMIZER, dict(shared) or None, run=self._run, at_once=True)
-        named = {
+        differences_by_name = {
             self._name_of(peer): differences
             for peer, differences in differing.items()
             if differences
         }
-        return in_words(named, self._name_of(author), reference) if named else ""
+        return (
+            in_words(differences_by_name, self._name_of(author), reference)
+            if differences_by_name
+            else ""
+        )
 
     def _author(self) -> str:
-        """Without certificates a job has no signer, but only its author announces its defaults."""
+        """Return the id of the job's author.
+
+        In a network without certificates, a job has no signer. The author is then found as the only
+        member that sends a notice on the topic DEFAULTS.
+        """
         announcers = (notice.peer for notice in self._notices.of_all(DEFAULTS.name, self._run))
         return self._signer or next(announcers, "")
 
@@ -108,8 +133,11 @@ class OptimizerCheck:
 
 
 def comparable(settings: Settings) -> Settings:
-    """Return the settings that count, as short printable texts in which equal numbers read the
-    same: 0 and 0.0, or a float32 and a float64."""
+    """Return the settings that are compared, as short printable texts.
+
+    Numbers are normalized, so that equal numbers read the same: 0 and 0.0, or a float32 and a
+    float64.
+    """
     names = [name for name in settings if name not in OF_DEVICE][:MAX_SETTINGS]
     texts = {}
     for name in names:
@@ -119,7 +147,7 @@ def comparable(settings: Settings) -> Settings:
 
 
 def differences(settings: Settings, reference: Settings) -> Settings:
-    """Return those of the `settings` for which the `reference` has another value."""
+    """Return the entries of `settings` for which the `reference` has a different value."""
     return {name: value for name, value in settings.items() if reference.get(name, value) != value}
 
 
@@ -130,10 +158,10 @@ def in_words(differing: Mapping[str, Settings], author: str, reference: Settings
     if len(members) > MAX_NAMED:
         clauses.append(f"{len(members) - MAX_NAMED} more differ too")
     names = {name for member in members[:MAX_NAMED] for name in differing[member]}
-    of_author = {name: value for name, value in reference.items() if name in names}
+    author_settings = {name: value for name, value in reference.items() if name in names}
     return (
         f"the owners' optimizers differ: {'; '.join(clauses)}, but {author} has"
-        f" {_listed(of_author)}. {REMEDY}"
+        f" {_listed(author_settings)}. {REMEDY}"
     )
 
 

@@ -1,18 +1,26 @@
-"""Enter into a run's record who has trained it, who was missing, and why.
+"""Records in a run's stored `Outcome` who has trained the run, who was missing, and why. A *run* is
+one training by users' own training programs (*scripts*).
 
-The *owners* of a run are the members that have trained it, those whose scripts were expected
-(`expected`), and the owners of the run before. A member stops being one when it is revoked or
-blocked, withdraws, or is dropped from the member table.
+The *owners* of a run are the members that have trained it, the members whose scripts were expected
+(`expected`), and the owners of the previous run. A member stops being an owner when it is revoked
+or blocked, withdraws, or is dropped from the member table.
+
+Terms:
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
+- a *statement* is a site's signed report of how much it has trained in a run.
 
 Rules kept here:
 - an owner is *missing* if it took part in less than MIN_SHARE of the rounds that any owner has
-  trained. So one lost exchange marks no run;
-- an owner that has ended says in how many rounds its update was used. That is the measure if every
-  round should mix with the same partners. Otherwise, and for an owner that is gone, the rounds
-  count in which this peer has seen it train;
+  trained. So a single lost exchange of models does not mark a run as incomplete;
+- an owner that has ended says in how many rounds its update was used. That number is used if every
+  round should average with the same partners. Otherwise, and for an owner that is gone, this peer
+  counts the rounds in which it has seen the owner train;
 - the owners are fixed at the run's end. What they tell later still completes their entries, until
-  the next run begins. But a missing one stays so: it may have trained another model meanwhile;
-- a score counts only if it is of the same model as this peer's. Once entered, it stays.
+  the next run begins. But a missing owner stays missing, because it may have trained another model
+  meanwhile;
+- another owner's evaluation score is entered only if it was measured on the same final model as
+  this peer's. Once entered, it stays.
 """
 
 from __future__ import annotations
@@ -35,8 +43,10 @@ from learner.job.plans import STEADY_TOPOLOGIES
 from learner.job.settings import Job
 from overlay.wire.records import State as MemberState
 
-MIN_SHARE = 0.9  # a guess. Without an owner's last third, its classes lose 13 points
-MAX_OWNERS = 200  # overflow rule: the missing ones are entered first
+# A guess. If an owner misses the last third of a run, the accuracy on its classes falls by 13
+# points.
+MIN_SHARE = 0.9
+MAX_OWNERS = 200  # overflow rule: with more owners, the missing owners are entered first
 # A guess at how much later than this peer the others have evaluated their final models.
 LAST_NOTICES_S = 5.0
 HAS_LEFT = "its daemon has stopped"
@@ -46,7 +56,9 @@ CAME_LATE = "it has joined late, or was away for a while"
 
 
 class RunOwners:
-    """The owners of one run. It does nothing for a job without a table of runs."""
+    """Tracks the owners of one run. It does nothing for a job whose runs are not in the table of
+    runs (`run_table`).
+    """
 
     def __init__(self, local: LocalPeer, notices: Notices, job: Job) -> None:
         self._local = local
@@ -55,16 +67,19 @@ class RunOwners:
         self._run = local.progress.run
         self._final_models = FinalModels(local, notices)
         self._scores = SharedScores(local, notices)
-        # The names of the owners of the run before, and of the members that were expected since.
+        # By id: the names of the previous run's owners, and of the members that were expected
+        # since.
         self._expected = {owner.peer: owner.name for owner in last_owners(local.run_table)}
-        self._reasons: dict[str, str] = {}  # with which each member's last absence has begun
+        # By member: the reason with which its last absence began.
+        self._reasons: dict[str, str] = {}
         self._absent: Set[str] = set()
         self._seen_rounds = Counter[str]()
-        self._training: set[str] = set()  # in the last round of this learner
+        # The members that trained in the last round that this object has seen.
+        self._training: set[str] = set()
         self._last_round = 0
 
     def see_round(self, result: RoundResult) -> bool:
-        """Note who has trained a round. Returns whether all owners have."""
+        """Note which members have trained a round. Returns whether all owners have."""
         if not is_in_table(self._job):
             return False
         local = self._local
@@ -86,8 +101,11 @@ class RunOwners:
         return self._owners() <= training
 
     def post(self) -> str:
-        """Tell the others what this peer has to say of its finished run. Returns why its scores are
-        withheld against its owner's choice, or ''."""
+        """Send the others this peer's scores of the finished run, and the fraction of its time in
+        training steps.
+
+        Returns why the scores are withheld although the user has chosen to show them, or ''.
+        """
         if not is_in_table(self._job):
             return ""
         why_withheld = self._scores.post(self._job)
@@ -97,7 +115,7 @@ class RunOwners:
         return why_withheld
 
     async def enter(self) -> None:
-        """Enter the owners of the finished run, after a short wait for what they have to say."""
+        """Store the owners of the finished run, after a short wait for their last notices."""
         if not is_in_table(self._job):
             return
         with trio.move_on_after(LAST_NOTICES_S):
@@ -107,7 +125,9 @@ class RunOwners:
         self._update(self._owners())
 
     async def follow(self) -> None:
-        """Note the members' reasons, and complete the record after the end, until cancelled."""
+        """Track why members do not train, and complete the stored outcome after the run's end,
+        until cancelled.
+        """
         local = self._local
         seen: object = None
         min_records = local.min_records
@@ -134,7 +154,9 @@ class RunOwners:
         return {notice.peer for notice in self._notices.about(STATEMENT.name, self._run)}
 
     def _note_expected(self) -> None:
-        """A script that crashes takes its notice back."""
+        """Remember the members whose scripts are expected now. This is done early, because a script
+        that crashes withdraws its notice.
+        """
         for notice in self._notices.about(SCRIPT.name, ""):
             if notice.peer not in self._expected:
                 self._expected[notice.peer] = self._local.name_of(notice.peer)
@@ -151,8 +173,9 @@ class RunOwners:
         return {peer for peer in members if not local.ignores(peer)} | self._trained() | {self._me}
 
     def _are_notices_due(self) -> bool:
-        """Whether a member has its final model, and has yet to `post`. Only releases that post
-        UNMIXED do that."""
+        """Whether a member has its final model, but has not called `post` yet. Only releases that
+        send the notice UNMIXED call it.
+        """
         local = self._local
         ending = self._notices.read(UNMIXED, self._run).keys() & local.trainers.live_others()
         posted = self._notices.read(STEPS_SHARE, self._run).keys()
@@ -168,7 +191,9 @@ class RunOwners:
         return {peer: reasons.text_of(code, ()) for peer, code in codes.items()}
 
     def _update(self, peers: set[str]) -> None:
-        """Complete the stored entries. If there are none yet, make them for `peers`."""
+        """Update the stored entries of the owners. If there are no entries yet, create them for
+        `peers`.
+        """
         local = self._local
         outcome = local.run_table.outcome_of(self._run)
         if outcome is None or not outcome.shared_sha256 or not (outcome.owners or peers):
@@ -199,27 +224,34 @@ class RunOwners:
         for owner in present:
             count = counts.get(owner.peer, Rounds(0, None, has_ended=False))
             rounds = min(last_round, self._rounds_of(owner.peer, count, last_round))
-            is_exact = self._is_measure(count)
+            is_exact = self._can_use_report(count)
             owner.rounds = rounds if is_exact else max(owner.rounds, rounds)
         known = [*(owner.rounds for owner in owners), *(own.trained for own in counts.values())]
         needed = MIN_SHARE * min(last_round, max(known))
         ending = self._final_models.training() | self._final_models.merging()
         for owner in present:
-            is_short = owner.rounds < needed
-            owner.is_pending = is_short and owner.peer in ending  # it has not told all its rounds
-            if is_short and not owner.is_pending:
+            has_too_few_rounds = owner.rounds < needed
+            # It has not reported all its rounds yet.
+            owner.is_pending = has_too_few_rounds and owner.peer in ending
+            if has_too_few_rounds and not owner.is_pending:
                 was_alone = owner.peer in counts and counts[owner.peer].trained >= needed
                 owner.missing = WAS_ALONE if was_alone else self._why_missing(owner.peer)
 
-    def _is_measure(self, count: Rounds) -> bool:
-        """Whether an owner has told in how many rounds its update was used, and all should be."""
+    def _can_use_report(self, count: Rounds) -> bool:
+        """Whether an owner's own report can be used: it has said in how many rounds its update was
+        used, and in this job every update should be used.
+        """
         job = self._job
         is_steady = job.training.mode == "sync" and job.gossip.topology in STEADY_TOPOLOGIES
         return is_steady and count.alone is not None
 
     def _rounds_of(self, peer: str, count: Rounds, last_round: int) -> int:
-        """This peer's own steps are in its model, also if no partner has got them."""
-        if self._is_measure(count):
+        """Return the number of rounds in which a member took part.
+
+        For this peer, all its rounds with steps count: they are in its own model, even if no
+        partner has got them.
+        """
+        if self._can_use_report(count):
             return count.trained if peer == self._me else count.trained - (count.alone or 0)
         unseen = max(0, last_round - self._last_round) if peer in self._training else 0
         return max(count.trained, self._seen_rounds[peer] + unseen)

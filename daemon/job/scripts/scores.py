@@ -1,10 +1,22 @@
-"""Show all members this peer's scores of each run's final model, if its owner has chosen that.
+"""Sends all members this peer's *scores* (evaluation metrics) for the final model of each run, if
+this peer's owner has chosen to show them.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- the *owner* is the person or organization that runs a peer;
+- *held-out* records are used for evaluation, and not for training;
+- a *private* job uses differential privacy, and ε is its privacy budget;
+- the *store* is the daemon's database on disk;
+- a *group* is all records of one person.
 
 Rules kept here:
-- nothing is shown of a private job, and no figure of too few records (`gossipd.tasks.withholding`);
-- after a change of the data, the number of held-out records must differ enough from those that were
-  shown for a run of the same name. Otherwise a subtraction could tell about the few.
-  gossipd does not see a script's data, so it cannot notice a change that keeps their number;
+- a private job shows nothing. No job shows a score that was computed from too few records
+  (`gossipd.tasks.withholding`);
+- after a change of the data, the number of held-out records must differ enough from the numbers
+  behind earlier scores of a run with the same name. Otherwise, subtracting the scores could reveal
+  something about the few records that differ. gossipd does not see a script's data, so it cannot
+  notice a change that keeps the number of records;
 - the consent holds for later runs, until the owner takes it back or withdraws.
 """
 
@@ -20,8 +32,11 @@ from daemon.job.state.topics import SCORES
 from gossipd.tasks.withholding import SETTING, why_withheld
 from learner.job.settings import Job
 
-SHOWN_BEFORE = "scores shown before"  # in the store: pairs of a run's name and its held-out groups
-MAX_REMEMBERED = 200  # pairs; overflow rule: the oldest is forgotten
+# The store's key for the scores shown so far, as pairs of a run's name and its number of held-out
+# groups.
+SHOWN_BEFORE = "scores shown before"
+# The maximum number of these pairs. Overflow rule: the oldest pair is forgotten.
+MAX_REMEMBERED = 200
 PRIVATE = "the job is private, and scores tell something about the records that it protects"
 NO_SCORES = "this run has no scores of its final model; pass `evaluate` to gossipd.attach"
 NEAR_COUNT = (
@@ -31,7 +46,7 @@ NEAR_COUNT = (
 
 
 class SharedScores:
-    """Posts the scores of one job's current run. All its state is in the store."""
+    """Publishes the scores of one job's current run. All its state is in the store."""
 
     def __init__(self, local: LocalPeer, notices: Notices) -> None:
         self._local = local
@@ -47,8 +62,11 @@ class SharedScores:
         self._local.store.put({SHOWS_SCORES: "yes" if is_allowed else ""})
 
     def post(self, job: Job) -> str:
-        """Show the finished run's scores if they may leave, and else take them back. Returns why
-        they are withheld against the owner's choice, or ''."""
+        """Publish the finished run's scores if that is allowed; otherwise withdraw any published
+        scores.
+
+        Returns why the scores are withheld although the owner has chosen to show them, or ''.
+        """
         local = self._local
         run = local.progress.run
         outcome = local.run_table.outcome_of(run)
@@ -66,25 +84,28 @@ class SharedScores:
         return reason
 
     def _what_may_leave(self, job: Job, outcome: Outcome) -> tuple[dict[str, float], str]:
-        """Return some scores, or why there are none."""
+        """Return the scores that may be shown, and ''. If no score may be shown, return an empty
+        dict and the reason.
+        """
         if job.privacy.active:
             return {}, PRIVATE
         evaluated = outcome.last.get("figures", {})
         if not (names := list(outcome.scores)):
             return {}, NO_SCORES
-        least = self._local.min_records
-        groups, *of_classes = outcome.counts or (0,)
+        min_records = self._local.min_records
+        groups, *class_counts = outcome.counts or (0,)
         for name, before in self._shown_before():
-            if name == job.experiment.run and before and 0 < abs(groups - before) < least:
-                return {}, NEAR_COUNT.format(before, groups, least)
-        # Of two classes, also a mean over all records tells how rare one of them is. The records
-        # behind a figure of `peer.report` are not known.
+            if name == job.experiment.run and before and 0 < abs(groups - before) < min_records:
+                return {}, NEAR_COUNT.format(before, groups, min_records)
+        # With two classes, even a mean over all records tells how rare one class is, so every
+        # metric is checked by the same strict rule. For a metric from `peer.report`, the number of
+        # records is not known (0).
         objections = {
             name: why_withheld(
-                "" if len(of_classes) == 2 else name,
-                least,
+                "" if len(class_counts) == 2 else name,
+                min_records,
                 groups if name in evaluated else 0,
-                of_classes,
+                class_counts,
             )
             for name in names
         }

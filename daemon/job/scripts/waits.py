@@ -1,6 +1,12 @@
-"""Say for whom a training script waits, why, and what to type. The script prints this.
+"""Builds the sentences that a waiting training script prints: for whom it waits, why, and which
+command would help.
 
-The reasons of other members are the fixed texts of `learner.job.reasons`.
+A *script* is a user's own training program, and a *run* is one training by the scripts of all
+peers. The *leader* is the member that submitted the job; its script begins each run. The *owner* is
+the person who runs a peer. The *learner* is the daemon's process that serves a script.
+
+A member that does not train sends a short *reason code* to all others, in a signed *notice*.
+`learner.job.reasons` has a fixed text for each code.
 """
 
 from __future__ import annotations
@@ -43,14 +49,16 @@ class ScriptWaits:
     def __init__(
         self, local: LocalPeer, notices: Notices, board: JobBoard, *, is_stopped: Callable[[], bool]
     ) -> None:
-        """`is_stopped`: by this peer's owner."""
+        """`is_stopped` returns whether this peer's owner has stopped training."""
         self._local = local
         self._notices = notices
         self._board = board
         self._is_stopped = is_stopped
 
     def now(self) -> str:
-        """Say why the current run gives a script no turn; '' if the state says all."""
+        """Say why the current run does not let the script train now; '' if the job's state already
+        says everything.
+        """
         progress = self._local.progress
         posted = self._board.posted
         if posted is None or not posted.job.trains_script or self._board.withdrawal:
@@ -59,19 +67,23 @@ class ScriptWaits:
             return interruption
         awaited = {*progress.waits.awaited, *(progress.sums.awaited if progress.sums else ())}
         if progress.state is State.TRAINING and awaited:
-            finding = f"the round waits for {self._local.names_of(awaited)}"
-            return ". ".join([finding, *(self._on_members(awaited) or ["See: gossipctl status"])])
+            first_sentence = f"the round waits for {self._local.names_of(awaited)}"
+            return ". ".join(
+                [first_sentence, *(self._describe_members(awaited) or ["See: gossipctl status"])]
+            )
         if progress.state not in (State.WAITING, State.STARTING) or not progress.reason:
             return ""
         sentences = [str(progress.reason)]
         if awaited:
-            sentences += self._on_members(awaited)
+            sentences += self._describe_members(awaited)
         else:
-            sentences += self._on_missing(posted.job.peers_needed)
+            sentences += self._describe_missing(posted.job.peers_needed)
         return ". ".join(sentences)
 
     def interruption(self) -> str:
-        """Say who has stopped or paused training, and how it goes on; '' if none has."""
+        """Say who has stopped or paused training, and how to continue it; '' if it is neither
+        stopped nor paused.
+        """
         local = self._local
         if self._is_stopped():
             return "training is stopped by this peer's owner; to go on: gossipctl train start"
@@ -84,11 +96,11 @@ class ScriptWaits:
         return ""
 
     def for_leader(self, finding: str) -> str:
-        """Add to a `finding` why the job's submitter begins no run, and what helps."""
+        """Extend the sentence `finding` by why the leader begins no run, and what would help."""
         leader = self._leader()
         if interruption := self.interruption():
             return f"{finding}. Also, {interruption}"
-        if leader is not None and (sentence := self._on_member(leader)):
+        if leader is not None and (sentence := self._describe_member(leader)):
             return f"{finding}. {sentence}"
         return f"{finding}. Unless a script runs there, its owner starts one: gossipd run SCRIPT"
 
@@ -96,9 +108,12 @@ class ScriptWaits:
         posted = self._board.posted
         return None if posted is None else posted.brief()["author"]
 
-    def _on_missing(self, peers_needed: int) -> list[str]:
-        """Name the members that do not train. Those that are offline matter only if the run has too
-        few peers, or needs the submitter's weights."""
+    def _describe_missing(self, peers_needed: int) -> list[str]:
+        """Return sentences about the members that do not train.
+
+        Offline members are named only if the run has too few peers. The leader is always
+        considered, because the run may need its initial weights.
+        """
         local = self._local
         me = local.overlay.my_id
         members = {
@@ -109,25 +124,25 @@ class ScriptWaits:
         lacks_peers = local.trainers.count_ready() < peers_needed
         if not lacks_peers:
             members &= {*local.trainers.live_others(), self._leader()}
-        sentences = self._on_members(members - local.members.ended)
+        sentences = self._describe_members(members - local.members.ended)
         if lacks_peers and len(members) + 1 < peers_needed:
             sentences.append(f"The network has too few members; {INVITE}")
         if lacks_peers and self._leader() == me:
             sentences.append(FEWER_PEERS)
         return sentences
 
-    def _on_members(self, peers: Collection[str]) -> list[str]:
+    def _describe_members(self, peers: Collection[str]) -> list[str]:
         """Return a sentence for each of these members that does not train, the live ones first."""
         is_live = self._local.overlay.members.is_live
         with_reason = self._local.members.left_out | self._local.members.stalled
         absent = [peer for peer in peers if not is_live(peer) or peer in with_reason]
         absent.sort(key=lambda peer: (not is_live(peer), peer))
-        sentences = [self._on_member(peer) for peer in absent[:MAX_NAMED]]
+        sentences = [self._describe_member(peer) for peer in absent[:MAX_NAMED]]
         if len(absent) > MAX_NAMED:
             sentences.append(f"{len(absent) - MAX_NAMED} more do not train: gossipctl status")
         return [sentence for sentence in sentences if sentence]
 
-    def _on_member(self, peer: str) -> str:
+    def _describe_member(self, peer: str) -> str:
         """Say why a member does not train, and what helps; '' if no reason is known."""
         local = self._local
         name = local.name_of(peer)

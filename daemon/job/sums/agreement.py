@@ -1,4 +1,5 @@
-"""How members agree on the group of a secure sum, and find that a sum has failed.
+"""Defines `Agreement`, the state machine with which members agree on the group for a secure sum,
+and detect that a sum has failed.
 
 With secure aggregation, all members share one *joint* model. In each round a *group* of them adds
 up their updates, which each has *masked* so that only the sum can be read (`exchange`).
@@ -9,15 +10,29 @@ Each member tells all others whom it hears (`GroupTerms`). From these, each find
 (`choice`), and proposes it while it still trains. After training, it tells its new key (`Ready`).
 It masks when all members of its group are ready with the same joint model and propose the same
 group. So an undisturbed round needs one message from each member before the shares travel, and one
-after the sum: a member says that it has masked only if another one may not get there by itself.
+message after the sum. A member announces that it has masked only if another member might not mask
+without that news.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- each member cuts its masked update into *shares*, one for each member of the group. A member adds
+  up the shares that it gets, and the result is its *slice* of the sum;
+- a *note* is a small message to another member. A member's *terms* are its last `GroupTerms`, and
+  its *standing* is its last `SumState`;
+- a member is *heard* while its notes keep arriving;
+- a *donor* is a member that can give this peer a later joint model;
+- a member that *sits out* is left out of the sums for some rounds, because it has caused failures;
+- this peer's *approval* lists the members that its user accepts as partners in a sum.
 
 Rules kept here:
 - an update is masked once. `Mask` follows `Offered` at most once; then only a new update helps;
 - a peer masks only for a group that its own approval admits, with keys that it got directly.
   Members that disagree lose a round, but reveal nothing, so they need no consensus;
-- members that work, catch up or have a slow line are waited for, silent ones are not (`members`);
-- a sum has failed when a member whose slice is missing is no longer heard, or has given it up;
-- the later joint model wins, in the same round that with the higher digest.
+- members that work, catch up or have a slow line are waited for, silent members are not
+  (`members`);
+- a sum has failed when a member whose slice is missing is no longer heard, or has given the sum up;
+- if members have different joint models, the model with more rounds wins. With equal rounds, the
+  higher digest wins.
 """
 
 from __future__ import annotations
@@ -41,8 +56,8 @@ from daemon.job.sums.reasons import why_left_out, why_no_group
 from daemon.job.sums.sitting_out import SittingOut
 from learner.job.secure_sums import MAX_MEMBERS
 
-# A member masks as soon as it sees that another one has. If it has not after a note's way there and
-# back, it has other keys.
+# A member masks as soon as it sees that another member has masked. If it has not done so after a
+# note's round trip, it must have other keys than this peer.
 FOLLOW_S = 2 * SILENT_S
 
 
@@ -53,17 +68,21 @@ class _Sum:
     mask: Mask
     began_s: float
     missing: set[str]  # the members whose slices have not arrived
-    sessions: dict[str, int]  # of the other members
+    # The session number of each other member when the sum began; it changes with a restart.
+    sessions: dict[str, int]
+    # The members that seem to have caused the sum's failure.
     blamed: set[str] = field(default_factory=set)
 
     @property
     def culprits(self) -> set[str]:
-        """A peer that misses most of its group was cut off or stalled itself."""
+        """The members to blame for the failure. It is empty if most of the group seems to be at
+        fault, because then this peer itself was cut off or stalled.
+        """
         return set() if 2 * len(self.blamed) > len(self.sessions) else self.blamed
 
 
 class Agreement:
-    """One peer's part in the agreement, while its learner lives."""
+    """One peer's side of the agreement. It lasts as long as the peer's learner."""
 
     def __init__(
         self, me: str, *, run: str, rounds: int, session: int, approved: ApprovedMembers
@@ -78,14 +97,17 @@ class Agreement:
         self._takes_part = False
         self._works = True
         self._members: dict[str, Member] = {}
-        self._expected: dict[str, float] = {}  # until when they may take to get into a group
+        # By member: the time until which this peer waits for it to get into a group.
+        self._expected: dict[str, float] = {}
         self._sitting_out = SittingOut()
         self.joint = Joint()
-        self.proposed: tuple[str, ...] = ()  # the group that this peer expects, () for none
+        # The group that this peer proposes; () if it finds no group.
+        self.proposed: tuple[str, ...] = ()
         self._ready: Ready | None = None
-        self._proposals: dict[str, tuple[str, ...]] = {}  # for this update, by their digests
+        # The groups that this peer has proposed for its current update, by their digests.
+        self._proposals: dict[str, tuple[str, ...]] = {}
         self._sum: _Sum | None = None
-        self._failed: _Sum | None = None  # the last sum, until its failure is judged
+        self._failed: _Sum | None = None  # the last failed sum, until the blame for it is assigned
         self._summed = ""
         self._terms = GroupTerms(run, session, (), (), (), 0)
         self._last_sent: tuple[GroupTerms | None, SumState | None] = None, None
@@ -94,11 +116,13 @@ class Agreement:
         self._report_at = -math.inf
 
     def handle(self, event: Event, now: float) -> list[Effect]:
-        """The effects of an event, in the order in which they are to be performed."""
+        """Handle an event. Returns its effects, in the order in which they are to be performed."""
         return self.handle_all([event], now)
 
     def handle_all(self, happened: Sequence[Event], now: float) -> list[Effect]:
-        """As `handle`, for events that happen at once. The states between them are not judged."""
+        """Handle several events that happen at once. No decision is made on the states between
+        them.
+        """
         happened = [event for event in happened if not self._take_quietly(event, now)]
         if not happened:
             return []
@@ -141,7 +165,7 @@ class Agreement:
         return tuple(sorted(peer for peer, joint in later.items() if joint == best))
 
     def waiting(self) -> Waiting:
-        """For whom this peer waits, or would wait if it had trained."""
+        """Return for whom this peer waits, or would wait if it had finished training."""
         if self._sum is not None:
             return Waiting(dict.fromkeys(sorted(self._sum.missing), Awaited.SENDS))
         awaited = dict.fromkeys(self._starting(), Awaited.STARTS)
@@ -151,7 +175,9 @@ class Agreement:
             return Waiting(awaited, reason, missing, is_in_vain=not idle)
         members = _digest(self.proposed)
         standings = self._standings(self.proposed)
-        elsewhere = [  # not those that only still count on a member that this peer has lost
+        # The members that propose another group, except those that only still count on a member
+        # that this peer has lost.
+        elsewhere = [
             peer
             for peer, standing in standings.items()
             if standing.members not in ("", members, _digest(terms[peer].hears))
@@ -174,7 +200,9 @@ class Agreement:
     # Events.
 
     def _take_quietly(self, event: Event, now: float) -> bool:
-        """Record an event from which nothing can follow, and return whether it was one."""
+        """Record an event that cannot have any effects. Returns whether `event` was such
+        an event.
+        """
         match event:
             case events.Received(peer, note) if peer in self._members:
                 return self._members[peer].take_report(note, now)
@@ -248,7 +276,8 @@ class Agreement:
             member.terms = note
             return []
         self._members[peer] = Member(note)
-        return self._repeat(peer)  # it did not listen before
+        # The member is new or has restarted, so it has missed this peer's notes.
+        return self._repeat(peer)
 
     def _hold(self, joint: Joint) -> None:
         self._judge_failure()
@@ -274,7 +303,7 @@ class Agreement:
         return []
 
     def _why_failed(self, peer: str, current: _Sum) -> Cause | None:
-        """Why a member's slice will not come; None if it may."""
+        """Return why a member's slice will not arrive; None if it may still arrive."""
         member = self._members.get(peer)
         mask = current.mask
         if member is None or member.standing is None:
@@ -283,7 +312,7 @@ class Agreement:
         if member.terms.session != current.sessions[peer]:
             return Cause.GONE
         if standing.summed == mask.group and member.is_linked and not standing.takes_part:
-            return None  # it has finished or paused, and sends no reports
+            return None  # the member has finished or paused, so its silence is normal
         if self._now >= member.heard_until:
             return Cause.SILENT if member.is_linked else Cause.GONE
         if standing.summed == mask.group or (standing.has_masked and standing.group == mask.group):
@@ -302,8 +331,11 @@ class Agreement:
         return [GiveUp(cause, peers, was_masked=failed is not None)]
 
     def _note_culprits(self) -> None:
-        """The first member that gives up makes all others give up, before they can see why. So
-        they go on watching the members of the failed sum until the next one begins."""
+        """Blame the members of the failed sum that have gone silent since.
+
+        The first member that gives up makes all others give up, before they can see why. So each
+        peer goes on watching the members of the failed sum until the next sum begins.
+        """
         if (failed := self._failed) is None:
             return
         for peer in failed.missing:
@@ -311,8 +343,11 @@ class Agreement:
                 failed.blamed.add(peer)
 
     def _judge_failure(self, group: Iterable[str] | None = None) -> None:
-        """Count the last failure. If the next `group` is known, members that it leaves out and that
-        have not even noticed the failure are to blame as well."""
+        """Count the last failure against the members that are to blame.
+
+        If the next `group` is known, a member is blamed too if that group leaves it out, and it has
+        not even noticed the failure.
+        """
         if (failed := self._failed) is None:
             return
         for peer, standing in self._standings(failed.missing.difference(group or ())).items():
@@ -326,7 +361,7 @@ class Agreement:
     def _propose(self) -> None:
         """Renew this peer's terms, and choose again if any member's terms have changed."""
         if self.joint.round >= self._rounds and not self._takes_part:
-            return  # no sum is left
+            return  # the job has no rounds left
         approved = self._approved
         now = self._now
         reachable = [
@@ -339,10 +374,10 @@ class Agreement:
             reachable.sort(key=lambda peer: (peer not in approved.members, peer))
         hears = tuple(sorted([self._me, *reachable[: MAX_HEARD - 1]]))
         counted = tuple(peer for peer in hears if peer in approved.members)
-        out = self._sitting_out.after(
+        sitting_out = self._sitting_out.after(
             self.joint.round, self._failed.culprits if self._failed else ()
         )
-        sit_out = tuple(peer for peer in hears if peer in out)
+        sit_out = tuple(peer for peer in hears if peer in sitting_out)
         whole = len(approved.members) if self._repeats else 0
         terms = hears, counted, sit_out, approved.smallest, whole
         if terms != msgspec.structs.astuple(self._terms)[2:]:
@@ -353,14 +388,19 @@ class Agreement:
         self._expected.update(dict.fromkeys(self.proposed, now))
 
     def _has_completed(self, member: Member) -> bool:
-        """Whether a member has completed the sum that is still open here. If it then stops taking
-        part, the terms change only once, after that sum."""
+        """Whether a member has completed the sum that is still open at this peer.
+
+        Such a member stays in this peer's terms even if it stops taking part. So the terms change
+        only once, after that sum.
+        """
         if self._sum is None or member.standing is None:
             return False
         return member.standing.summed == self._sum.mask.group
 
     def _candidates(self) -> tuple[dict[str, GroupTerms], set[str]]:
-        """The terms of this peer and those that it hears, and which of them add zeros."""
+        """Return the terms of this peer and of the members that it hears, and which of these
+        members add only zeros.
+        """
         terms = {self._me: self._terms}
         idle = set()
         if self._ready is not None and not self._ready.counts:
@@ -372,8 +412,11 @@ class Agreement:
         return terms, idle
 
     def _mask(self) -> list[Effect]:
-        """Mask if all members of the proposed group agree, or if one has masked for a group that
-        this peer proposed earlier: that member cannot change its mind."""
+        """Mask this peer's update if all members of the proposed group agree.
+
+        Also mask if a member has already masked for a group that this peer proposed earlier,
+        because that member cannot change its mind.
+        """
         if self._ready is None or self._sum is not None:
             return []
         standings = self._standings(self._terms.hears)
@@ -388,13 +431,16 @@ class Agreement:
         if self._starting() or not do_all_agree:
             return []
         mask = self._admitted(self.proposed)
-        # After a failure, a note may be older than the failed sum, and its key deleted.
+        # After a failure, a member's note may be older than the failed sum, and its key may have
+        # been deleted. So wait until all name the same keys.
         if mask is None or (self._failed and any(other.group != mask.group for other in others)):
             return []
         return self._begin(mask)
 
     def _admitted(self, group: tuple[str, ...]) -> Mask | None:
-        """The sum of a group, if all its members are ready and this peer's approval admits it."""
+        """Return the `Mask` effect for a group, if all its members are ready and this peer's
+        approval admits it; otherwise None.
+        """
         if self._ready is None or self._me not in group or len(group) > MAX_MEMBERS:
             return None
         members = dict.fromkeys(group, self._ready)
@@ -448,7 +494,7 @@ class Agreement:
         members = _digest(ids) if ids else ""
         if ids and self._ready is not None:
             self._proposals[members] = ids
-            if len(self._proposals) > MAX_HEARD:  # the oldest one is dropped
+            if len(self._proposals) > MAX_HEARD:  # drop the oldest proposal
                 del self._proposals[next(iter(self._proposals))]
         standing = SumState(
             self._run,
@@ -462,19 +508,23 @@ class Agreement:
         )
         sent_before = self._last_sent
         terms_before, standing_before = sent_before
-        if terms_before == self._terms and self._goes_without_saying(standing_before):
+        if terms_before == self._terms and self._is_announcement_unneeded(standing_before):
             return []
         self._last_sent = (self._terms, standing)
         notes = [note for note in self._last_sent if note is not None and note not in sent_before]
-        # With the terms first, a member that has sat out would begin to train the old model, and
-        # one in the open sum could conclude that this peer will not mask.
+        # Send the state before the terms in these cases. With the terms first, a member that has
+        # sat out would begin to train the old model, and a member in the open sum could conclude
+        # that this peer will not mask.
         if standing_before is not None and (standing_before.joint != self.joint or self._sum):
             notes.reverse()
         return [Send(note) for note in notes]
 
-    def _goes_without_saying(self, last_sent: SumState | None) -> bool:
-        """Whether this peer has masked for the group that it last proposed, and each member will
-        mask for it, or has, without being told."""
+    def _is_announcement_unneeded(self, last_sent: SumState | None) -> bool:
+        """Whether this peer need not announce that it has masked.
+
+        That is so if it has masked for the group that it last proposed, and each other member has
+        masked for that group, or will do so by itself.
+        """
         if self._sum is None or last_sent is None or not self._works:
             return False
         mask = self._sum.mask
@@ -488,7 +538,8 @@ class Agreement:
                 return False
             if standing.summed == mask.group:
                 return True
-            waits_for_all = bool(standing.group) and not standing.has_masked  # after a failure
+            # After a failure, a member waits until all name the same keys.
+            waits_for_all = bool(standing.group) and not standing.has_masked
             is_same = (standing.ready, standing.members) == (mask.members[peer], members)
             return is_same and not waits_for_all
 

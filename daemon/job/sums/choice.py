@@ -1,9 +1,14 @@
 """Chooses the group of members whose updates are added in a secure sum. The choice is a pure
 function of the members' conditions (`GroupTerms`), so all members compute the same group.
 
-No member leads. Each finds the best group that has itself in it. A group's rank depends only on
-the terms of its own members, who all hear each other. So the members of the best group of all
-find that same group, and each other member sees that they do not follow it.
+In a secure sum, each member of the group adds random masks to its update, so that only the sum is
+revealed. A member's *terms* say which members it *hears* (gets messages from), which of them its
+user has *approved*, and which it wants to *sit out* (be left out, because they caused failures). An
+*idle* member adds only zeros.
+
+No member coordinates. Each member finds the best group that contains itself. A group's rank depends
+only on the terms of its own members, who all hear each other. So all members of the overall best
+group find that same group. Every other member sees that they do not follow its own proposal.
 
 A group is possible if its members all hear each other, and each has approved enough of them.
 The best one is that in which, by this order:
@@ -24,14 +29,18 @@ from itertools import islice
 from daemon.job.state.sum_notes import GroupTerms
 from learner.job.secure_sums import MAX_MEMBERS
 
-# Members that cannot reach each other multiply the cliques. 16 members have at most 324 (Moon and
-# Moser, 1965); the limit keeps more members with false terms from occupying the daemon.
+# The search stops after this many cliques. Members that cannot reach each other multiply the
+# cliques, but 16 members have at most 324 (Moon and Moser, 1965). The limit keeps a larger number
+# of members with false terms from overloading the daemon.
 MAX_CLIQUES = 324
 
 
 def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tuple[str, ...]:
-    """The sorted ids of the best group with `me` in it, () if there is none. `terms` are those of
-    the members that take part, `me` included. The `idle` ones add only zeros."""
+    """Return the sorted ids of the best group that contains `me`; () if there is no possible group.
+
+    `terms` has the terms of all members that take part, including `me`. `idle` lists the idle
+    members.
+    """
     # First try to leave out the members that should sit out, and then try with them.
     should_any_sit_out = any(peer_terms.sit_out for peer_terms in terms.values())
     for sits_out in (True, False) if should_any_sit_out else (False,):
@@ -47,8 +56,12 @@ def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tupl
 
 
 def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
-    """Whether a member with these terms masks its update for a group, as `ApprovedMembers.admits`.
-    A sum of only zeros reveals nothing, and lets a round pass in which all members rest."""
+    """Whether a member with these terms would mask its update for a group. This mirrors
+    `ApprovedMembers.admits`.
+
+    A group of only idle members just needs the minimum size: a sum of zeros reveals nothing, and it
+    lets a round pass in which no member trains.
+    """
     if group <= idle:
         return len(group) >= terms.smallest
     counted = len((group - idle) & set(terms.approved))
@@ -58,14 +71,16 @@ def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
 
 
 def _links(terms: Mapping[str, GroupTerms], *, sits_out: bool) -> dict[str, frozenset[str]]:
-    """For each member, the others that it wants to sum with, and that want to sum with it."""
-    wanted = {
+    """Return the graph of members that want to sum with each other, as each member's set of
+    neighbours. If `sits_out` is true, wishes to sit out are followed.
+    """
+    wanted_members = {
         peer: set(peer_terms.hears).difference(peer_terms.sit_out if sits_out else (), [peer])
         for peer, peer_terms in terms.items()
     }
     return {
-        peer: frozenset(other for other in others if peer in wanted.get(other, ()))
-        for peer, others in wanted.items()
+        peer: frozenset(other for other in others if peer in wanted_members.get(other, ()))
+        for peer, others in wanted_members.items()
     }
 
 
@@ -75,8 +90,12 @@ def _cliques(
     tried: frozenset[str],
     links: Mapping[str, frozenset[str]],
 ) -> Iterator[frozenset[str]]:
-    """The maximal cliques that extend `chosen` (Bron and Kerbosch, with a pivot). networkx has
-    this, but in an order that differs between processes, which matters at MAX_CLIQUES."""
+    """Yield the maximal cliques that extend `chosen` (Bron and Kerbosch, with a pivot).
+
+    `left` has the candidates, and `tried` the members that were already explored. networkx has this
+    algorithm too. But its order differs between processes, so members would disagree when the
+    search stops at MAX_CLIQUES.
+    """
     if not left and not tried:
         yield chosen
         return
@@ -100,7 +119,8 @@ def _groups(
         is_idle = group <= idle
         while refusing := {peer for peer in group if not accepts(terms[peer], group, idle)}:
             group -= refusing
-        # Otherwise resting members would pass the job's rounds while the others cannot train.
+        # Skip a group that has shrunk to only idle members. Otherwise they would use up the job's
+        # rounds while the others cannot train.
         if is_idle or not group <= idle:
             yield group
 
@@ -108,7 +128,9 @@ def _groups(
 def _best_known(
     clique: frozenset[str], terms: Mapping[str, GroupTerms], idle: Set[str]
 ) -> frozenset[str]:
-    """The MAX_MEMBERS members that add updates and that most members have approved."""
+    """Reduce a clique to MAX_MEMBERS members. Prefer members that are not idle, and then members
+    that most others have approved.
+    """
     approvals = [set(terms[peer].approved) for peer in clique]
 
     def order(peer: str) -> tuple[bool, int, str]:
@@ -121,5 +143,5 @@ def _rank(group: frozenset[str], terms: Mapping[str, GroupTerms]) -> tuple[int, 
     """Return the key by which groups are ordered, by rules 2 to 4 of this module. Lower is
     better."""
     known_to_all = group.intersection(*(terms[peer].approved for peer in group))
-    wanted = sum(len(terms[peer].hears) - len(terms[peer].sit_out) for peer in group)
-    return -len(known_to_all), -len(group), wanted
+    wanted_members = sum(len(terms[peer].hears) - len(terms[peer].sit_out) for peer in group)
+    return -len(known_to_all), -len(group), wanted_members

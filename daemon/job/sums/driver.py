@@ -2,9 +2,14 @@
 passes it the members' notes, the changes of links and the time, and sends the notes that it
 returns.
 
+In a secure sum, a group of members adds up masked model updates, so that only the sum is revealed.
+A *note* is a small message between members: their conditions for a group (`GroupTerms`), or their
+progress in a round (`SumState`, also called a *standing*). The *learner* is the daemon's child
+process that trains.
+
 Rules kept here:
-- a member's notes count while its model fits this peer's. Those that arrive before its state does
-  are kept, the last of each kind;
+- a member's notes count while its model fits this peer's. If notes arrive before the member's state
+  of training, the last note of each kind is kept until then;
 - a blocked member gets no notes. Nor does any member while this peer is `starting`, because that
   state makes the others forget them;
 - this peer takes part while it trains, waits or catches up. A pause takes effect after an open sum,
@@ -33,8 +38,11 @@ from learner.protocol.sums import MAX_EXPONENT, MAX_WEIGHT, MIN_EXPONENT
 
 
 class Driver:
-    """The agreement of one run. `mask` and `given_up` are what it has decided about the last
-    offered update."""
+    """Runs the agreement of one training run.
+
+    `mask` and `given_up` hold its decision about the last offered update: to mask it for a group,
+    or to discard it. Both are None until it has decided.
+    """
 
     def __init__(self, local: LocalPeer, *, run: str, job: Job) -> None:
         self._job = job
@@ -54,10 +62,11 @@ class Driver:
         self._takes_part = False
         self._is_summing = False
         self._terms: dict[str, GroupTerms] = {}
-        self._standings: dict[str, tuple[SumState, float]] = {}  # and when each arrived
+        # Each member's last standing, and when it arrived.
+        self._standings: dict[str, tuple[SumState, float]] = {}
         self._ready_at: dict[str, float] = {}  # when each member's newest key arrived
         self._fitting: set[str] = set()  # the members whose notes the agreement gets
-        self._listeners: set[str] = set()  # the members that get this peer's
+        self._listeners: set[str] = set()  # the members that get this peer's notes
         self._expected = frozenset[str]()
         self._has_donors = False
         self._timer = trio.CancelScope()
@@ -73,7 +82,9 @@ class Driver:
                 if self._timer.cancel_called:
                     self.handle(events.Tick(self._works()))
                     local.touch_round()
-        finally:  # the learner has ended, and the others need not wait until this peer is silent
+        # The learner has ended. Tell the others, so that they need not wait until this peer counts
+        # as silent.
+        finally:
             self.has_rounds = False
             if local.progress.run == self._run:
                 self.withdraw()
@@ -100,7 +111,8 @@ class Driver:
                 self._is_summing = False
             local.touch_round()
         self._timer.deadline = agreement.wake_at
-        # During a sum, the members that complete it first are ahead for a moment.
+        # During a sum, the members that complete it first are ahead for a moment. That is no reason
+        # to fetch their model.
         had_donors = self._has_donors
         self._has_donors = bool(not self._is_summing and agreement.donors)
         if self._has_donors and not had_donors:
@@ -128,14 +140,14 @@ class Driver:
             self.handle(events.TakesPart(takes_part))
 
     def withdraw(self) -> None:
-        """Give an offered update up, and take no part until `follow` finds otherwise."""
+        """Discard an offered update, and take no part until `follow` decides otherwise."""
         self._takes_part = False
         self.handle(events.TakesPart(False))
 
     # Other members.
 
     def on_note(self, peer: str, note: GroupTerms | SumState) -> None:
-        """A member's note of this run."""
+        """Handle a member's note about this run."""
         now = trio.current_time()
         if isinstance(note, GroupTerms):
             self._terms[peer] = note
@@ -152,12 +164,12 @@ class Driver:
             self.follow()
 
     def on_linked(self, peer: str) -> None:
-        """There is a new link to a member, which may have missed notes."""
+        """Send this peer's notes again over a new link, because the member may have missed them."""
         self._listeners.discard(peer)
         self.follow()
 
     def forget(self, peer: str) -> None:
-        """A member has left or was blocked, or its learner has restarted."""
+        """Forget a member that has left or was blocked, or whose learner has restarted."""
         for known in (self._terms, self._standings, self._ready_at):
             known.pop(peer, None)
         if self._local.trust.blocks(peer):
@@ -165,7 +177,9 @@ class Driver:
         self._leave_out(peer)
 
     def early_s(self, peers: Collection[str], now: float) -> float:
-        """How long before `now` more than half of these members were ready, 0 if they were not."""
+        """Return how long before `now` more than half of these members had finished training; 0 if
+        they had not.
+        """
         since_s = sorted((now - self._ready_at.get(peer, now) for peer in peers), reverse=True)
         return max(0.0, since_s[len(peers) // 2])
 
@@ -174,7 +188,9 @@ class Driver:
         return {peer: self._ready_at[peer] for peer in peers if peer in self._ready_at}
 
     def still_summing(self, mask: Mask) -> list[str]:
-        """The members of a sum that are heard, and have neither completed it nor given it up."""
+        """Return the members of a sum that are still heard, and have neither completed it nor given
+        it up.
+        """
         now = trio.current_time()
         return [
             peer
@@ -222,5 +238,6 @@ def _can_be_masked(ready: Ready, job: Job) -> bool:
     """Whether the learner accepts a member's weight and exponents. Without this check, one member
     could make every sum fail."""
     in_range = all(MIN_EXPONENT <= exponent <= MAX_EXPONENT for exponent in ready.exponents)
+    # An update has one exponent for each kind of value in it. Scaffold adds a third kind.
     kinds = 3 if job.algorithm.name == SCAFFOLD else 2
     return in_range and len(ready.exponents) == kinds and 1 <= ready.weight <= MAX_WEIGHT

@@ -1,6 +1,14 @@
-"""Defines the events that go into the `Agreement` on a secure sum's group, and the effects that
-come out of it. The *joint* model is the one that all members share, and a *donor* is a member from
-which this peer can fetch it.
+"""Defines the events that go into the state machine `Agreement`, and the effects that come out of
+it. That machine lets members agree on the group for a *secure sum*: each member adds random *masks*
+to its model update, and the masks cancel in the sum.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *note* is a small message to one neighbour;
+- each member cuts its masked update into *shares*, one for each member of the group. A member adds
+  up the shares that it gets, and the result is its *slice* of the sum;
+- the *joint* model is the one model that all members share;
+- a *donor* is a member from which this peer can fetch the joint model.
 """
 
 from __future__ import annotations
@@ -17,31 +25,39 @@ from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 
 @dataclass(frozen=True, slots=True)
 class Holds:
-    """This peer has got a joint model in another way than by its own sum: at the start, or from a
-    donor. An update that it offered is forgotten."""
+    """This peer has got a joint model without taking part in its sum: at the start, or from a
+    donor. An update that this peer had offered is forgotten.
+    """
 
     joint: Joint
 
 
 @dataclass(frozen=True, slots=True)
 class TakesPart:
-    """Says whether the others are to wait for this peer. `does` is false before its first round, in
-    a pause and after its last round. An offered update is then given up."""
+    """Says whether the others are to wait for this peer.
+
+    `does` is false before its first round, during a pause, and after its last round. An offered
+    update is then given up.
+    """
 
     does: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Approved:
-    """This peer's approved members have changed."""
+    """The list of members that this peer's user has approved for secure sums has changed."""
 
     approved: ApprovedMembers
 
 
 @dataclass(frozen=True, slots=True)
 class Offered:
-    """The learner has a new update of the model `joint`, and a new key. `repeats` is true if
-    training again would give the same update. `Mask` or `GiveUp` follows, at once or later."""
+    """The learner has trained a new update of the model `joint`, and has made a new key for masking
+    it.
+
+    `ready` has that key and the update's weight. `repeats` is true if training again would give the
+    same update. The effect `Mask` or `GiveUp` follows, at once or later.
+    """
 
     joint: Joint
     ready: Ready
@@ -50,15 +66,18 @@ class Offered:
 
 @dataclass(frozen=True, slots=True)
 class Summed:
-    """The learner has added the sum, which gave `joint`."""
+    """The learner has added the sum to its model. The result is `joint`."""
 
     joint: Joint
 
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The sum cannot be completed: the transfers from `peers` have stalled or were invalid. Without
-    peers, no member is to blame: the masks did not cancel, or the learner refused the group."""
+    """The sum cannot be completed, because the transfers from `peers` have stalled or were invalid.
+
+    If `peers` is empty, no member is to blame: the masks did not cancel, or the learner refused the
+    group.
+    """
 
     peers: tuple[str, ...] = ()
 
@@ -84,8 +103,9 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Expected:
-    """These members train this run, as their states say. Once, the group waits a while for each
-    of them that it does not have yet."""
+    """These members train this run, according to their states. The agreement waits a limited time
+    for each of them to join a group, but only once.
+    """
 
     peers: frozenset[str]
 
@@ -120,7 +140,9 @@ class Arrived:
 
 @dataclass(frozen=True, slots=True)
 class NotGiven:
-    """A donor did not give its later joint model. For a while, this peer goes on without it."""
+    """A donor did not give its later joint model. For a while, this peer goes on without that
+    donor.
+    """
 
     peer: str
 
@@ -148,7 +170,7 @@ Event = (
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Send a note to one member, or to all linked ones."""
+    """Send a note to the member `to`, or to all linked members if `to` is None."""
 
     note: GroupTerms | SumState
     to: str | None = None
@@ -156,9 +178,14 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Mask:
-    """Mask the offered update for these `members`, sorted by id, and exchange shares and slices.
-    `group` is their digest, which no other sum has. Answer `Summed` or `Failed`, unless `GiveUp`
-    comes first."""
+    """Mask the offered update for a group, and exchange shares and slices with it.
+
+    | `group`: a digest of the group and its keys, which no other sum has.
+    - `joint`: the model that the updates belong to.
+    - `members`: each member's key and weight, sorted by id.
+
+    The caller must answer with `Summed` or `Failed`, unless the effect `GiveUp` comes first.
+    """
 
     group: str
     joint: Joint
@@ -166,7 +193,9 @@ class Mask:
 
 
 class Cause(Enum):
-    """Why an update is given up. The values are for the owner; {} are the members concerned."""
+    """Why an update is given up. The values are texts for the user, in which {} stands for the
+    members concerned.
+    """
 
     BEHIND = "{} had a later joint model"
     WITHDRAWN = "this peer has stopped taking part"
@@ -181,7 +210,11 @@ class Cause(Enum):
 @dataclass(frozen=True, slots=True)
 class GiveUp:
     """Stop the transfers, discard the update and its key, and return to the joint model. Then fetch
-    from `Agreement.donors` if there are any, and train on new batches."""
+    from `Agreement.donors` if there are any, and train on new batches.
+
+    `peers` are the members that caused it. `was_masked` is true if the update had been masked
+    already.
+    """
 
     cause: Cause
     peers: tuple[str, ...] = ()
@@ -195,7 +228,7 @@ Effect = Send | Mask | GiveUp
 
 
 class Awaited(Enum):
-    """Why this peer waits for a member. The values follow the member's name."""
+    """Why this peer waits for a member. Each value is a text that follows the member's name."""
 
     TRAINS = "is still training"
     CATCHES_UP = "is still receiving the joint model"
@@ -207,8 +240,13 @@ class Awaited(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """For whom this peer waits. If it has no group, `reason` tells its owner why, with {} for the
-    members `missing`. If training `is_in_vain` until that changes, it need not begin."""
+    """For whom this peer waits.
+
+    | `awaited`: the members, each with the reason.
+    - `reason`: if this peer has no group, a text for the user that says why; otherwise ''.
+    - `missing`: the members whose names replace {} in `reason`.
+    - `is_in_vain`: true if training would be wasted until that changes, so it need not begin.
+    """
 
     awaited: Mapping[str, Awaited]
     reason: str = ""

@@ -1,17 +1,25 @@
-"""The exchange of a job with secure aggregation: each round is one masked sum of a group.
+"""Implements `SumExchange`: how peers combine their updates in a job with secure aggregation. In
+each round, a group of members adds random *masks* to their updates and sums them. The masks cancel,
+so only the sum is revealed. All members add the sum to the same model, the *joint* model.
 
-After its local steps, a peer offers a new key (`driver`). Once the group is agreed, the learner
-masks the update and cuts it into shares. Member j adds share j of all members (reduce-scatter), and
-all fetch the resulting slices (all-gather; `transfers`). An undisturbed round so waits for three
-one-way trips through the network: key, share, slice.
+After its local steps, a peer offers a new key (`driver`). Once the `Agreement` has found the group,
+the learner masks the update and cuts it into shares. Member j adds share j of all members
+(reduce-scatter), and all fetch the resulting slices (all-gather; `transfers`). So an undisturbed
+round waits for three one-way trips through the network: key, share, slice.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *note* is a small message to one neighbour;
+- the *owner* is the person or organization that runs a peer;
+- this peer's *approval* lists the members that its owner accepts as partners in a sum.
 
 Rules kept here:
 - the update stays in the learner. Only shares, slices and the joint model are served;
 - a sum that fails is discarded with its update, and the round is trained anew;
-- without a group, a peer waits, with its update if it has one. It never trains on from its own
-  model;
-- no command to the learner is cancelled, because that would end it. Whether the agreement has given
-  up is asked between the commands.
+- without a group, a peer waits, with its update if it has one. It never continues training from a
+  model that only it has;
+- no command to the learner is cancelled, because that would kill the learner. So this module checks
+  between the commands whether the agreement has given up.
 """
 
 from __future__ import annotations
@@ -45,10 +53,11 @@ from overlay.wire.messages import Want
 
 R = TypeVar("R", bound=Reply)
 
-# A wait is shown to the owner after this time, and renewed so often. Shorter ones are usual.
+# A wait is shown to the owner after this time, and the text is renewed at this interval. Shorter
+# waits are normal.
 SHOWN_S = 1.0
-# The agreement's notes have each round. The state, which shows it to owners and to joining peers,
-# is sent at most so often.
+# This peer's state of training is sent at most once in this time. The agreement's own notes already
+# carry each round; the state only shows it to owners and to joining peers.
 STATE_S = 1.0
 # If this peer finds a problem in successive sums, it waits twice as long after each. Otherwise all
 # members would train in vain as fast as they can.
@@ -64,7 +73,7 @@ class SumExchange:
     allowed_messages: ClassVar[AllowedMessages] = AllowedMessages(
         (SHARE, SLICE, MODEL), (GroupTerms, SumState)
     )
-    lead = 0  # a member that is a round ahead has another model
+    lead = 0  # no lead is tolerated: a member that is a round ahead has another model
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
@@ -81,8 +90,11 @@ class SumExchange:
         self.epoch = 0  # a digest of the last group
         if (
             not setup.configured.trained
-        ):  # sums from new weights tell nothing about the earlier ones
-            with suppress(StoreFailed):  # then the owner is asked
+            # Forget the last group: sums from new initial weights reveal nothing about the earlier
+            # sums.
+        ):
+            # If that fails, the last group stays binding, and the owner is asked.
+            with suppress(StoreFailed):
                 setup.local.approvals.keep_group(())
         setup.nursery.start_soon(self._driver.run)
 
@@ -93,7 +105,7 @@ class SumExchange:
         return self._driver.agreement.donors if self._has_model else ()
 
     def on_not_given(self, peer: str) -> None:
-        """One of the `leaders` did not give its model."""
+        """Avoid one of the `leaders` for a while, because it did not give its model."""
         self._driver.handle(events.NotGiven(peer))
 
     async def take_up_model(self) -> None:
@@ -105,31 +117,31 @@ class SumExchange:
         self._driver.follow()
 
     def on_model_replaced(self) -> None:
-        """The copy for joining peers is outdated."""
+        """Drop the copy of the model that is served to joining peers, because it is outdated."""
         self._models = self._new_outbox()
 
     def on_rounds_skipped(self, rounds: int) -> None:
-        """No-op: a peer skips rounds only with a donor's model."""
+        """No-op: a peer skips rounds only by taking another member's model."""
 
     # Messages and requests from members.
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """A share, a slice or the joint model. Raises FetchFailed."""
+        """Return a share, a slice or the joint model to a member. Raises FetchFailed."""
         if want.stream.partition(" ")[0] in (SHARE, SLICE):
             return await self._served.find(peer, want)
         return await self._models.find(peer, want, completed=self._local.progress.position.round)
 
     def on_note(self, peer: str, note: Note) -> None:
-        """A member's note for the agreement."""
+        """Pass a member's note to the agreement."""
         if isinstance(note, (GroupTerms, SumState)):
             self._driver.on_note(peer, note)
 
     def on_linked(self, peer: str) -> None:
-        """A new link: repeat the notes. Transfers go on by themselves."""
+        """Repeat the notes over a new link. Transfers resume by themselves."""
         self._driver.on_linked(peer)
 
     def on_lost(self, peer: str) -> None:
-        """A member has left or was blocked, or its learner has restarted."""
+        """Forget a member that has left or was blocked, or whose learner has restarted."""
         self._driver.forget(peer)
 
     on_restarted = on_lost
@@ -137,13 +149,17 @@ class SumExchange:
     # The steps of a round.
 
     def why_wait(self) -> str:
-        """Why this peer is in no group. Training would also spend private steps for nothing."""
+        """Say why this peer is in no group, so that training would be wasted; '' if it would not.
+        Such training would also spend privacy budget for nothing.
+        """
         self._driver.follow()
         waiting = self._driver.agreement.waiting()
         return self._reporter.reason_of(waiting) if waiting.is_in_vain else ""
 
     async def before_training(self, number: int) -> bool:
-        """Begin round `number`. No algorithm of these jobs restarts when members change."""
+        """Begin round `number`. Always returns False: no algorithm of these jobs restarts when
+        members change.
+        """
         if (now := trio.current_time()) >= self._state_at:
             self._state_at = now + STATE_S
             self._local.send_state()
@@ -190,8 +206,9 @@ class SumExchange:
         return await self._discard(trained, mix, problem, has_work=offered.counts)
 
     async def finish_run(self) -> bool:
-        """Take part no longer, and stay until the slower members have completed the last sum: the
-        daemon may end with the run."""
+        """Stop taking part, but wait until the slower members have completed the last sum. They
+        need this peer's slice, and the daemon may end with the run.
+        """
         driver = self._driver
         last = self._last
         driver.has_rounds = False
@@ -213,13 +230,15 @@ class SumExchange:
         self._driver.handle(events.Offered(joint, ready, bool(offered.repeats)))
 
     async def _sum(self, trained: Trained, incoming: Incoming, offered: commands.SumOffered) -> str:
-        """Agree on a group, and go on until the learner has the sum or the agreement has given up.
-        Returns the problem that this peer has found, or ''."""
+        """Agree on a group and run the sum, until the learner has the result or the agreement has
+        given up. Returns the problem that this peer has found, or ''.
+        """
         driver = self._driver
         number = trained.round
 
         def is_decided() -> bool:
-            # If no group is large enough without this peer's update, it trains the round again.
+            # The learner has held back a harmful update, and offers zeros. If no group is large
+            # enough without this peer's update, it trains the round again.
             is_needed = offered.is_held_back and not driver.agreement.proposed
             return driver.mask is not None or is_needed or trained.is_run_over()
 
@@ -259,8 +278,9 @@ class SumExchange:
         return opened.problem
 
     def _close_approval(self, mask: Mask, *, repeats: bool) -> str:
-        """Store an open approval before the first mask. Returns why this peer may not mask, or
-        ''"""
+        """Check a group against this peer's approval, and store the approval before the first mask.
+        Returns why this peer may not mask, or ''.
+        """
         approvals = self._local.approvals
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
         try:
@@ -276,7 +296,7 @@ class SumExchange:
     async def _complete(
         self, trained: Trained, incoming: Incoming, mix: Mixer, *, began: float
     ) -> Averaged:
-        """Make the sum the next joint model. `began`: the end of the local training."""
+        """Add the sum to the joint model. `began` is the time at which the local training ended."""
         driver = self._driver
         me = self._local.overlay.my_id
         mask = self._driver.mask
@@ -312,7 +332,9 @@ class SumExchange:
     async def _discard(
         self, trained: Trained, mix: Mixer, problem: str, *, has_work: bool
     ) -> Averaged:
-        """Return to the joint model. `has_work`: the update came from steps."""
+        """Discard this peer's update, and return to the joint model. `has_work` is true if the
+        update came from training steps.
+        """
         given_up = self._driver.given_up
         assert given_up is not None
         if has_work or given_up.cause is not Cause.WITHDRAWN:
@@ -332,7 +354,9 @@ class SumExchange:
     async def _wait(
         self, is_done: Callable[[], bool], waiting: Callable[[], Waiting] | None = None
     ) -> bool:
-        """Wait for other members. Returns False if the agreement has given the update up."""
+        """Wait until `is_done()` is true, and show the owner for whom this peer waits. Returns
+        False if the agreement has given the update up.
+        """
         driver = self._driver
         shown_at = trio.current_time() + SHOWN_S
         while driver.given_up is None and not is_done():

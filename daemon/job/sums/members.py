@@ -1,8 +1,13 @@
 """Tracks the other members of a job with secure aggregation, for the `Agreement`: their last notes,
 and whether they are still *heard*.
 
+With secure aggregation, members agree on a group whose masked updates are summed, and all share one
+*joint* model. They send each other two kinds of *note*: their *terms* (conditions for a group), and
+their *standing* (how far they are in a round). A *donor* is a member from which this peer fetches a
+later joint model.
+
 A member is heard until it has been silent for SILENT_S, or without a link for RETURN_S. A member
-that works repeats its notes, so it is waited for however long its round takes.
+that is still training repeats its notes, so it is waited for however long its round takes.
 """
 
 from __future__ import annotations
@@ -20,12 +25,18 @@ MAX_AVOIDED_S = 300.0
 
 @dataclass(slots=True)
 class Member:
-    """Another member, since its learner last started."""
+    """What this peer knows about another member, since that member's training process
+    last started.
+    """
 
     terms: GroupTerms
     standing: SumState | None = None
+    # The time until which the member counts as heard.
     heard_until: float = -math.inf
-    is_linked: bool = True  # and its standing has come over this link
+    # True if the member has a link, and its standing has arrived over that link.
+    is_linked: bool = True
+    # The duration of the last period in which it was avoided as a donor, and the end of that
+    # period.
     avoided_s: float = 0.0
     avoided_until: float = -math.inf
 
@@ -36,8 +47,9 @@ class Member:
         self.heard_until = now + SILENT_S
 
     def take_report(self, note: GroupTerms | SumState, now: float) -> bool:
-        """Return whether a note only repeats what is known, as most notes of a long round do. A
-        repeated state keeps the member heard."""
+        """Return whether a note only repeats what is known, as most notes in a long round do. A
+        repeated standing extends the time for which the member is heard.
+        """
         if not self.is_linked or not self.is_heard(now):
             return False
         if note == self.standing:
@@ -60,8 +72,11 @@ class Member:
         return now < self.heard_until and self.standing is not None and self.standing.takes_part
 
     def later_model(self, own_joint: Joint) -> Joint | None:
-        """Return the member's joint model if it wins over `own_joint`; otherwise None. An unknown
-        digest equals every other."""
+        """Return the member's joint model if it is later than `own_joint`; otherwise None.
+
+        If the digest of `own_joint` is not known yet, a model with the same rounds does not count
+        as later.
+        """
         if self.standing is None or (peer_joint := self.standing.joint) <= own_joint:
             return None
         is_unknown = not own_joint.digest and peer_joint == Joint(
@@ -70,8 +85,11 @@ class Member:
         return None if is_unknown else peer_joint
 
     def can_give(self, now: float) -> bool:
-        """Whether to ask the member for its model. One that does not take part sends no reports, so
-        its silence does not count."""
+        """Whether to ask the member for its model.
+
+        A member that does not take part in sums does not repeat its notes, so its silence is not
+        held against it.
+        """
         if self.standing is None or not self.is_linked or now < self.avoided_until:
             return False
         return now < self.heard_until or not self.standing.takes_part

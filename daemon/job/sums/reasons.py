@@ -1,5 +1,11 @@
 """Explains to the owner why this peer is in no group for a secure sum, and so has to wait. `choice`
 has the rules for groups, and `GroupTerms` are each member's conditions.
+
+In a secure sum, a group of members adds up masked model updates, so that only the sum is revealed.
+A group needs a minimum number of members that this peer's *owner* (the person who runs it) has
+*approved*. A member *hears* the members whose messages reach it. An *idle* member adds only zeros.
+A member *sits out* if the others leave it out after failed sums. `terms[peer].whole` is set if that
+member sums only with exactly its approved members.
 """
 
 from __future__ import annotations
@@ -21,16 +27,18 @@ APPROVE = "; {} joined later: approve the job again to count them"
 def why_no_group(
     me: str, approved: ApprovedMembers, terms: Mapping[str, GroupTerms], idle: Set[str]
 ) -> tuple[str, tuple[str, ...]]:
-    """A reason with {} for some members, and those members. The arguments are those of
-    `choice.best_group`, which found no group."""
+    """Explain why `choice.best_group` found no group with these arguments.
+
+    Returns a text, and the members whose names are to replace {} in it.
+    """
     present = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
     away = tuple(sorted(approved.members - present))
-    resting = tuple(sorted(approved.members & idle))
+    idle_approved = tuple(sorted(approved.members & idle))
     counted = len(approved.counted(present - idle))
     if terms[me].whole and len(approved.members) > MAX_MEMBERS:
         return f"{WHOLE}, but these are more than {MAX_MEMBERS}; use private training", ()
-    if terms[me].whole and (away or resting):
-        return WHOLE + "; it waits for {}", away + resting
+    if terms[me].whole and (away or idle_approved):
+        return WHOLE + "; it waits for {}", away + idle_approved
     if counted < approved.smallest:
         too_few = (
             f"a secure sum needs updates of {approved.smallest} approved members, and has {counted}"
@@ -38,16 +46,23 @@ def why_no_group(
         unapproved = present - approved.members - idle
         if counted + len(unapproved) >= approved.smallest:
             return too_few + APPROVE, tuple(sorted(unapproved))
-        if resting:
+        if idle_approved:
             return (
                 too_few + "; no update comes from {} (script ended, or no private steps)",
-                resting,
+                idle_approved,
             )
         return (too_few + "; it waits for {}", away) if away else (too_few, ())
-    wanted = present & approved.members if terms[me].whole else present
-    if apart := tuple(sorted(peer for peer in wanted if not wanted <= set(terms[peer].hears))):
-        return "too few members all reach each other for a secure sum; {} miss some", apart
-    refusing = tuple(sorted(peer for peer in wanted if not accepts(terms[peer], wanted, idle)))
+    candidates = present & approved.members if terms[me].whole else present
+    if not_hearing_all := tuple(
+        sorted(peer for peer in candidates if not candidates <= set(terms[peer].hears))
+    ):
+        return (
+            "too few members all reach each other for a secure sum; {} miss some",
+            not_hearing_all,
+        )
+    refusing = tuple(
+        sorted(peer for peer in candidates if not accepts(terms[peer], candidates, idle))
+    )
     if refusing:
         return "{} approved other members than those present; their status says which", refusing
     return f"a secure sum has at most {MAX_MEMBERS} members, and this peer is not among them", ()
@@ -56,15 +71,18 @@ def why_no_group(
 def why_left_out(
     me: str, terms: Mapping[str, GroupTerms], elsewhere: Collection[str]
 ) -> tuple[str, tuple[str, ...]] | None:
-    """Why the members `elsewhere` propose another group than this peer, as in `why_no_group`. None
-    if they may only lack a note that is on its way."""
+    """Explain why the members `elsewhere` propose another group than this peer.
+
+    Returns a text and members, as `why_no_group` does. Returns None if these members may only be
+    missing a message that is still on its way.
+    """
     if not elsewhere:
         return None
     excluding = tuple(sorted(peer for peer in terms if me in terms[peer].sit_out))
     if excluding:
         return "this peer sits out some rounds, because it was lost during sums with {}", excluding
     mutual = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
-    if unreached := {other for peer in elsewhere for other in terms[peer].hears} - mutual:
+    if unreachable := {other for peer in elsewhere for other in terms[peer].hears} - mutual:
         reason = "the others propose a group without this peer, as it has no connection to {}"
-        return reason, tuple(sorted(unreached))
+        return reason, tuple(sorted(unreachable))
     return None

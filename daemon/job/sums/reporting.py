@@ -1,6 +1,10 @@
 """Reports the secure sums of a run to the owner: the last group, the members that this peer waits
 for, and the rounds that it has lost. These appear in `Progress.sums`, in the state's reason, and in
 the event `sum.failed`.
+
+In a *secure sum*, a group of members adds up masked model updates, so that only the sum is
+revealed. If a sum fails, this peer's update is *discarded*, and the round is trained again. A *run*
+is one training of a job, and the *owner* is the person who runs this peer.
 """
 
 from __future__ import annotations
@@ -17,7 +21,9 @@ from daemon.job.state.progress import Sums
 from daemon.job.state.status_keeper import Scope
 from daemon.job.sums.events import GiveUp, Mask, Waiting
 
-STORED = "discarded"  # in the store: the run, how many of its rounds, and why the last one
+# The key in the daemon's database for a list: the run, how many of its rounds were discarded, and
+# why the last was.
+STORED = "discarded"
 
 
 class SumReporter:
@@ -31,20 +37,25 @@ class SumReporter:
         stored_run, *lost = json.loads(local.store.get(STORED, "[null]"))
         if stored_run == run:
             self.sums.discarded, self.sums.last_failure = lost
-        self._scope: Scope | None = None  # within `waiting`
+        # Sets the activity in the job's status; None outside of `waiting`.
+        self._scope: Scope | None = None
         self._shown_at = 0.0
-        self.idle_s = 0.0  # how long the last wait was without a group
+        self.idle_s = 0.0  # how much of the last wait this peer spent without a group
 
     def on_summed(self, mask: Mask, slow: tuple[str, ...]) -> None:
-        """A sum is complete."""
+        """Record a complete sum. `slow` lists the members whose connections were slow."""
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
         self.sums.group = tuple(mask.members)
         self.sums.slow = slow
         self.sums.counting = len(self._local.approvals.current.counted(counting))
 
     def on_discarded(self, number: int, given_up: GiveUp, problem: str) -> None:
-        """The work of round `number` is lost. `problem`: what this peer has found wrong, or ''.
-        No sum has failed if this peer gave up before it masked: it has paused, or was behind."""
+        """Record that the work of round `number` is lost. `problem` is what this peer has found
+        wrong, or ''.
+
+        The event `sum.failed` is reported only if this peer had masked its update. Otherwise no sum
+        has failed: this peer has only paused, or was behind.
+        """
         local = self._local
         sums = self.sums
         reason = problem or self._with_names(given_up.cause.value, given_up.peers)
@@ -57,7 +68,7 @@ class SumReporter:
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
-        """Open the block in which `show` may be called."""
+        """Wrap a wait for other members. `show` may be called only inside this block."""
         self.idle_s = 0.0
         self._shown_at = trio.current_time()
         try:
@@ -68,7 +79,9 @@ class SumReporter:
             self._scope = None
 
     def show(self, waiting: Waiting) -> None:
-        """Say for whom this peer waits, and why. Without a group, its state is `waiting`."""
+        """Show in the status for whom this peer waits, and why. Without a group, its state is
+        `waiting`.
+        """
         assert self._scope is not None
         awaited = {peer: why.value for peer, why in waiting.awaited.items()}
         self.sums.awaited = awaited
@@ -84,12 +97,12 @@ class SumReporter:
         self._scope.change(activity)
 
     def show_nothing(self) -> None:
-        """The wait is over."""
+        """Remove the wait from the status, because it is over."""
         if self._scope is not None and self._scope.activity is not None:
             self.show(Waiting({}))
 
     def reason_of(self, waiting: Waiting) -> str:
-        """Why there is no group, with the members' names."""
+        """Return the reason why there is no group, with the members' names filled in."""
         return self._with_names(waiting.reason, waiting.missing)
 
     def _with_names(self, text: str, peers: Collection[str]) -> str:

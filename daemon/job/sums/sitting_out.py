@@ -1,10 +1,15 @@
 """Decides which members *sit out*: they are left out of the secure sums for some rounds, because
-earlier sums have failed through them.
+they have made earlier sums fail.
 
-Each peer keeps its own count, from what it has seen itself: a member that crashes forgets, and
-what others say of it may be their own fault. Rules kept here:
+In a *secure sum*, a group of members adds up masked model updates. If one member disappears in the
+middle, the masks do not cancel, and the whole group loses that round.
+
+Each peer counts only the failures that it has seen itself. A member that crashes forgets its own
+failures, and a failure that others report may be their own fault.
+
+Rules kept here:
 - after its second failure a member sits out 2 rounds, then 4, 8, and so on up to MAX_ROUNDS;
-- a member that only gave up a sum, because of another one, is not to blame;
+- a member that only gave up a sum because another member failed is not to blame;
 - one failure is forgiven for every FORGIVEN_AFTER sums that a member completes in a row.
 """
 
@@ -13,7 +18,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 
-# Both are guesses. A member that fails once in FORGIVEN_AFTER rounds costs the others 3 %.
+# Both values are guesses. A member that fails once in FORGIVEN_AFTER rounds costs the others 3 % of
+# their rounds.
 MAX_ROUNDS = 64
 FORGIVEN_AFTER = 32
 
@@ -23,11 +29,15 @@ class SittingOut:
 
     def __init__(self) -> None:
         self._failures: Counter[str] = Counter()
+        # By member: how many sums it has completed since its last failure or forgiveness.
         self._in_a_row: Counter[str] = Counter()
-        self._until: dict[str, int] = {}  # the round of the joint model with which it returns
+        # By member: the number of completed rounds from which it takes part again.
+        self._until: dict[str, int] = {}
 
     def on_failure(self, blamed: Collection[str], *, round: int) -> None:
-        """A sum has failed, after `round` completed rounds."""
+        """Count a failed sum against the `blamed` members. `round` is the number of completed
+        rounds.
+        """
         for peer in blamed:
             self._failures[peer] += 1
             self._in_a_row[peer] = 0
@@ -35,7 +45,7 @@ class SittingOut:
                 self._until[peer] = round + min(MAX_ROUNDS, 2 ** (self._failures[peer] - 1))
 
     def on_sum(self, members: Collection[str]) -> None:
-        """These members have completed a sum."""
+        """Count a completed sum for these members, and forgive a failure where that is due."""
         for peer in self._failures.keys() & members:
             self._in_a_row[peer] += 1
             if self._in_a_row[peer] == FORGIVEN_AFTER:
@@ -45,5 +55,5 @@ class SittingOut:
     def after(self, round: int, blamed: Collection[str] = ()) -> set[str]:
         """Return the members that sit out the sum that follows `round` completed rounds. `blamed`
         are the members that caused a failure which is not counted yet."""
-        again = {peer for peer in blamed if self._failures[peer]}
-        return again | {peer for peer, until in self._until.items() if round < until}
+        repeat_offenders = {peer for peer in blamed if self._failures[peer]}
+        return repeat_offenders | {peer for peer, until in self._until.items() if round < until}

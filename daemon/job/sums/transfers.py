@@ -1,18 +1,26 @@
-"""Move the shares and slices of a group sum: fetch the other members', and serve this peer's.
+"""Transfers the data of a secure sum between the members of its group: it fetches the other
+members' shares and slices, and serves this peer's.
+
+In a secure sum, each member adds random *masks* to its update. The masks cancel in the sum of the
+whole group. A *blob* is a payload that a member fetches by the name of its *stream*. To request a
+blob *ahead* means before it exists.
 
 Each member cuts its masked update into *shares*, one for each member of the group. A member adds up
 the shares that it gets, and the result is its *slice* of the sum.
 
-Training with secure aggregation and `daemon.averaging` both use it, so it knows no model.
+Training with secure aggregation and `daemon.averaging` both use this module, so it knows nothing
+about models.
 
 Rules kept here:
-- a request names the key of the requester's update. A key is in one sum at most, and is known
-  before the group is. So both blobs are requested ahead, and travel as soon as they exist;
+- each update has a new public key, and a request names the requester's key. A key is in one sum at
+  most, and is known before the group is. So the share and the slice can both be requested ahead,
+  and travel as soon as they exist;
 - a blob is served only to the member that has this key in the sum's group;
-- an offer names its group. One of another size than a slice is refused before memory is allocated;
-- a slow transfer is waited for. One that fails is tried again, until it has received nothing for
-  STALLED_S. How long to wait for a blob that does not exist yet is decided by the `Agreement`;
-- a peer holds the shares and the slice of one open sum, and the slice of its last complete one,
+- the sender's offer of a blob names its group. An offer with another size than a slice is refused
+  before memory is allocated;
+- a slow transfer is waited for. A transfer that fails is tried again, until it has received nothing
+  for STALLED_S. How long to wait for a blob that does not exist yet is decided by the `Agreement`;
+- a peer holds the shares and the slice of one open sum, and the slice of its last complete sum,
   which a slower member may still need.
 """
 
@@ -41,13 +49,13 @@ log = logging.getLogger("gossipd.train")
 
 SHARE = "share"
 SLICE = "slice"
-RETRY_S = 0.5  # after a failed request
+RETRY_S = 0.5  # the pause after a failed request
 # A transfer resumes after a lost link. After a longer loss it begins anew, at most this many times.
 MAX_STARTS = 3
 
 
 def stream_of(kind: str, key: bytes) -> str:
-    """The stream of the shares or slices for the update with this public key."""
+    """Return the stream name of a share or slice (`kind`) for the member with this public key."""
     return f"{kind} {key.hex()}"
 
 
@@ -55,7 +63,8 @@ class Served:
     """The blobs that this peer gives to the members of its sums."""
 
     def __init__(self) -> None:
-        self._open: dict[tuple[str, str], Blob] = {}  # by member and stream
+        # The blobs of the open sum, by (member, stream).
+        self._open: dict[tuple[str, str], Blob] = {}
         self._complete: dict[tuple[str, str], Blob] = {}
         self._added = trio.lowlevel.ParkingLot()
 
@@ -73,7 +82,11 @@ class Served:
             self._put(mask, SLICE, peer, own)
 
     def keep_slice(self) -> None:
-        """The open sum is complete. All have this peer's shares, since it has their slices."""
+        """Keep serving this peer's slice after the open sum is complete.
+
+        The shares are no longer needed: this peer has every member's slice, so every member has got
+        its share.
+        """
         self._complete = {
             (peer, stream): blob
             for (peer, stream), blob in self._open.items()
@@ -85,8 +98,10 @@ class Served:
         self._open = {}
 
     async def find(self, peer: str, want: Want) -> Blob:
-        """The blob for a member. A request ahead waits until there is one, or until the member
-        cancels it. Raises FetchFailed."""
+        """Return the blob that a member requests. Raises FetchFailed.
+
+        A request ahead waits until the blob exists, or until the member cancels it.
+        """
         key = peer, want.stream
         while (blob := self._open.get(key) or self._complete.get(key)) is None:
             if not want.ahead:
@@ -105,17 +120,22 @@ class Piece:
     """One member's share or slice on its way to this peer. Times are on Trio's clock."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    offer: Offer | None = None  # once the data are complete
+    # The sender's description of the blob; None until the data are complete.
+    offer: Offer | None = None
     data: Payload = b""
+    # How often the transfer has failed after some data had arrived.
     starts: int = 0
     began_at: float = math.inf
     ended_at: float = math.inf
-    failing_since: float = math.inf  # the last data, or the first failure without any
+    # The time of the last data, or of the first failure if no data have arrived.
+    failing_since: float = math.inf
     received_bytes: int = 0
 
 
 class Incoming:
-    """The shares and slices for one update of this peer. Its transfers run in the given nursery."""
+    """Fetches the other members' shares and slices for one sum. Its transfers run in the given
+    nursery.
+    """
 
     def __init__(
         self,
@@ -129,9 +149,14 @@ class Incoming:
         on_event: Callable[[Event], None],
         wake: Callable[[], None],
     ) -> None:
-        """`number`: the round. `sizes`: of a slice in bytes, by the possible numbers of members.
-        `on_event` gets `Arrived` and `Failed`, once the group is known. `wake` is called when all
-        shares or all slices are here."""
+        """Prepare the transfers.
+
+        | `number`: the round.
+        - `key`: the public key of this peer's update.
+        - `sizes`: the size of a slice in bytes, for each possible number of members.
+        - `on_event`: gets the events `Arrived` and `Failed`, once the group is known.
+        - `wake`: called when all shares, or all slices, have arrived.
+        """
         self._local = local
         self._nursery = nursery
         self._on_event = on_event
@@ -140,12 +165,13 @@ class Incoming:
         self._key = key
         self._sizes = sizes
         self._wake = wake
-        self.received_bytes = 0  # complete after `close`
+        self.received_bytes = 0  # this count is complete only after `close`
         self._mask: Mask | None = None
-        self._pieces: dict[str, dict[str, Piece]] = {SHARE: {}, SLICE: {}}  # by member
+        # By kind, and then by member.
+        self._pieces: dict[str, dict[str, Piece]] = {SHARE: {}, SLICE: {}}
 
     def ask(self, peers: Collection[str]) -> None:
-        """Request the blobs of those who will probably be in the group."""
+        """Request the blobs of the members that will probably be in the group."""
         for kind, pieces in self._pieces.items():
             for peer in peers:
                 if peer not in pieces and peer != self._local.overlay.my_id:
@@ -153,7 +179,7 @@ class Incoming:
                     self._nursery.start_soon(self._fetch, peer, kind, pieces[peer])
 
     def on_group(self, mask: Mask) -> None:
-        """The group is agreed. What has arrived before is checked now."""
+        """Set the agreed group, and check the blobs that have arrived before."""
         self._mask = mask
         for pieces in self._pieces.values():
             for peer in pieces.keys() - mask.members.keys():
@@ -163,16 +189,19 @@ class Incoming:
             self._judge(peer)
 
     def lacking(self, kind: str) -> list[str]:
-        """The members whose share or slice has not arrived."""
+        """Return the members whose share or slice (`kind`) has not arrived."""
         return [peer for peer, piece in self._pieces[kind].items() if piece.offer is None]
 
     def awaited(self) -> Waiting:
-        """For whom the sum waits. A late share delays all slices, so shares come first."""
+        """Return for whom the sum waits. A late share delays all slices, so missing shares are
+        named first.
+        """
         return Waiting(dict.fromkeys(self.lacking(SHARE) or self.lacking(SLICE), Awaited.SENDS))
 
     def take(self, kind: str) -> list[Payload]:
-        """The other members' shares or slices, in the group's order. Their memory is free again as
-        soon as the caller drops them."""
+        """Remove and return the other members' shares or slices, in the group's order. Their memory
+        is free as soon as the caller drops them.
+        """
         taken = []
         for _, piece in sorted(self._pieces[kind].items()):
             taken.append(piece.data)
@@ -180,9 +209,11 @@ class Incoming:
         return taken
 
     def slow(self, local_s: float) -> tuple[str, ...]:
-        """After a complete sum: the members whose connections took much longer than most others. A
-        slow sender shows by its share, and then delays all slices. A slow receiver shows by its
-        late slice. `local_s`: the duration of this peer's local work."""
+        """Return the members whose connections were much slower than most others in a complete sum.
+
+        A slow sender is recognized by its share, which then delays all slices. A slow receiver is
+        recognized by its late slice. `local_s` is the duration of this peer's local training.
+        """
         shares = self._pieces[SHARE]
         slices = self._pieces[SLICE]
         sending_s = {peer: share.ended_at - share.began_at for peer, share in shares.items()}
@@ -251,7 +282,9 @@ class Incoming:
             raise Unfit(SIZE, f"{offer.size_bytes} bytes offered are no slice of this sum")
 
     def _is_hopeless(self, peer: str, piece: Piece, error: FetchFailed) -> bool:
-        """Whether a failed request fails the sum. Before there is a group, none does."""
+        """Count a failed request, and return whether it makes the sum fail. Before there is a
+        group, no failure does.
+        """
         now = trio.current_time()
         if self._mask is None:
             return False
@@ -293,8 +326,9 @@ async def all_reduce(
     served.put_shares(mask, shares)
     if not await wait(lambda: not incoming.lacking(SHARE)):
         return None
-    own = await add(incoming.take(SHARE))
-    if not await wait(lambda: True):  # the slice of a sum that was given up meanwhile stays here
+    own_slice = await add(incoming.take(SHARE))
+    # Only check whether the sum was given up meanwhile. Its slice must then not be sent.
+    if not await wait(lambda: True):
         return None
-    served.put_slice(mask, own)
-    return own if await wait(lambda: not incoming.lacking(SLICE)) else None
+    served.put_slice(mask, own_slice)
+    return own_slice if await wait(lambda: not incoming.lacking(SLICE)) else None

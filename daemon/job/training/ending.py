@@ -67,8 +67,8 @@ class Ending:
 
     def is_due(self) -> bool:
         """Whether training ends."""
-        rounds_done = self._local.progress.position.round + self._counter.repeats
-        is_over = rounds_done >= self._job.training.rounds or self._monitors.stop
+        done = self._local.progress.position.round + self._counter.repeats
+        is_over = done >= self._job.training.rounds or self._monitors.stop
         return is_over or self.is_agreed or self._lacks_updates
 
     def awaited_by_idle_peer(self) -> set[str]:
@@ -124,16 +124,16 @@ class Ending:
         convergence.
         """
         job = self._job
-        rounds_done = self._local.progress.position.round
+        done = self._local.progress.position.round
         if self._have_scripts_ended:
             if self._local.members.interrupted:
-                return f"the training scripts have ended or are interrupted, after {rounds_done} rounds"
-            return f"all training scripts have ended, after {rounds_done} rounds"
+                return f"the training scripts have ended or are interrupted, after {done} rounds"
+            return f"all training scripts have ended, after {done} rounds"
         if self.is_early:
             return f"no model has got better for {job.training.patience} rounds"
-        if rounds_done < job.training.rounds and self._lacks_updates and not self._monitors.stop:
-            return TOO_FEW_UPDATES.format(rounds_done, job.peers_needed)
-        if rounds_done < job.training.rounds and self._is_outvoted:
+        if done < job.training.rounds and self._lacks_updates and not self._monitors.stop:
+            return TOO_FEW_UPDATES.format(done, job.peers_needed)
+        if done < job.training.rounds and self._is_outvoted:
             return "the others have finished meanwhile"
         return ""
 
@@ -144,11 +144,10 @@ class Ending:
 
     @property
     def is_early(self) -> bool:
-        """Whether the peers have agreed to stop early, because no peer's model has improved for
-        long (`monitors.early_end`).
+        """Whether the peers have agreed to stop early (`monitors.early_end`).
 
-        In a sync job, all stop at an agreed round. In an async job, peers are in different rounds,
-        so each peer stops at once.
+        They agree on that when no model has improved for long. In a sync job, all stop at an agreed
+        round. In an async job, peers are in different rounds, so each peer stops at once.
         """
         progress = self._local.progress
         is_last = (
