@@ -1,12 +1,14 @@
-"""The daemon process: configuration, control API, store, and the jobs, which connect the overlay to
-the learner processes.
+"""The daemon: the process that runs at each peer. It has the configuration, the control API, the
+database and the training jobs. A job connects the *overlay* (the peer-to-peer network) to a
+*learner* (a child process that runs PyTorch).
 
-It does not import torch: from `learner` it uses only the modules without torch, which that
-package names. `main` creates all parts.
+The daemon does not import torch. From the package `learner`, it uses only the modules that are
+listed there as free of torch. `main` creates all parts.
 
-The library python-daemon has a package of the same name. So this file is installed as daemon.py
-(setup.py), and offers that library's modules and its one name where Python finds this file first.
-No module here may be called `daemon` or `pidfile`.
+The library python-daemon also has a package called `daemon`, and both may be installed. So this
+file is installed as daemon.py (see setup.py). If Python finds this file first, it also offers that
+library's modules and its class `DaemonContext`. Therefore no module here may be called `daemon` or
+`pidfile`.
 """
 
 import importlib
@@ -22,7 +24,8 @@ __path__ = pkgutil.extend_path(
 
 
 def __getattr__(name: str) -> object:
-    # Only on demand: a user's package `daemon` may have a module of this name too.
+    # Import it only on demand, because a user's own package `daemon` may also have a module of this
+    # name.
     if name == "DaemonContext" and importlib.util.find_spec("daemon.daemon") is not None:
         return importlib.import_module("daemon.daemon").DaemonContext
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

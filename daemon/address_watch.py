@@ -1,11 +1,13 @@
-"""Follow this machine's addresses: another network, a cable, a VPN that comes and goes.
+"""Watches this machine's network addresses, and tells the other members when they change: for
+example in another network, with a cable, or when a VPN comes and goes. `node` is the whole running
+daemon.
 
 Rules kept here:
 - Linux reports every change (rtnetlink(7)); elsewhere the addresses are compared now and then;
-- the new addresses are announced to all members, unless the owner has set `overlay.advertise`.
-  Without any network, the last ones stay;
-- connections from an address that is gone end at once, so that both sides connect again. Their
-  packets would be lost until the failure detector notices.
+- the new addresses are announced to all members, unless the user has fixed the addresses with
+  `overlay.advertise`. While the machine has no network, the last addresses stay announced;
+- connections from an address that is gone end at once, so that both sides connect again. Otherwise
+  their packets would be lost until the failure detector notices.
 """
 
 from __future__ import annotations
@@ -23,22 +25,29 @@ from overlay.addresses import MAX_OWN_ADDRESSES, announced_addresses, is_loopbac
 
 log = logging.getLogger("gossipd")
 
-# One change of the network comes as several events in a row, so wait this long for the last.
+# One change of the network comes as several events in a row, so wait this long for the last event.
 SETTLED_S = 0.3
+# The time between two comparisons on systems that report no changes.
 COMPARE_S = 10.0
-NAMED = "named_address"  # key in the store: the address that the owner has given on the page
+# The database key for an address that the user has entered on the peer's web page.
+NAMED = "named_address"
 
 
 def own_addresses(node: Node) -> tuple[str, ...]:
-    """Where others reach this peer, as far as its owner, this machine and its router know."""
+    """Return the addresses at which others can reach this peer: the address that the user has
+    entered, the router's forwarded port, and the detected addresses of this machine.
+    """
+    # The hosts that this peer joins. They show which local interface leads to the network.
     towards = [split_address(address)[0] for address in given_addresses(node.config.overlay.join)]
     detected = announced_addresses(node.overlay.address, towards)
-    named = node.store.get(NAMED).split()
-    return tuple(dict.fromkeys((*named, *node.router.addresses, *detected)))[:MAX_OWN_ADDRESSES]
+    entered_by_user = node.store.get(NAMED).split()
+    return tuple(dict.fromkeys((*entered_by_user, *node.router.addresses, *detected)))[
+        :MAX_OWN_ADDRESSES
+    ]
 
 
 def announce(node: Node) -> None:
-    """Tell all members if the addresses have changed."""
+    """Tell all members this peer's addresses, if they have changed."""
     addresses = own_addresses(node)
     if node.config.overlay.advertise or addresses == node.overlay.members.me.own_addresses:
         return
@@ -48,20 +57,24 @@ def announce(node: Node) -> None:
 
 
 async def watch_addresses(node: Node) -> None:
-    """Announce each change, and keep a port of the router open if necessary. Runs forever."""
+    """Announce each change of the addresses, and keep a port of the router open if necessary. Runs
+    until cancelled.
+    """
     with ExitStack() as stack:
         changes = open_changes(stack)
-        kernel = None if changes is None else trio.socket.from_stdlib_socket(changes)
+        kernel_socket = None if changes is None else trio.socket.from_stdlib_socket(changes)
         async with trio.open_nursery() as nursery:
             host, port = split_address(node.overlay.address)
             if not is_loopback(host) and not node.config.overlay.advertise:
                 nursery.start_soon(node.router.keep_open, port, partial(announce, node))
             while True:
-                if kernel is None:
+                if kernel_socket is None:
                     await trio.sleep(COMPARE_S)
                 else:
-                    with suppress(OSError):  # too many changes at once
-                        await kernel.recv(65536)
+                    # The socket's buffer has overflowed with changes, which also means that there
+                    # was a change.
+                    with suppress(OSError):
+                        await kernel_socket.recv(65536)
                     await trio.sleep(SETTLED_S)
                 node.overlay.end_lost_connections()
                 announce(node)

@@ -1,10 +1,17 @@
 """Defines `Application`, the interface through which the daemon uses the package `gossipd_study`,
 and finds that package.
 
-The study is an application on top of the daemon: it adds a page, methods, and totals to jobs. There
-is one application, so it is found by name, without a registry.
+A *study* is a training job among named institutions (its *sites*). The package `gossipd_study` is
+an application on top of the daemon. It adds a web *page*, API methods, and *totals*: sums over the
+records of all sites, from which a study computes its *answer* (its statistics). There is only this
+one application, so it is found by name, without a registry.
 
 Without the package, a daemon trains as usual, and refuses every job that has totals.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- a `Node` is the running daemon with its overlay and jobs; it can be restarted within the process.
 """
 
 from __future__ import annotations
@@ -36,12 +43,15 @@ from gossipd.api.sites import SiteFigures, SitesTotal
 from gossipd.launch import NO_STUDY, has_study
 
 STUDY_APPLICATION = "gossipd_study.application:StudyApplication"
-STUDY_API = "gossipd_study.api"  # searched for @method, like daemon.api
+# This package is searched for functions with @method, like daemon.api.
+STUDY_API = "gossipd_study.api"
 
 
 @dataclass(frozen=True, slots=True)
 class ControlServer:
-    """The parts that the control API shares with a further listener, such as the page's."""
+    """The parts of the control API that a further HTTP listener can share, such as the page's
+    listener.
+    """
 
     service: Service
     events: EventLog
@@ -54,8 +64,11 @@ class ControlServer:
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """A copy of the owner's data that the page has made. The sets have the ids of jobs: those that
-    will need it, and those for which the owner is choosing it right now."""
+    """A copy of the owner's data that was uploaded on the page.
+
+    `needed_by` has the ids of the jobs that will need it. `chosen_for` has the ids of the jobs for
+    which the owner is choosing it right now.
+    """
 
     folder: Path
     needed_by: frozenset[str]
@@ -65,7 +78,8 @@ class Upload:
 class Application:
     """What runs on top of a daemon. It lives as long as the process, so it outlives each `Node`.
 
-    This class adds nothing to the daemon. The study overrides it."""
+    This base class adds nothing to the daemon. The study package overrides its methods.
+    """
 
     def __init__(self, config: Config) -> None:
         self.config = config
@@ -75,25 +89,29 @@ class Application:
     def extend(
         self, local: LocalPeer, notices: Notices, board: JobBoard, config: Config
     ) -> Extension:
-        """Return the work that a job does beside training."""
+        """Return the object that does a job's extra work beside training."""
         return Extension()
 
     async def follow(self, job: LocalJob) -> None:
         """Run the application's own tasks for a job, until cancelled."""
 
     def site_figures(self, job: LocalJob) -> tuple[list[SiteFigures], SitesTotal | None]:
-        """Return the figures that the sites of the current run show each other, and their total."""
+        """Return the metrics that the sites of the current run show each other, and their total."""
         return [], None
 
     async def check_approval(self, job: LocalJob, least_records: int) -> None:
-        """Raise RpcError unless the owner can approve the job, and `least_records` if not 0."""
+        """Raise RpcError if the owner cannot approve the job. `least_records` is a lower threshold
+        for shared statistics that is approved with it, or 0.
+        """
 
     async def describe_runs(
         self, job: LocalJob, trained: list[SavedRun], *, with_current: bool
     ) -> list[DescribedRun]:
-        """Describe the `trained` runs, those with an answer, and perhaps the current one.
+        """Describe the `trained` runs and the runs that have an answer. If `with_current` is true,
+        include the current run.
 
-        Raises RpcError."""
+        Raises RpcError.
+        """
         if with_current and job.posted is not None:
             raise refused(NO_STUDY)
         return []
@@ -101,7 +119,9 @@ class Application:
     # The control API.
 
     def serve(self, server: ControlServer) -> None:
-        """Take the parts with which to open further listeners."""
+        """Receive the parts of the control API, with which the application can open further
+        listeners.
+        """
 
     @contextmanager
     def calling(self, job: LocalJob) -> Iterator[None]:
@@ -109,7 +129,9 @@ class Application:
         yield
 
     def on_token_revoked(self, holder: str) -> None:
-        """End all access that a token's `holder` (as the audit log names it) has given out."""
+        """End all access that was granted with an API token that is now revoked. `holder` is the
+        token's name in the audit log.
+        """
 
     # The owner's data.
 
@@ -119,13 +141,17 @@ class Application:
 
     @asynccontextmanager
     async def deleting_uploads(self, job: LocalJob) -> AsyncIterator[None]:
-        """Keep the page from choosing data during the block, and then let it forget the job's rows.
+        """Keep the page from choosing data during the block. Afterwards, let it forget the job's
+        data.
 
-        Raises OSError."""
+        Raises OSError.
+        """
         yield
 
     async def delete_unused_uploads(self, source: str) -> None:
-        """Tidy up at the start of a daemon whose data are this `source`."""
+        """Delete the uploads that are no longer needed, when a daemon starts. `source` is the
+        daemon's data source.
+        """
 
     async def erase(self, config: Config) -> Config:
         """Empty the data directory of a node that has ended (`Node.erase`).

@@ -1,4 +1,5 @@
-"""Holds all jobs of this peer by their ids, runs them, and passes the overlay's messages to them.
+"""Defines `Catalogue`, which holds all training jobs of this peer by their ids, runs them, and
+passes the overlay's messages to them.
 
 A network has a *first* job, whose id is ''. Further jobs can be *added*. A job is *posted* once its
 settings have been submitted. An owner's *terms* say whether this peer trains an added job, and on
@@ -8,15 +9,26 @@ Theory of operation. All members know all jobs, and pass them on. Members that t
 say so (`participation`), and want links to their partners in its mixing graph. Everything else,
 from the approval to the last round, is the same `LocalJob` for each.
 
-Only this module and `daemon.job.added_group` know how the first job differs: its messages have no
-envelope and its keys in the store no prefix, the member record says who trains it, and its notices
-also carry the network's own topics.
+Only this module and `daemon.job.added_group` know how the first job differs: its messages are not
+wrapped in an envelope with the job's id, and its keys in the store have no prefix. The member table
+says who trains it, and its notices also carry the topics that concern the whole network.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- a *note* is a small message to one neighbour;
+- the *store* is the daemon's database on disk;
+- the *owner* is the person or organization that runs a peer;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
+- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
+  *stream*;
+- the *averages* are calls of `average`, which compute means of tensors without a job.
 
 Rules kept here:
 - a job that is not known yet is kept only if its author may submit jobs;
 - new terms for an added job begin a new `LocalJob`, which goes on from the checkpoint;
-- an added job outlives its author: after a revocation it stays at the peers that have it, but is
-  not passed on;
+- an added job outlives its author: if the member that submitted it is revoked, the job stays at the
+  peers that have it, but is not passed on;
 - peers before protocol version 17 know the first job only.
 """
 
@@ -66,18 +78,24 @@ from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.codec import WireError
 from overlay.wire.messages import Want
 
-# Overflow rules: further jobs are not taken. Those that were removed are known for ever.
+# Overflow rules: further jobs are not accepted. MAX_KNOWN also counts removed jobs, which stay
+# known for ever.
 MAX_JOBS = 64
 MAX_KNOWN = 256
-STORED = "added_jobs"  # in the store: the owner's terms for each
-LEFT = "left_first_job"  # in the store: whether this peer does not take part in it
+STORED = "added_jobs"  # the store's key for the owner's terms for each added job
+LEFT = "left_first_job"  # the store's key that says whether this peer has left the first job
 
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """What the owner has chosen for an added job: whether this peer trains it, on which `data`, and
-    with which training `script`; '' as for the first job. Of jobs that cannot run at the same time,
-    one with a higher `priority` goes first; that of the first job is 0."""
+    """What the owner has chosen for an added job.
+
+    | `joined`: whether this peer trains the job.
+    - `data`: its data source; '' for the same as in the first job.
+    - `script`: the command of its training script, or ''.
+    - `priority`: if jobs cannot run at the same time, a higher priority goes first. The first job
+      has 0.
+    """
 
     joined: bool = False
     data: str = ""
@@ -87,18 +105,21 @@ class Terms:
 
 @dataclass(slots=True)
 class _Added:
-    """What only an added job needs: it can end, and its group is not the whole overlay."""
+    """An added job, with the state that the first job does not need: cancelling `scope` ends the
+    job, and `ended` is set afterwards.
+    """
 
     job: LocalJob
     peer: AddedPeer
     terms: Terms
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
-    met: set[str] = field(default_factory=set)  # linked peers that train it too
+    # The linked peers that train this job too, and have been greeted.
+    met: set[str] = field(default_factory=set)
 
 
 class Catalogue:
-    """All jobs of the network, and the averages beside them. Implements the overlay's Listener."""
+    """All jobs of the network, and the averages. Implements the overlay's `Listener`."""
 
     def __init__(
         self,
@@ -111,8 +132,9 @@ class Catalogue:
         start_learner: Callable[[Config], StartLearner],
         clock: Callable[[], float],
     ) -> None:
-        """`start_learner` as in Supervisor, for the configuration of one job. `clock` gives the
-        Unix time by which jobs take turns."""
+        """`start_learner(config)` returns the function that starts learners for one job. `clock`
+        gives the Unix time, by which jobs take turns.
+        """
         self._overlay = overlay
         self._store = store
         self._config = config
@@ -167,7 +189,9 @@ class Catalogue:
         return [self.first, *(added.job for added in self._added.values())]
 
     def shown(self) -> list[LocalJob]:
-        """The jobs that are posted, were not removed, and are of this network."""
+        """Return the jobs that are shown to the user: they are posted, were not removed, and belong
+        to this network.
+        """
         first = [self.first] if self.first.posted is not None else []
         return first + [added.job for added in self._added.values() if _is_shown(added.job)]
 
@@ -180,8 +204,9 @@ class Catalogue:
         return [job for job in self.shown() if job.is_trained]
 
     def usual(self) -> LocalJob:
-        """The job that a client means if it names none: the only one that this peer trains, or else
-        the first one."""
+        """Return the job that a client means if it names no job: the only job that this peer
+        trains, or else the first job.
+        """
         trained = self.trained()
         return trained[0] if len(trained) == 1 and not self.first.is_trained else self.first
 
@@ -202,7 +227,8 @@ class Catalogue:
             self._nursery.start_soon(self._work, self.first)
             for job, added in self._added.items():
                 if added.job.config.learner.enabled and not added.job.is_trained:
-                    self._participation.announce(job, Part())  # under another key than before
+                    # This peer trained the job under another key, so announce it again.
+                    self._participation.announce(job, Part())
                 self._nursery.start_soon(self._run, added)
             for task in (
                 self.sent.run,
@@ -298,7 +324,7 @@ class Catalogue:
             raise JobRejected(f"the network has {len(shown)} added jobs, and takes no more")
         async with self._lock:
             added = self._open(secrets.token_hex(8), replace(terms, joined=True))
-            await added.job.restore()  # the owner's decisions that hold for all jobs
+            await added.job.restore()  # load the owner's decisions that hold for all jobs
             await added.job.submit(job)
             await self._begin(added)
         return added.job
@@ -324,8 +350,12 @@ class Catalogue:
         await self.join(job, replace(self._added[job.id].terms, joined=True, data=data.source))
 
     async def join(self, job: LocalJob, terms: Terms) -> LocalJob:
-        """Train a job on other terms, or not any more. The first job has the configuration's data
-        and script. Raises StoreFailed."""
+        """Change the terms for a job, which may also mean leaving it. Returns the job's new
+        `LocalJob`. Raises StoreFailed.
+
+        For the first job, only `terms.joined` counts: its data and script come from the
+        configuration.
+        """
         if job is self.first:
             await self._take_part_in_first(terms.joined)
             await job.stop(not terms.joined)
@@ -379,7 +409,9 @@ class Catalogue:
     # The overlay's Listener.
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
-        """An event of the whole peer, such as of a member or a link. The log has it once."""
+        """Record an event of the whole peer, such as a change of a member or a link, and pass it to
+        all jobs. It is logged only once.
+        """
         self._local.report(kind, data)
         if kind in MARKED_EVENTS:
             self.snapshots.mark_soon()
@@ -391,7 +423,7 @@ class Catalogue:
             job.dispatcher.follow(kind, data)
 
     def note(self, peer: str, body: bytes) -> None:
-        """A message from a neighbour. Raises WireError if it is invalid."""
+        """Handle a note from a neighbour. Raises WireError if it is invalid."""
         note = NOTES.decode(body)
         if isinstance(note, AverageNote):
             self.averages.on_note(peer, note)
@@ -405,7 +437,9 @@ class Catalogue:
         if (added := self._added.get(note.job)) is not None:
             added.job.dispatcher.on_note(peer, inner)
             if isinstance(inner, JobRequest) and not added.peer.trust.blocks(peer):
-                added.job.notices.on_linked(peer)  # it ignored them while it lacked the job
+                # The neighbour ignored the job's notices while it lacked the job, so send them
+                # again.
+                added.job.notices.on_linked(peer)
         elif isinstance(inner, JobState):
             self._ask_for(peer, note.job)
         elif isinstance(inner, JobOffer):
@@ -427,10 +461,11 @@ class Catalogue:
         self._local.report("job.added", {"job": job, "name": added.job.name})
         if self._nursery is not None:
             self._nursery.start_soon(self._run, added)
-        self._ask_for(peer, job)  # to get the members' notices about it
+        # This request makes the neighbour send the members' notices about the job.
+        self._ask_for(peer, job)
 
     def linked(self, peer: str) -> None:
-        """A control link to `peer` is up."""
+        """Greet a neighbour in all jobs, because a link to it has come up."""
         self.first.dispatcher.linked(peer)
         self.averages.follow_links(peer)
         if self._overlay.version_of(peer) >= JOBS_SINCE:
@@ -445,7 +480,7 @@ class Catalogue:
         return is_alone and self.first.posted is None and not self._added
 
     def network_adopted(self, network_id: str) -> None:
-        """This peer has joined a network."""
+        """Record that this peer has joined a network."""
         self._local.remember({"network": network_id})
         self.report("network.joined", {"network": network_id})
 
@@ -460,7 +495,9 @@ class Catalogue:
             return await next((job for job in jobs if job.run == want.scope), self.first).provide(
                 peer, want
             )
-        for job in jobs[:-1]:  # an attachment is requested by its hash
+        # An attachment (a job's long column descriptions or code) is requested by its hash, so try
+        # each job.
+        for job in jobs[:-1]:
             with suppress(FetchFailed):
                 return await job.provide(peer, want)
         return await jobs[-1].provide(peer, want)
@@ -473,8 +510,11 @@ def has_revoked_author(job: LocalJob) -> bool:
 
 
 def _is_shown(job: LocalJob) -> bool:
-    """Whether an added job is listed. Orders of a revoked member do not count, but a job that it
-    has removed does not return for that."""
+    """Whether an added job is listed.
+
+    Orders of a revoked member do not count any more. But a job that such a member has removed does
+    not return because of the revocation.
+    """
     if job.posted is None:
         return False
     if has_revoked_author(job):

@@ -1,15 +1,16 @@
 """Gives a copy of the network's key to a *deputy*, so that the network outlives its founder's
 machine.
 
-The network's key is that of its certificate *authority*. It travels in a *notice*, a signed message
-that all members pass on.
+The *founder* is the member that created the network. It holds the private key of the network's
+certificate *authority*, with which members are admitted. A deputy gets that key in a *notice*, a
+signed message that all members pass on. `node` is the whole running daemon.
 
 Rules kept here:
 - the founder encrypts the key for each deputy. A deputy that is away gets it later, from any
   member;
-- a deputy checks that it is its network's key, keeps it in `deputy.key` (mode 0600), and tells all
-  members;
-- a deputy that takes over certifies itself as a founder. No member needs another ticket;
+- a deputy checks that the key is its network's key, keeps it in `deputy.key` (mode 0600), and tells
+  all members;
+- a deputy that takes over certifies itself as a founder. No member has to be invited again;
 - a key cannot be taken back: a peer that has had it can certify members until the network ends.
 """
 
@@ -30,11 +31,13 @@ from overlay.identity.sealing import NotForThisKey, seal_for, unseal
 log = logging.getLogger("gossipd")
 
 PURPOSE = "gossipd deputy "
-RETRY_S = 60.0  # after the disk was full
+RETRY_S = 60.0  # the pause before the next try, if the key could not be stored
 
 
 def appoint(node: Node, peer: str) -> None:
-    """The founder gives a member the authority's key."""
+    """Make a member a deputy: encrypt the authority's key for it, and publish that. Only the
+    founder can do this.
+    """
     record = node.overlay.members.get(peer)
     key = node.credentials.authority_key
     assert record is not None
@@ -48,12 +51,14 @@ def appoint(node: Node, peer: str) -> None:
 
 
 def deputies(node: Node) -> set[str]:
-    """The ids of the members that have the key."""
+    """Return the ids of the members that have confirmed that they have the key."""
     return set(node.catalogue.notices.read(DEPUTY))
 
 
 async def take_appointment(node: Node) -> None:
-    """Keep the key as soon as a founder gives it to this peer, and tell all. Runs for ever."""
+    """Store the key as soon as a founder gives it to this peer, and confirm that to all members.
+    Runs until cancelled.
+    """
     while True:
         if node.credentials.deputy_key is None:
             try:
@@ -68,6 +73,7 @@ async def take_appointment(node: Node) -> None:
 
 
 def _take_key_if_offered(node: Node) -> None:
+    """Decrypt and store the authority's key, if a founder's notice has it for this peer."""
     credentials = node.credentials
     me = node.overlay.my_id
     for notice, sealed_keys in node.catalogue.notices.read_signed(DEPUTIES):

@@ -1,15 +1,19 @@
-"""The event log: numbered events, kept for some time and sent to subscribers.
+"""Defines the event log: numbered events, such as a finished round or a lost link. They are kept in
+memory for some time, and API clients can poll them or subscribe to them.
 
-A reader's *cursor* is the number of the last event that it has seen, or 0 before the first one.
+A reader's *cursor* is the number of the last event that it has seen, or 0 before the first event. A
+*gap* is an event that stands for lost events.
 
 Rules kept here:
 - the numbers increase by one from event to event. They begin at the Unix time in microseconds, so
-  that a restart goes on above the old ones, also after a crash or from a backup;
+  that the numbers after a restart are above the old numbers, even after a crash or a restore from a
+  backup;
 - the newest KEPT events of each kind are kept, so that a thousand rounds do not remove the one
   crash among them;
-- a reader with a cursor gets every later event, or an event of kind `gap`. That holds for polls
-  and subscriptions alike: a subscriber is a cursor, and the daemon never waits for it;
-- a gap means that events are lost. Those that a reader's own limit leaves out are only counted.
+- a reader with a cursor gets every later event, or an event of kind `gap`. That holds for polls and
+  subscriptions alike: a subscriber is a cursor, and the daemon never waits for it;
+- a gap means that events are lost. Events that are left out only because of a reader's own limit
+  are counted, and cause no gap.
 """
 
 from __future__ import annotations
@@ -37,8 +41,8 @@ log = logging.getLogger("gossipd.session")
 KEPT = 500
 # Whatever the clock says, numbers stay below 2**53, so that JavaScript reads them exactly.
 MAX_START_SEQ = 2**52
-# Warnings that are reported at each attempt, as long as their cause lasts. The log has each once,
-# unless it changes or pauses for PAUSE_S.
+# The kinds of warning that are reported again and again while their cause lasts. Each is written to
+# the log file only once, unless its text changes or it pauses for PAUSE_S.
 LASTING = ("disk.full", "store.failed", "checkpoint.failed")
 PAUSE_S = 600.0
 
@@ -87,25 +91,34 @@ class Subscription:
 
 
 class EventLog:
-    """The events of one job in this process. The first job's log also has those of the daemon."""
+    """The events of one job in this process. The log of the network's first job also has the events
+    of the whole daemon.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.time, *, job: str = "") -> None:
-        """`job`: the id of an added job, which the log names with its events."""
+        """`job` is the id of a job that was added after the first job, or ''. It is named in the
+        log file with each event.
+        """
         self.start_seq = 1 + int(clock() * 1e6) % MAX_START_SEQ
-        """The cursor before the first event."""
+        """The cursor before the first event of this process."""
         self.newest_seq = self.start_seq
         """The cursor after the newest event."""
         self._clock = clock
         self._about = {"in_job": job} if job else {}
         self._events: dict[str, deque[Event]] = {}
-        self._dropped: dict[str, int] = {}  # by kind: the newest number that is no longer kept
+        # By kind: the number of the newest event that is no longer kept.
+        self._dropped: dict[str, int] = {}
         self._subscriptions: set[Subscription] = set()
-        self._logged: dict[str, tuple[str, float]] = {}  # by LASTING kind: the last line, and when
+        # By LASTING kind: the last line for the log file, and when it was reported.
+        self._logged: dict[str, tuple[str, float]] = {}
         self._of_jobs = WeakValueDictionary[str, EventLog]()
 
     def of_job(self, job: str) -> EventLog:
-        """Return the log of an added job. It lasts as long as the job or a subscriber does, so a
-        subscription goes on when the job is opened anew."""
+        """Return the event log of an added job.
+
+        It exists as long as the job or a subscriber refers to it. So a subscription goes on when
+        the job is opened again.
+        """
         return self._of_jobs.setdefault(job, EventLog(self._clock, job=job))
 
     def add(self, kind: str, data: dict[str, Any] | None = None) -> Event:
@@ -121,7 +134,7 @@ class EventLog:
         return event
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
-        """Record an event and write it to the log."""
+        """Record an event, and also write it to the log file."""
         event = self.add(kind, data)
         line = _line({**data, **self._about})
         if kind in LASTING:
@@ -143,8 +156,9 @@ class EventLog:
     def since(self, cursor: int, *, prefix: str = "") -> list[Event]:
         """Return the kept events after `cursor` whose kind begins with `prefix`.
 
-        Unless `cursor` is 0, gaps stand for the lost ones, whatever `prefix` is. A gap has the
-        number of the last event that it stands for, so the next call does not repeat it."""
+        Unless `cursor` is 0, lost events are replaced by a gap, whatever `prefix` is. A gap has the
+        number of the last event that it stands for, so the next call does not repeat it.
+        """
         if cursor > 0 and not self.start_seq <= cursor <= self.newest_seq:
             restart = self._gap(self.start_seq, "restart", lost=0)
             return [restart, *self.since(self.start_seq, prefix=prefix)]
@@ -160,7 +174,7 @@ class EventLog:
             seq for kind, seq in self._dropped.items() if seq > cursor and kind.startswith(prefix)
         ]
         if dropped:
-            # With a prefix, it is not known how many of the dropped events had it.
+            # With a prefix, it is not known how many of the dropped events had that prefix.
             lost = len(dropped) if prefix else self.newest_seq - cursor - len(events)
             gap = self._gap(max(dropped), "overflow", lost=lost)
             insort(events, gap, key=_number)
@@ -171,8 +185,10 @@ class EventLog:
 
     @contextmanager
     def subscribe(self, prefix: str = "", *, since: int | None = None) -> Iterator[Subscription]:
-        """Subscribe to events whose kind begins with `prefix`, until the block ends: those after
-        the cursor `since`, or the new ones."""
+        """Subscribe to the events whose kind begins with `prefix`, for the duration of the block.
+
+        The subscription starts after the cursor `since`. If that is None, it has only new events.
+        """
         subscription = Subscription(self, prefix, self.newest_seq if since is None else since)
         self._subscriptions.add(subscription)
         try:
@@ -182,7 +198,7 @@ class EventLog:
 
 
 def newest(events: list[Event], limit: int) -> list[Event]:
-    """Return the newest `limit` of these events, and all gaps: a limit hides no loss."""
+    """Return the newest `limit` of these events, plus all gaps, so that a limit hides no loss."""
     numbers = [event.seq for event in events if event.kind != "gap"]
     left_out = set(numbers[: max(0, len(numbers) - limit)])
     return [event for event in events if event.seq not in left_out]

@@ -1,6 +1,6 @@
 """Keeps a running daemon from loading the modules of another release.
 
-A daemon imports parts of itself only when it needs them. If its owner has installed another release
+A daemon imports parts of itself only when it needs them. If the user has installed another release
 meanwhile, those parts would not fit the rest. So until it is restarted, the daemon goes on with
 what it has loaded, takes no new job, and refuses calls that need more.
 """
@@ -20,9 +20,11 @@ class Upgraded(ImportError):
 
 
 def _stamp() -> int | None:
-    """Return when this file was installed; an installer writes all files anew.
+    """Return the modification time of this file. An installer writes all files again, so it changes
+    with each installation.
 
-    The inode would not do: on some network file systems it changes although the file does not."""
+    The inode would not do: on some network file systems it changes although the file does not.
+    """
     try:
         return os.stat(__file__).st_mtime_ns
     except OSError:
@@ -38,7 +40,9 @@ def was_upgraded() -> bool:
 
 
 class _Guard:
-    """A finder for `sys.meta_path` that finds nothing, and may raise Upgraded."""
+    """An import hook for `sys.meta_path`. It finds no module itself, but raises Upgraded for
+    gossipd's modules after an upgrade.
+    """
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         if name.partition(".")[0] in (*PACKAGES, "gossipd") and was_upgraded():
@@ -49,6 +53,8 @@ _GUARD = _Guard()
 
 
 def guard_imports() -> None:
-    """Let each further import of gossipd's modules raise Upgraded if `was_upgraded`."""
+    """Make each further import of gossipd's modules raise Upgraded once the installation has
+    changed.
+    """
     if _GUARD not in sys.meta_path:
         sys.meta_path.insert(0, _GUARD)

@@ -1,9 +1,12 @@
-"""Adds `--job NAME` to the gossipctl commands in a message for the owner. No other module does
-that.
+"""Adds the option `--job NAME` to the gossipctl commands that a message suggests to the user. No
+other module does that.
 
-Without it, `gossipctl job approve` means the network's first job, whichever job the advice was
-about. Advice is written without the flag. It gets it where it leaves a job: in the job's state and
-events, its headline, its findings and the errors of its methods.
+A network can have several jobs. Without the option, a command such as `gossipctl job approve` means
+the network's first job, whichever job the advice was about.
+
+All advice is written without the option. The option is added when the text leaves its job: in the
+job's state, events and status, in the results of `gossipctl doctor`, and in the errors of API
+methods.
 """
 
 from __future__ import annotations
@@ -14,7 +17,8 @@ from dataclasses import replace
 from gossipd.messages import Message
 from gossipd.system import shell
 
-# A whole command, so that a quoted argument stays as it is: a peer may have chosen that word.
+# Matches a whole command, including its quoted arguments. So a quoted argument is never changed,
+# even if it contains "gossipctl": another peer may have chosen that text as its name.
 COMMAND = re.compile(r"""gossipctl((?: (?!gossipctl )(?:[\w-]+|(?:'[^']*'|"[^"]*")+))+)""")
 # The commands whose effect or output depends on the job.
 ABOUT_ONE_JOB = re.compile(
@@ -25,7 +29,9 @@ ABOUT_ONE_JOB = re.compile(
 
 
 def text_with_job(text: str, name: str) -> str:
-    """Add `--job` to the commands about a job that lack it. The name '' changes nothing."""
+    """Add `--job` with the job's `name` to each command in `text` that depends on the job. If
+    `name` is '', nothing changes.
+    """
 
     def rewritten(command: re.Match[str]) -> str:
         if not ABOUT_ONE_JOB.match(command[1]):
@@ -36,7 +42,9 @@ def text_with_job(text: str, name: str) -> str:
 
 
 def with_job(message: Message, name: str) -> Message:
-    """As `text_with_job`, for the terminal's wording of a message."""
+    """Like `text_with_job`, for a `Message`. Only its wording for the terminal changes, because the
+    web page shows no commands.
+    """
     if not name:
         return message
     remedies = [

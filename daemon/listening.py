@@ -1,4 +1,11 @@
-"""Choose the address at which a daemon listens for its peers, and explain why it cannot."""
+"""Chooses the address at which a daemon listens for other peers, and explains why listening has
+failed.
+
+The *founder* is the peer that created its network. `gossipd open` starts a daemon in the
+background, for a user who works with its web page. The *store* is the daemon's database; it
+remembers the host and port of the last start. NOWHERE is the address of a daemon that does not
+listen at all.
+"""
 
 from __future__ import annotations
 
@@ -18,39 +25,54 @@ T = TypeVar("T")
 
 
 def is_undecided(config: Config, store: Store, credentials: Credentials) -> bool:
-    """Whether `gossipd open` has created this site, and it has neither invited nor joined others
-    yet. Such a site needs no port so far, and if it joins others it never will."""
+    """Whether it is still open if this daemon will lead its own network or join another network.
+
+    That is the case if `gossipd open` has created it, and it has neither invited nor joined other
+    peers yet. Such a daemon needs no port so far. If it joins others, it will never need a port.
+    """
     overlay = config.overlay
     if overlay.listen or overlay.advertise or overlay.join or overlay.insecure or store.get("host"):
         return False
-    if (config.data_dir / LAUNCHER_LOCK).exists():  # `gossipd run` writes that log too
+    # `gossipd run` also writes the background log, so exclude it by its lock file.
+    if (config.data_dir / LAUNCHER_LOCK).exists():
         return False
+    # The background log shows that `gossipd open` has started this daemon.
     return credentials.is_founder and config.background_log.exists()
 
 
 def listen_address(config: Config, store: Store) -> str:
-    """The configured address; otherwise the last port, the default port, or a free one. A peer that
-    joins others on other machines listens on all interfaces, so that they can reach it."""
+    """Return the address to listen on.
+
+    If the configuration names a host and a port, that address is used. Otherwise:
+    - the host is the configured host, if there is one. Else it is all interfaces if this peer joins
+      other machines, or has listened for them before, and loopback if not;
+    - the port is the port of the last start, or else the default port, or else any free port.
+    """
     if config.overlay.outbound_only:
         return NOWHERE
-    remembered = int(store.get("port", "0"))
-    others = [split_address(address)[0] for address in given_addresses(config.overlay.join)]
-    others.append(store.get("host", "127.0.0.1"))  # the last time, perhaps an address that is gone
-    host = "127.0.0.1" if all(map(is_loopback, others)) else "*"
+    last_port = int(store.get("port", "0"))
+    known_hosts = [split_address(address)[0] for address in given_addresses(config.overlay.join)]
+    # The host of the last start. It only decides between loopback and all interfaces, because that
+    # address may no longer exist.
+    known_hosts.append(store.get("host", "127.0.0.1"))
+    host = "127.0.0.1" if all(map(is_loopback, known_hosts)) else "*"
+    # Unencrypted links and simulated attacks are allowed only on this machine.
     if config.overlay.insecure or config.lie.attack:
         host = "127.0.0.1"
     host, port = split_address(config.overlay.listen or joined_address(host, DEFAULT_PORT))
     if config.overlay.listen and port != 0:
         return config.overlay.listen
-    candidates = [remembered] if config.overlay.listen else [remembered, DEFAULT_PORT]
-    free = (port for port in candidates if port and is_free(host, port))
-    return joined_address(host, next(free, 0))
+    candidates = [last_port] if config.overlay.listen else [last_port, DEFAULT_PORT]
+    free_ports = (port for port in candidates if port and is_free(host, port))
+    return joined_address(host, next(free_ports, 0))
 
 
 async def open_at_free_port(choose: Callable[[], str], open_at: Callable[[str], Awaitable[T]]) -> T:
-    """Listen at the chosen address. If another daemon has just taken its port, choose again.
+    """Call `open_at` with the address from `choose`. If another daemon has just taken that port,
+    choose again.
 
-    Raises OSError, also if there is no other choice."""
+    Raises OSError for any other error, and if `choose` has no further address.
+    """
     tried = [choose()]
     while True:
         try:
@@ -62,7 +84,9 @@ async def open_at_free_port(choose: Callable[[], str], open_at: Callable[[str], 
 
 
 def explain_listen_error(error: OSError, address: str, flag: str) -> str:
-    """What is wrong with the address to listen on, and what to do. Other errors keep their text."""
+    """Say what is wrong with the address to listen on, and what to do. `flag` is the command-line
+    option that sets the address. Other errors keep their own text.
+    """
     port = address.rpartition(":")[2]
     if sockets.is_port_taken(error):
         return f"{address} is in use by another program; choose another port: {flag} HOST:PORT"
@@ -74,7 +98,7 @@ def explain_listen_error(error: OSError, address: str, flag: str) -> str:
 
 
 def is_free(host: str, port: int) -> bool:
-    """Whether this process could listen at a port."""
+    """Whether this process could listen on this port."""
     try:
         sockets.bound_socket(host.replace("*", ""), port).close()
     except OSError:

@@ -1,9 +1,13 @@
 """The composition root: creates all parts of a daemon, runs it, and ends it.
 
-The daemon locks the data directory, opens the store, joins its network (`joining`), listens,
-restores its state, serves the control API and trains. To change its key or network, it creates
-another node in the same process. On SIGTERM or SIGINT it leaves the network and saves the model,
-which takes seconds, or longer for a large model. A second signal ends the process at once.
+The daemon locks the data directory, opens its database (the *store*), joins its network
+(`joining`), listens, restores its state, serves the control API and trains. All parts that depend
+on its key or its network belong to a `Node`. To change the key or the network, the daemon creates a
+new node in the same process. The *overlay* is the peer-to-peer network, and a *learner* is a child
+process that trains.
+
+On SIGTERM or SIGINT it leaves the network and saves the model, which takes seconds, or longer for a
+large model. A second signal ends the process at once.
 """
 
 from __future__ import annotations
@@ -68,7 +72,7 @@ __all__ = ["StartFailed", "run_node"]
 
 log = logging.getLogger("gossipd")
 
-# Before it leaves, the daemon answers the client that stopped it.
+# The daemon waits this long before it leaves, so that the client that stopped it gets its answer.
 ANSWER_S = 0.1
 
 
@@ -83,7 +87,8 @@ async def run_node(
     `ready` is called when the daemon can be used, `read_config` on SIGHUP. Raises AlreadyRunning or
     StartFailed.
     """
-    # A scheduler's warning is for training scripts, but may reach all processes of its job.
+    # A batch scheduler's warning signal is meant for training scripts, but may reach all processes
+    # of its job.
     ignore_scheduler_warning()
     let_tasks_run_soon()
     allow_many_files()
@@ -91,9 +96,11 @@ async def run_node(
     with own_directory(config.data_dir):
         store = open_own_store(config.data_dir)
         try:
-            joins = bool(config.overlay.join)
-            submits = job.name if job else ""
-            await note(config.data_dir, "start", version=VERSION, joins=joins, submits=submits)
+            is_joining = bool(config.overlay.join)
+            submitted_job = job.name if job else ""
+            await note(
+                config.data_dir, "start", version=VERSION, joins=is_joining, submits=submitted_job
+            )
             credentials = _open_credentials(config)
             async with open_unwrapping_nursery() as nursery:
                 control = ControlApi(config, EventLog(), find_application(config), nursery)
@@ -129,7 +136,7 @@ async def run_node(
 
 
 async def _erase(node: Node) -> None:
-    """Empty the data directory of a node that has ended, and keep only the site's settings."""
+    """Empty the data directory of a node that has ended, and keep only this peer's own settings."""
     try:
         node.config = await node.application.erase(node.config)
     except (OSError, SchemaError) as error:
@@ -164,7 +171,9 @@ async def _open_node(
     control: ControlApi,
     read_config: Callable[[], Config],
 ) -> AsyncIterator[Node]:
-    """A node with its overlay, jobs and tasks; the block ends them. Raises StartFailed."""
+    """Open a node with its overlay, jobs and background tasks. They end with the block. Raises
+    StartFailed.
+    """
     async with AsyncExitStack() as stack:
         try:
             opened = _open_overlay(config, store, credentials, control, read_config)
@@ -179,7 +188,8 @@ async def _open_node(
             port = split_address(node.overlay.address)[1]
             name = f"{config.display_name[:56]}:{port or node.overlay.my_id[:4]}"
             node.overlay.describe_me(name=name)
-            store.put({"name": name})  # also if the port changes
+            # Store the name, so that it stays the same if the port changes.
+            store.put({"name": name})
         await node.catalogue.restore()
         nursery = await stack.enter_async_context(open_unwrapping_nursery())
         await nursery.start(handle_signals, node)
@@ -204,8 +214,9 @@ async def _open_overlay(
     control: ControlApi,
     read_config: Callable[[], Config],
 ) -> AsyncIterator[Node]:
-    """A node that takes part in its network, with what it remembers of an earlier run. Raises
-    OSError, StoreFailed, CannotJoin."""
+    """Open a node that takes part in its network, with the members that it remembers from its last
+    start. Raises OSError, StoreFailed, CannotJoin.
+    """
     network_id, transport = await _join_network(config, store, credentials)
     signer = None if config.overlay.insecure else credentials.signer()
     keeper = MemberKeeper(store)
@@ -293,8 +304,11 @@ async def _join_network(
 
 
 def _own_record(config: Config, store: Store, credentials: Credentials, network: str) -> Record:
-    """This peer's member record. Its incarnation increases by a random step, so that two daemons
-    with copies of the same data directory have different ones and notice each other."""
+    """Build this peer's entry for the member table.
+
+    Its SWIM incarnation increases by a random step. So two daemons with copies of the same data
+    directory get different incarnations, and notice each other.
+    """
     peer_id = credentials.peer_id
     incarnation = int(store.get("incarnation", "0")) + 1 + secrets.randbelow(MAX_INCARNATION_STEP)
     name = config.node.name or store.get("name") or config.display_name

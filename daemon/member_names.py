@@ -1,4 +1,8 @@
-"""Turn what a user has typed into one member: the only place for that, in all commands and methods.
+"""Finds the member that a user means by a typed *word*: an id, a site or a name. All commands and
+API methods use this module for that.
+
+A *site* is an institution's name, which an *issuer* (a member that may certify others) has put into
+a member's certificate.
 
 A word means the first of these that applies:
 1. a whole id, which only the holder of the key can have;
@@ -7,8 +11,9 @@ A word means the first of these that applies:
 3. a name that a member has chosen, or the beginning of an id. Any member can choose any name, so
    neither has priority.
 
-A word that fits several members is refused. A revoked member is passed over if another fits. An
-absent one is not: after a machine was set up anew, its name may mean the lost one or the new one.
+A word that fits several members is refused. A revoked member is ignored if another member fits. An
+absent member is not ignored: after a machine was set up again, its name may mean the lost member or
+the new member.
 """
 
 from __future__ import annotations
@@ -20,14 +25,18 @@ from learner.job.sections.study import site_name
 from overlay.identity.ids import Mistyped, read_id, short
 from overlay.wire.records import State
 
-MIN_PREFIX = 8  # characters of an id, as tables show it. A shorter word may begin one by chance.
-MAX_LISTED = 8  # candidates in a refusal's text
-MAX_QUOTED = 64  # characters of a word
+# The minimum length of the beginning of an id, as tables show it. A shorter word may match an id by
+# chance.
+MIN_PREFIX = 8
+MAX_LISTED = 8  # a refusal lists at most this many candidates
+MAX_QUOTED = 64  # a refusal quotes at most this many characters of a word
 
 
 @dataclass(frozen=True, slots=True)
 class KnownMember:
-    """A member that a word can mean. One that the member table has forgotten has no `state`."""
+    """A member that a word can mean. `peer` is its id. `state` is '' if the member table has
+    forgotten it.
+    """
 
     peer: str
     name: str = ""
@@ -38,7 +47,7 @@ class KnownMember:
 
 
 class NameRefused(LookupError):
-    """A word means no member. If it is ambiguous, `candidates` are the ids that it fits."""
+    """A word means no member, or several. In the second case, `candidates` has their ids."""
 
     def __init__(self, text: str, candidates: Iterable[str] = ()) -> None:
         super().__init__(text)
@@ -49,8 +58,9 @@ class MemberNames:
     """The members and sites that are known at one moment."""
 
     def __init__(self, members: Iterable[KnownMember], sites: Iterable[str] = ()) -> None:
-        """`sites` are the names of further sites, which may have no member. Of two entries for one
-        member, the later one counts."""
+        """`sites` are the names of further sites, which may have no member. If `members` has two
+        entries for one member, the later entry counts.
+        """
         self._members = {member.peer: member for member in members}
         held = (member.site for member in self._members.values())
         self._sites = {site.casefold() for site in (*sites, *held) if site}
@@ -64,50 +74,54 @@ class MemberNames:
     ) -> str:
         """Return the id of the one member that a word means. Raises NameRefused.
 
-        `applies_to` says for which ids the caller's action has any effect, as only a live member
-        can average. Such members have priority over others with the same name."""
+        `applies_to(id)` returns whether the caller's action would have any effect on that member;
+        for example, only a live member can average. Such members have priority over others with the
+        same name.
+        """
         try:
             word = read_id(word)
         except Mistyped as error:
             raise NameRefused(str(error)) from None
         except ValueError:
-            pass  # a site, a name, or the beginning of an id
+            pass  # The word is not a whole id. It may be a site, a name, or the beginning of an id.
         if word in self._members:
             return word
 
         if site_name(word).casefold() in self._sites:
-            fitting = _preferred(self._certified_for(site_name(word)), applies_to)
+            matches = _preferred(self._certified_for(site_name(word)), applies_to)
         else:
             named = self._named(word)
-            begun = self._with_id_prefix(word) if len(word) >= min_prefix else []
-            # Filter the two lists separately, so that a live member cannot take an absent one's id
-            # as its name.
-            both = [*_preferred(named, applies_to), *_preferred(begun, applies_to)]
-            fitting = list(dict.fromkeys(both))
+            with_id_prefix = self._with_id_prefix(word) if len(word) >= min_prefix else []
+            # Filter the two lists separately. Otherwise a live member could capture an absent
+            # member's id, by choosing that id as its name.
+            both = [*_preferred(named, applies_to), *_preferred(with_id_prefix, applies_to)]
+            matches = list(dict.fromkeys(both))
 
         quoted = repr(word[:MAX_QUOTED])
-        if not fitting:
+        if not matches:
             text = f"no known peer is called {quoted}"
             if word and len(word) < min_prefix and self._with_id_prefix(word):
                 text += f"; the beginning of an id needs at least {min_prefix} characters"
             raise NameRefused(f"{text}; gossipctl members lists them")
-        if len(fitting) > 1:
+        if len(matches) > 1:
             raise NameRefused(
-                f"{len(fitting)} known peers are called {quoted}: {self._listed(fitting)};"
+                f"{len(matches)} known peers are called {quoted}: {self._listed(matches)};"
                 " give the id of the one that you mean",
-                (member.peer for member in fitting),
+                (member.peer for member in matches),
             )
-        return fitting[0].peer
+        return matches[0].peer
 
     def shortest_id(self, peer: str) -> str:
         """Return a word for commands that means only this member: the beginning of its id as
         tables show it, or else the whole id."""
         prefix = short(peer)
-        fitting = {member.peer for member in (*self._named(prefix), *self._with_id_prefix(prefix))}
-        return prefix if fitting == {peer} and prefix not in self._sites else peer
+        matches = {member.peer for member in (*self._named(prefix), *self._with_id_prefix(prefix))}
+        return prefix if matches == {peer} and prefix not in self._sites else peer
 
     def _certified_for(self, site: str) -> list[KnownMember]:
-        """Return a site's members. Raises NameRefused if it has none."""
+        """Return the members that are certified for a site. Raises NameRefused if there
+        are none.
+        """
         members = [member for member in self._members.values() if not member.is_revoked]
         exact = [member for member in members if member.site == site]
         if certified := exact or [m for m in members if m.site.casefold() == site.casefold()]:
@@ -125,7 +139,7 @@ class MemberNames:
         return [member for member in self._members.values() if member.peer.startswith(word)]
 
     def _listed(self, members: Sequence[KnownMember]) -> str:
-        """Describe members so that a user can choose one: those that are alive first."""
+        """Describe members so that a user can choose among them. The live members come first."""
         ordered = sorted(members, key=lambda member: (member.state != State.ALIVE, member.peer))
         entries = []
         for member in ordered[:MAX_LISTED]:
@@ -138,7 +152,8 @@ class MemberNames:
 
 
 def _preferred(members: list[KnownMember], applies_to: Callable[[str], bool]) -> list[KnownMember]:
-    """Leave out the revoked members, and then those to which an action does not apply, unless that
-    leaves none."""
+    """Leave out the revoked members, and then the members to which the action does not apply. Each
+    filter is skipped if it would leave no member.
+    """
     members = [member for member in members if not member.is_revoked] or members
     return [member for member in members if applies_to(member.peer)] or members

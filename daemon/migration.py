@@ -1,7 +1,9 @@
-"""Open a data directory's database, and migrate a directory of an earlier version of this program.
+"""Opens the database (the *store*) of a data directory, and converts the directory if an earlier
+release has written it. A *run* is one training of a job, and a *notice* is a member's signed
+message to all others.
 
 The database's `user_version` is the version of the whole directory. Rules kept here:
-- every release has a version of its own, also if it converts nothing. It may store jobs and
+- every release has a version of its own, even if it converts nothing. It may store jobs and
   checkpoints that the release before cannot read, so there must be a copy to go back to;
 - a directory of a later version is refused and not changed;
 - before the first step, a copy is kept for the version before (`storage.kept`);
@@ -36,11 +38,12 @@ from gossipd.system import files
 
 log = logging.getLogger("gossipd")
 
-# The version of each release's data. Up to 0.5.0, releases have shared theirs.
+# The version of each release's data directory. Up to 0.5.0, several releases have shared one
+# version.
 DATA_VERSIONS = {"0.1.0": 2, "0.2.0": 2, "0.3.0": 2, "0.4.0": 3, "0.5.0": 3, "0.6.0": 4}
 VERSION = max(DATA_VERSIONS.values())
-# In the store: the version of which a copy was kept. After an interrupted conversion, the copy is
-# not made again from half-converted data.
+# The store's key for the version of which a copy was kept. With it, an interrupted conversion does
+# not make the copy again from half-converted data.
 KEPT = "kept_version"
 
 
@@ -62,7 +65,9 @@ def open_store(data_dir: Path) -> Store:
             _rename_current_run(store, data_dir)
         if version < 2:
             _approve_current_run(store)
-        _split_notices(store)  # in any version: a rescued database may have lost its own
+        # Do this for every version: a database that was repaired after damage may have lost its
+        # version number.
+        _split_notices(store)
         if version < VERSION:
             store.set_version(VERSION)
     except BaseException:
@@ -98,7 +103,7 @@ def _check_version(path: Path) -> None:
         version = data_version(path)
     except sqlite3.Error as error:
         if is_damage(error):
-            return  # the store is about to rescue it
+            return  # the store will repair the damaged database when it opens it
         raise
     if version > VERSION:
         raise DirectoryTooNew(
@@ -130,7 +135,7 @@ def _approve_current_run(store: Store) -> None:
 
 
 def _split_notices(store: Store) -> None:
-    """Migrate from version 2 to 3. A notice that has a row already keeps it."""
+    """Migrate from version 2 to 3. If a notice already has a row, that row is kept."""
     for key in [*store.keys_like("notices"), *store.keys_like("job * notices")]:
         job = "" if key == "notices" else key.split()[1]
         try:
@@ -147,9 +152,13 @@ def _split_notices(store: Store) -> None:
 
 
 def _old_name(run: str, names: Iterable[str]) -> str:
-    """The current run's name in version 0; '' if it is already `run` or is not in `names`. Of
-    several jobs with the same version, the one with the highest digest was current."""
+    """Return the name that the current `run` had in version 0; '' if it is already called `run`, or
+    is not in `names`.
+
+    Among several jobs with the same version number, the job with the highest digest was the current
+    job.
+    """
 
     version = run.partition("-")[0]
-    same = [name for name in names if name.partition("-")[0] == version]
-    return "" if run in same else max(same, default="")
+    same_version = [name for name in names if name.partition("-")[0] == version]
+    return "" if run in same_version else max(same_version, default="")

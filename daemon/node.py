@@ -3,6 +3,9 @@ jobs. The control API's methods work on it.
 
 A node can be *restarted* within the same process, for example to change its key or its network.
 `daemon.main` then builds a new node, which is its *successor*.
+
+The *overlay* is the peer-to-peer network, the *store* is the daemon's database, and the *catalogue*
+holds all training jobs. A *revocation* excludes a member from the network.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd")
 
-# A daemon that joined with a ticket waits so long for its first link before it answers.
+# A daemon that has just joined a network waits this long for its first link before it answers.
 FIRST_LINK_S = 10.0
 
 
@@ -62,8 +65,13 @@ class Node:
         start_learner: Callable[[Config], StartLearner],
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """`transport` carries the overlay's links; `signer` signs for this member, None where links
-        are plain; `read_config` reads the configuration again; the last two as in Catalogue."""
+        """Some of the arguments:
+        - `transport`: carries the overlay's links.
+        - `signer`: signs for this member; None in a network without certificates.
+        - `control_binds`: the addresses of the control API.
+        - `read_config`: reads the configuration again.
+        - `start_learner`, `clock`: passed on to `Catalogue`.
+        """
         self._read_config = read_config
         self.overlay = overlay
         self.config = config
@@ -84,11 +92,13 @@ class Node:
             start_learner=start_learner,
             clock=clock,
         )
-        shown = partial(preview, self.catalogue)
+        show_job = partial(preview, self.catalogue)
         self.site_tickets = sites = SiteTickets(
             credentials, store, overlay, self.catalogue, self.exclude
         )
-        registrar = Registrar(credentials, store, overlay, self.exclude, self.report, shown, sites)
+        registrar = Registrar(
+            credentials, store, overlay, self.exclude, self.report, show_job, sites
+        )
         self.registrar = registrar if signer else None
         self.router = PortMapping(overlay, lambda: self.config.overlay.map_port)
         self.started_at = time.monotonic()
@@ -104,7 +114,7 @@ class Node:
 
     @property
     def listener(self) -> Catalogue:
-        """Gets the overlay's events."""
+        """The object that gets the overlay's events."""
         return self.catalogue
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
@@ -120,7 +130,9 @@ class Node:
         self.overlay.describe_me()
 
     async def keep_sites(self) -> None:
-        """See `SiteTickets.keep`; for a network with certificates."""
+        """Run `SiteTickets.keep`, which tracks the institutions that are invited. Only for a
+        network with certificates.
+        """
         await self.site_tickets.keep(partial(take_site, self))
 
     def restart(self) -> None:
@@ -130,7 +142,7 @@ class Node:
         self._stopping.set()
 
     async def erase(self) -> str:
-        """Start over with an empty data directory. Returns why that has failed, or ''."""
+        """Restart with an empty data directory. Returns why that has failed, or ''."""
         if self.stopping:
             return "gossipd is stopping or starting again"
         self.wants_erasure = True
@@ -139,29 +151,33 @@ class Node:
         return self.erasure_failure
 
     async def listen_for_others(self, host: str = "*") -> None:
-        """Start over with a port, by default on all interfaces. Raises StoreFailed."""
+        """Restart so that this daemon listens for other peers, by default on all interfaces. Raises
+        StoreFailed.
+        """
         await self.store.in_thread(self.store.put, {"host": host})
         self.restart()
 
     async def successor(self) -> Node:
-        """The node that takes the place of this one after `restart`, once it is up."""
+        """Wait until a new node has taken the place of this node after `restart`, and return it."""
         await self._replaced.wait()
         return self._successor
 
     async def first_neighbour(self) -> str | None:
-        """The id of a neighbour, once there is a link; None if there is none within a while."""
+        """Wait for a link, and return the neighbour's id. Returns None after FIRST_LINK_S without a
+        link.
+        """
         with trio.move_on_after(FIRST_LINK_S):
             while not self.overlay.links:
                 await self.catalogue.news()
         return next(iter(self.overlay.links), None)
 
     def replaced_by(self, node: Node) -> None:
-        """Another node took the place of this one."""
+        """Record the node that has taken the place of this node."""
         self._successor = node
         self._replaced.set()
 
     def stop(self) -> None:
-        """Begin to leave."""
+        """Ask this node to leave the network and end."""
         self.wants_restart = False
         self._stopping.set()
 
@@ -170,8 +186,11 @@ class Node:
         return peer in self.overlay.members.revocations
 
     async def exclude(self, revocation: Revocation) -> bool:
-        """Store and spread a revocation. False if its author may not revoke this member, or if the
-        network has too many revocations. Raises StoreFailed."""
+        """Store and spread a revocation. Raises StoreFailed.
+
+        Returns False if its signer may not revoke this member, or if the network has too many
+        revocations.
+        """
         known = self.overlay.members.revocations
         if self.signer is None or not self.signer.may_revoke(revocation):
             return False
@@ -186,7 +205,7 @@ class Node:
         return self._stopping.is_set()
 
     def read_config_again(self) -> Config | None:
-        """Read the configuration. A mistake in it is reported, and gives None."""
+        """Read the configuration again. If it has a mistake, report that and return None."""
         try:
             return self._read_config()
         except SchemaError as error:
@@ -196,16 +215,18 @@ class Node:
             return None
 
     def reload(self, config: Config | None = None) -> None:
-        """Use this configuration, by default one that is read now, and say what needs a restart."""
+        """Apply `config`, or else the configuration as it is read now. Report which changed
+        settings need a restart.
+        """
         config = config or self.read_config_again()
         if config is None:
             return
-        self.config, waits = reloaded(self.config, config)
+        self.config, needs_restart = reloaded(self.config, config)
         logging.getLogger().setLevel(self.config.node.log_level.upper())
         self.catalogue.reconfigure(self.config)
         _apply_limits(self.overlay, self.config.overlay)
-        self.events.add("config.reloaded", {"needs_restart": waits})
-        log.info("configuration reloaded; a restart is needed for: %s", waits or "nothing")
+        self.events.add("config.reloaded", {"needs_restart": needs_restart})
+        log.info("configuration reloaded; a restart is needed for: %s", needs_restart or "nothing")
 
     async def stopped(self) -> None:
         """Wait until this daemon is told to leave."""

@@ -1,7 +1,9 @@
-"""Enters a node into its network, saves the member table regularly, and leaves the network.
+"""Lets a running daemon (a `Node`) enter its network, save the member table regularly, and leave
+the network.
 
-A job from the command line is posted only if the network has none. A peer that joins learns that
-some seconds after its first link.
+A training job can be given on the daemon's command line. It is *posted* (submitted to the network)
+only if the network has no job yet. A peer that joins an existing network learns that only some
+seconds after its first link, so its job is *deferred* until then.
 """
 
 from __future__ import annotations
@@ -23,13 +25,13 @@ from overlay.machine.events import Join
 log = logging.getLogger("gossipd")
 
 SAVE_MEMBERS_S = 1.0
-# A joining peer with its own job waits this long to learn whether the network has one.
+# A joining peer with its own job waits this long to learn whether the network has a job.
 OFFER_AFTER_S = 3.0
 LEAVE_TIMEOUT_S = 4.0
 
 
 async def enter_network(node: Node, job: Job | None) -> None:
-    """Dial the configured peers, and post the job."""
+    """Dial the configured peers, and post or defer the job from the command line."""
     overlay = node.overlay
     store = node.store
     host, port = split_address(overlay.address)
@@ -38,8 +40,9 @@ async def enter_network(node: Node, job: Job | None) -> None:
     if addresses := seeds(node.config.overlay.join, store):
         overlay.step(Join(addresses))
     posted = node.catalogue.first.posted
-    is_new = job is None and posted is None
-    if is_new and node.config.learner.script and node.credentials.is_founder:
+    has_no_job = job is None and posted is None
+    # A founder that runs a training script, and has no job, gets the default job for scripts.
+    if has_no_job and node.config.learner.script and node.credentials.is_founder:
         job = default_script_job()
     if job is None:
         return
@@ -52,17 +55,19 @@ async def enter_network(node: Node, job: Job | None) -> None:
 
 
 async def keep_members(node: Node) -> None:
-    """Save the member table regularly, so that the daemon can rejoin after a restart. Post the
-    deferred job when it is clear that the network has none."""
+    """Save the member table regularly, so that the daemon can rejoin after a restart.
+
+    Also post the deferred job once it is clear that the network has no job.
+    """
     began = trio.current_time()
     while True:
         await trio.sleep(SAVE_MEMBERS_S)
-        if node.signer is not None and (returned := node.keeper.returned(node.signer)):
-            log.info("%d members have valid certificates now: the clock was set", len(returned))
-            node.overlay.remember(returned)
+        if node.signer is not None and (now_valid := node.keeper.returned(node.signer)):
+            log.info("%d members have valid certificates now: the clock was set", len(now_valid))
+            node.overlay.remember(now_valid)
         await _save_members(node)
-        settled = trio.current_time() - began > OFFER_AFTER_S
-        if settled and node.overlay.network_id and node.overlay.links:
+        has_waited = trio.current_time() - began > OFFER_AFTER_S
+        if has_waited and node.overlay.network_id and node.overlay.links:
             job = node.catalogue.first.spreader.take_deferred()
             if job is not None:
                 await _post(node, job)
@@ -86,5 +91,5 @@ async def _post(node: Node, job: Job) -> None:
     except (NotAnAuthor, JobRejected) as error:
         node.report("job.ignored", {"reason": str(error)})
     except StoreFailed as error:
-        log.debug("the job is not posted yet: %s", error)  # reported once, by Store.tell
+        log.debug("the job is not posted yet: %s", error)  # `Store.tell` reports the failure, once
         node.catalogue.first.spreader.defer(job)

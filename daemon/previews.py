@@ -1,5 +1,11 @@
-"""Shows a job to the holder of a ticket before that peer joins the network, and records that. So an
-owner can check its data against the job first."""
+"""Shows a training job to a peer that has been invited, before that peer joins the network. So its
+user can first check the local data against the job.
+
+The invited peer proves its invitation with a *ticket*. Each preview is entered into this peer's log
+of sent data. A job's *attachments* are its long column descriptions and its code, which are stored
+apart from the job. The *catalogue* holds all jobs: the network's *first* job, and jobs that were
+*added* later.
+"""
 
 from __future__ import annotations
 
@@ -12,24 +18,26 @@ from learner.schema import SchemaError
 from overlay.enrolment.messages import MAX_PREVIEW_BYTES, Denied
 from overlay.enrolment.preview import Preview
 
-ATTACHMENTS_S = 20.0  # to fetch a job's columns, if this peer has never needed them
+# The time limit for fetching a job's attachments, if this peer has never needed them.
+ATTACHMENTS_S = 20.0
 
 
 async def preview(catalogue: Catalogue, name: str, ticket: str) -> Preview:
-    """The job with this name and its attachments, for the holder of the ticket with this id. Raises
-    Denied."""
+    """Return the job called `name`, with its attachments, for the holder of the ticket with the id
+    `ticket`. Raises Denied.
+    """
     chosen = _chosen(catalogue, name)
     posted = chosen.posted
     assert posted is not None
     try:
         with trio.fail_after(ATTACHMENTS_S):
-            whole = await chosen.attachments.whole(posted.job, lambda reason: None)
+            complete_job = await chosen.attachments.whole(posted.job, lambda reason: None)
     except trio.TooSlowError:
         reason = "the inviting member has not yet received all of the job: try again in a minute"
         raise Denied("job", reason) from None
     except SchemaError:
         raise Denied("job", "the network's job is invalid: tell the inviting member") from None
-    text = (await trio.to_thread.run_sync(whole.to_json)).encode()
+    text = (await trio.to_thread.run_sync(complete_job.to_json)).encode()
     if len(text) > MAX_PREVIEW_BYTES:
         raise Denied("job", "the job is too large to be shown: ask for its file, and use --job")
     catalogue.sent.add(TICKET + ticket, posted.run, "job", round=0, size=len(text))
@@ -38,13 +46,18 @@ async def preview(catalogue: Catalogue, name: str, ticket: str) -> Preview:
 
 
 def _offered(catalogue: Catalogue) -> list[LocalJob]:
-    """List the jobs that a new member gets: all but the added jobs of a revoked author."""
+    """List the jobs that a new member gets: all jobs except the added jobs whose submitter was
+    revoked.
+    """
     return [job for job in catalogue.shown() if not (job.id and has_revoked_author(job))]
 
 
 def _chosen(catalogue: Catalogue, name: str) -> LocalJob:
-    """Choose the job to show. Without a name, that is the network's first job, which a new member
-    trains, or else the only one. Raises Denied."""
+    """Choose the job to show. Raises Denied.
+
+    Without a name, that is the network's first job, which a new member trains. If there is no first
+    job, it is the only job.
+    """
     shown = _offered(catalogue)
     if not shown:
         raise Denied("job", "the network has no job yet: try again when its founder has posted one")
@@ -54,7 +67,7 @@ def _chosen(catalogue: Catalogue, name: str) -> LocalJob:
         matches = [catalogue.first] if catalogue.first in shown else shown
     if len(matches) == 1:
         return matches[0]
-    # Jobs with the same name differ by their runs.
+    # If several jobs have the same name, list the ids of their runs, which differ.
     names = [job.run for job in matches] if name and matches else [job.name for job in shown]
-    wrong = "the network has several jobs" if matches else "the network has no job of this name"
-    raise Denied("job", f"{wrong}; choose with --job: {', '.join(names)}")
+    problem = "the network has several jobs" if matches else "the network has no job of this name"
+    raise Denied("job", f"{problem}; choose with --job: {', '.join(names)}")

@@ -1,13 +1,17 @@
 """Serves GET /metrics: the daemon's current metrics in Prometheus' text format (version 0.0.4).
 
+A `Figure` here is the definition of one metric. `node` is the whole running daemon. A network has a
+first job, and can have *added* jobs beside it. A *round* is one cycle of training and averaging.
+
 Rules kept here:
 - names follow https://prometheus.io/docs/practices/naming/: base units, ratios from 0 to 1, times
   as Unix time;
-- no label takes more than a few dozen values over weeks: figures by peer are in the control API;
+- no label takes more than a few dozen values over weeks. So metrics by peer are only in the control
+  API;
 - a metric of a job has the label `job_name` for each added job that this peer trains;
-- while one job expects rounds, the time of the last round is NaN for each other job that expects
-  none (`_hide_resting`);
-- the names that the first release served stay beside those that replaced them.
+- while one job expects rounds, the time of the last round is NaN for each job that expects no
+  rounds (`_hide_resting`);
+- the names that the first release served are still served, beside the names that replaced them.
 """
 
 from __future__ import annotations
@@ -28,8 +32,9 @@ from daemon.version import VERSION
 from overlay.links.link import Link
 
 PREFIX = "gossipd_"
-MAX_REPORTED = 42  # metrics, and figures of a training script
-JOB_LABEL = "job_name"  # Prometheus itself sets `job`
+# At most this many metrics of the evaluation and of a training script are served.
+MAX_REPORTED = 42
+JOB_LABEL = "job_name"  # not `job`, because Prometheus sets that label itself
 
 
 Value = float | None
@@ -38,8 +43,12 @@ Subject = TypeVar("Subject", Node, LocalJob)
 
 @dataclass(frozen=True, slots=True)
 class Figure(Generic[Subject]):
-    """A metric of the whole peer, or of each job. `read` returns its value, or its values by
-    `labels`; None means not known."""
+    """A metric of the whole peer, or of each job.
+
+    | `text`: its help text.
+    - `read`: returns its value. If the metric has `labels`, it returns a mapping from the labels'
+      values to the metric's value. None means that a value is not known.
+    """
 
     name: str
     text: str
@@ -48,15 +57,17 @@ class Figure(Generic[Subject]):
     is_counter: bool = False
 
     def collect(self, subjects: Iterable[tuple[Subject, dict[str, str]]]) -> Metric:
-        """Its current samples for these subjects, each with its further labels."""
+        """Read the metric's current samples. Each of the `subjects` is a node or a job, with the
+        extra labels for its samples.
+        """
         family = Metric(PREFIX + self.name, self.text, "counter" if self.is_counter else "gauge")
-        for subject, further in subjects:
+        for subject, extra_labels in subjects:
             reading = self.read(subject)
             samples = reading if isinstance(reading, Mapping) else {(): reading}
             for values, value in samples.items():
                 if value is not None:
                     labels = dict(zip(self.labels, values, strict=True))
-                    family.add_sample(self.full_name, labels | further, value)
+                    family.add_sample(self.full_name, labels | extra_labels, value)
         return family
 
     @property
@@ -96,7 +107,9 @@ def _reported(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
 def _worst(
     choose: Callable[[Iterable[float]], float], read: Callable[[Link], Value]
 ) -> Callable[[Node], Value]:
-    """Make a function that reads a value of each link to a neighbour, and chooses the worst."""
+    """Make a function that reads a value from each link to a neighbour, and returns the worst value
+    according to `choose`.
+    """
 
     def of(node: Node) -> Value:
         known = [value for link in node.overlay.links.values() if (value := read(link)) is not None]
@@ -196,11 +209,14 @@ class _Collected:
 
 
 def _hide_resting(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
-    """LAST_ROUND for a peer with these jobs.
+    """Return the metric LAST_ROUND, changed so that it is NaN for the jobs that expect no rounds
+    while another job does.
 
-    The alert GossipdNoRound of release 0396abb knows no `job_name`. It fires if any job expects
-    rounds and any last round is old, and takes the start of the process for a first job without
-    one. NaN keeps a resting job's series, and is never old."""
+    This is for the alert GossipdNoRound of release 0396abb, which does not know the label
+    `job_name`. That alert fires if any job expects rounds and any job's last round is old. If the
+    first job has no last round, it uses the start of the process. NaN keeps the series of a resting
+    job, and never counts as old.
+    """
     if not any(job.local.progress.state.expects_rounds for job in jobs):
         return LAST_ROUND
     return replace(
@@ -212,7 +228,7 @@ def _hide_resting(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
 
 
 def render(node: Node) -> str:
-    """The exposition text. Figures that are not known have a name, but no value."""
+    """Return the text for GET /metrics. A metric that is not known is listed without a value."""
     added = [(job, {JOB_LABEL: job.name}) for job in node.catalogue.trained() if job.id]
     families = [figure.collect([(node, {})]) for figure in OF_PEER]
     jobs = [(node.catalogue.first, {}), *added]

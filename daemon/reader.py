@@ -1,20 +1,29 @@
-"""Answer questions about results from a data directory whose daemon does not run.
+"""A program that serves the control API for a data directory whose daemon is not running, so that
+`gossipctl` can still show and export results.
 
     python -m daemon.reader DATA_DIR FOLDER
 
-This is a real `Node` with the control API's own methods, but none of its tasks runs. `gossipctl`
-starts it, holds the directory for it (`storage.lock.reading`), and gives it an empty FOLDER for its
-socket and temporary files. It prints one line of JSON, with the `socket` or an `error`, and ends
-when its standard input is closed.
+It builds a real `Node` (the daemon's main object) with the control API's own methods, but starts
+none of its background tasks. `gossipctl` starts this program, locks the directory for it
+(`storage.lock.reading`), and gives it an empty FOLDER for its socket and temporary files. The
+program prints one line of JSON, with the path of its `socket` or with an `error`, and ends when its
+standard input is closed.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- the *store* is the daemon's database on disk;
+- a *withdrawal* is the user's decision to take no part in a job.
 
 Rules kept here:
 - it has no port and no links, starts no learner and downloads nothing. So it does not matter
   whether its certificate is valid;
 - it works on a copy of the database, which it converts if an earlier version wrote it. Checkpoints
   are read where they are;
-- it offers the methods that declare so (`WithoutDaemon`): those that read, the exports, the
-  deletion of checkpoints, and the withdrawals, for which a daemon would train first. Beyond that,
-  it writes only the audit log, and into the database that hashes of records were deleted.
+- it offers only the API methods that are marked with `WithoutDaemon`: methods that read, exports,
+  the deletion of checkpoints, and withdrawals. (If a withdrawal needed a daemon, that daemon would
+  begin to train first.) Beyond that, it writes only the audit log, and a note in the database if
+  hashes of the data were deleted.
 """
 
 from __future__ import annotations
@@ -79,8 +88,8 @@ from overlay.transport.websocket import open_unwrapping_nursery
 from overlay.wire.records import Record
 
 NO_DAEMON = "no daemon runs"
-NO_ADDRESS = "ws://127.0.0.1:0"  # for the status, which needs one
-# A report has this as the reason why it lacks intervals and plots.
+NO_ADDRESS = "ws://127.0.0.1:0"  # a placeholder, because the status needs an address
+# A report shows this as the reason why it lacks intervals and plots.
 NEEDS_DAEMON = "no daemon runs, and gossipctl compare was not run on the last model."
 DELETE = "model.delete"
 UNRECORDED = (
@@ -88,12 +97,12 @@ UNRECORDED = (
     " settings only in their checkpoints. Start the daemon once, and try again"
 )
 ENDS = {"train.finished": State.FINISHED, "train.finished_alone": State.FINISHED_ALONE}
-# What makes a directory unreadable.
+# The errors that mean that a directory cannot be read.
 FAILURES = (DirectoryTooNew, KeyUnusable, SchemaError, StoreFailed, OSError, sqlite3.Error)
 
 
 class NoNetwork:
-    """An overlay's Network in which no connection ever begins."""
+    """A `Network` for the overlay in which no connection ever begins."""
 
     secured = False
 
@@ -107,16 +116,19 @@ class Reader:
     """The methods of a node that only reads. Implements `control.app.Service`."""
 
     def __init__(self, node: Node, data_dir: Path, unrecorded: set[str]) -> None:
-        """`unrecorded`: the ids of the jobs whose table of runs is only in the database's copy."""
+        """`unrecorded` has the ids of the jobs whose table of runs exists only in the copy of the
+        database, because an earlier release wrote the directory.
+        """
         self.node = node
         self._unrecorded = unrecorded
-        self._auditor = Auditor(data_dir, is_strict=False)  # the disk may be read-only
+        # Not strict, because the disk may be read-only.
+        self._auditor = Auditor(data_dir, is_strict=False)
 
     async def methods(self, job: str) -> Mapping[str, Method]:
-        """The methods that speak of a job, given by its name or id. Raises RpcError."""
-        meant = self._job_named(job)
-        table = methods.MethodTable(self.node, meant, self._auditor)
-        return {name: self._offered(method, meant) for name, method in table.items()}
+        """Return the API methods for one job, which is given by its name or id. Raises RpcError."""
+        named_job = self._job_named(job)
+        table = methods.MethodTable(self.node, named_job, self._auditor)
+        return {name: self._offered(method, named_job) for name, method in table.items()}
 
     def _offered(self, method: Method, job: LocalJob) -> Method:
         match method.without_daemon:
@@ -126,7 +138,8 @@ class Reader:
                 return _without_download(method, job)
             case WithoutDaemon.WRITES if method.name == DELETE and job.id in self._unrecorded:
                 return _refusing(method, UNRECORDED)
-            # The oldest directories are read through a temporary one, where a change would be lost.
+            # A directory of version 0 is read through a temporary directory, in which a change
+            # would be lost. So allow writes only on the real directory.
             case WithoutDaemon.WRITES if self.node.config.data_dir == self._auditor.data_dir:
                 return method
             case _:
@@ -137,12 +150,15 @@ class Reader:
         return self._job_named(job).local.events
 
     async def metrics(self) -> str:
-        """Nothing happens that could be measured."""
+        """Return no metrics, because nothing runs that could be measured."""
         return ""
 
     def _job_named(self, name: str) -> LocalJob:
-        """Return the job with a name, or the usual one. The error lists the jobs, because
-        `gossipctl job list` needs a daemon."""
+        """Return the job with this name, or the default job if `name` is ''.
+
+        The error for an unknown name lists the jobs, because `gossipctl job list` would need a
+        daemon.
+        """
         catalogue = self.node.catalogue
         try:
             return named(self.node, name) if name else catalogue.usual()
@@ -162,7 +178,7 @@ def _refusing(method: Method, reason: str) -> Method:
 
 
 def _without_download(method: Method, job: LocalJob) -> Method:
-    """The method, which refuses a run whose data set it would have to download."""
+    """Wrap a method so that it refuses a run whose data set would have to be downloaded."""
 
     @functools.wraps(method.handler)
     async def handler(**arguments: Any) -> Any:
@@ -184,7 +200,8 @@ def _without_download(method: Method, job: LocalJob) -> Method:
 async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
     """Read the configuration's data directory. `folder` is empty. Raises one of FAILURES."""
     data_dir = config.data_dir
-    # Without a key there is no membership, and the key that is made instead must not stay.
+    # If the directory has no key, a new key is made. Put it into the temporary folder, because it
+    # must not stay.
     credentials = Credentials(data_dir if (data_dir / "identity.pem").exists() else folder)
     store, has_own_names = _copy_store(data_dir, folder)
     if has_own_names:
@@ -205,15 +222,20 @@ async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
 
 
 def _copy_store(data_dir: Path, folder: Path) -> tuple[Store, bool]:
-    """A copy of the database in this program's format, and whether its runs have other names than
-    in the data directory. Then `folder` has links to their checkpoints by these names."""
-    # The log first: `gossipd backup` may move it into the database meanwhile.
+    """Copy the database into `folder`, and convert the copy to this release's format.
+
+    Returns the copy, and whether its runs have other names than in the data directory. In that
+    case, `folder` has links to their checkpoints under the new names.
+    """
+    # Copy the write-ahead log first, because `gossipd backup` may move it into the database
+    # meanwhile.
     for name in (f"{DATABASE}-wal", DATABASE):
         if (data_dir / name).exists():
             shutil.copyfile(data_dir / name, folder / name)
     with closing(Store(folder / DATABASE, version=VERSION)) as store:
         version = store.version
-        store.put({KEPT: str(version)})  # the original is the copy for the version before
+        # Make no further copy before the conversion; the original stays unchanged anyway.
+        store.put({KEPT: str(version)})
     if version > VERSION:
         raise DirectoryTooNew("a later version of gossipd wrote it; install that version again")
     if version == 0:
@@ -224,7 +246,9 @@ def _copy_store(data_dir: Path, folder: Path) -> tuple[Store, bool]:
 
 
 def _link(source: Path, target: Path) -> None:
-    """Give a file or folder a second name. Few users of Windows may make symbolic links."""
+    """Give a file or folder a second name. Symbolic links are tried first, but few users of Windows
+    may make them.
+    """
     with suppress(OSError):
         target.symlink_to(source, target_is_directory=source.is_dir())
     if target.is_symlink():
@@ -240,7 +264,7 @@ def _link(source: Path, target: Path) -> None:
 def _idle_node(
     config: Config, store: Store, credentials: Credentials, nursery: trio.Nursery
 ) -> Node:
-    """A node with the stored members, whose overlay neither listens nor runs its timers."""
+    """Build a node with the stored members. Its overlay neither listens nor runs its timers."""
     signer = credentials.signer() if credentials.chain else None
     peer = credentials.peer_id if signer else store.get("peer") or credentials.peer_id
     name = store.get("name") or config.display_name
@@ -253,7 +277,8 @@ def _idle_node(
     machine = OverlayMachine(
         me, network_id=network_id, profile=profile, rng=random.Random(), now=now, signer=signer
     )
-    members = keeper.remembered(None)  # also expired ones: results name them
+    # Include members with expired certificates, because results name them.
+    members = keeper.remembered(None)
     machine.remember(members, now, former=keeper.former())
     for revocation in keeper.revoked(None):
         machine.revoke(revocation, now)
@@ -277,15 +302,17 @@ def _idle_node(
             start_learner=lambda _: no_learner,
         )
 
-    signs = signer or NoSigner(peer)
-    overlay = Overlay(machine, network, profile, nursery, signs, Resources(), make_node)
+    message_signer = signer or NoSigner(peer)
+    overlay = Overlay(machine, network, profile, nursery, message_signer, Resources(), make_node)
     overlay.address = NO_ADDRESS
     assert isinstance(overlay.host, Node)
     return overlay.host
 
 
 async def _restore_progress(job: LocalJob) -> None:
-    """Set how far a job's run has come, which otherwise its learner tells."""
+    """Restore how far a job's run has come from the stored data. In a daemon, the learner reports
+    that.
+    """
     if job.posted is not None and job.posted.job.trains:
         await _restore_position(job, job.posted.job.training.rounds)
     job.local.status.never_runs(Status(_stored_state(job), Message(NO_DAEMON)))
@@ -313,7 +340,8 @@ def _stored_state(job: LocalJob) -> State:
     if outcome is not None and outcome.round == position.round:
         return State.FINISHED_ALONE if outcome.is_alone else State.FINISHED
     record = read_record(job.local.store, job.run)
-    # A peer that has finished alone goes on when the others return.
+    # Only an end at the current round counts, because a peer that has finished alone goes on when
+    # the others return.
     ends = [
         event
         for event in record["events"]
@@ -321,7 +349,8 @@ def _stored_state(job: LocalJob) -> State:
     ]
     if ends:
         return ENDS[max(ends, key=lambda event: event["last_at"])["kind"]]
-    if not record["versions"] and position.round >= position.rounds:  # an earlier version's run
+    # A run of an earlier release, which stored no history.
+    if not record["versions"] and position.round >= position.rounds:
         return State.FINISHED
     return State.STOPPED
 

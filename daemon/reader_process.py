@@ -1,4 +1,8 @@
-"""Starts and ends the process that answers for a stopped data directory (`daemon.reader`)."""
+"""Starts and ends the process that serves the control API for a data directory whose daemon is not
+running (`daemon.reader`).
+
+`gossipctl` uses it to show and export results without a daemon.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,7 @@ from pathlib import Path
 from gossipd.client import REFUSED, ControlError
 from gossipd.launch import module_command
 
+# How long the process may take to end before it is killed.
 END_S = 5.0
 
 
@@ -17,8 +22,10 @@ END_S = 5.0
 def open_reader_process(
     data_dir: Path, environment: dict[str, str] | None = None
 ) -> Iterator[Path]:
-    """The socket of a process that reads the directory. Raises ControlError."""
-    import subprocess  # imported here: few commands need them
+    """Start a process that reads the directory, and yield the path of its API socket. The process
+    ends with the block. Raises ControlError.
+    """
+    import subprocess  # imported here, because few commands need these modules
     import tempfile
 
     from gossipd.system import files, processes
@@ -32,7 +39,7 @@ def open_reader_process(
                 env=environment,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                kind=processes.Kind.APART,  # Ctrl-C is for the command; the reader ends after it
+                kind=processes.Kind.APART,  # ctrl-C reaches only the command
             )
         except OSError as error:
             raise unreadable(data_dir, error) from None
@@ -40,6 +47,7 @@ def open_reader_process(
         assert process.stdin is not None
         assert process.stdout is not None
         try:
+            # The process first prints one line, with its socket or with an error.
             greeting = json.loads(process.stdout.readline() or "{}")
             if "socket" not in greeting:
                 raise unreadable(
@@ -47,6 +55,7 @@ def open_reader_process(
                 )
             yield Path(greeting["socket"])
         finally:
+            # Closing its standard input tells the process to end.
             process.stdin.close()
             try:
                 process.wait(END_S)

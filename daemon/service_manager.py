@@ -12,11 +12,12 @@ from daemon.advice.headline import headline
 from daemon.node import Node
 from gossipd.system.local_connections import send_datagram
 
+# The longest time between two updates of the status.
 STATUS_S = 30.0
 
 
 def notify(*assignments: str) -> None:
-    """Send states, for example READY=1."""
+    """Send assignments such as READY=1 to systemd. Errors are ignored."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:
         return
@@ -25,11 +26,16 @@ def notify(*assignments: str) -> None:
 
 
 async def keep_notifying(node: Node) -> None:
-    """Show in `systemctl status` how training goes, and feed the watchdog: it restarts a daemon
-    whose tasks do not run. Runs for ever."""
+    """Show in `systemctl status` how training goes, and send the keep-alive for systemd's watchdog.
+    Runs until cancelled.
+
+    The watchdog restarts a daemon whose tasks no longer run.
+    """
     if "NOTIFY_SOCKET" not in os.environ:
         return
     watchdog_s = int(os.environ.get("WATCHDOG_USEC", "0")) / 1e6
     while True:
         notify("WATCHDOG=1", f"STATUS={headline(node, node.catalogue.usual()).sentence}")
+        # systemd recommends a keep-alive every half of the watchdog's interval. That interval is 0
+        # if there is no watchdog.
         await trio.sleep(min(STATUS_S, watchdog_s / 2 or STATUS_S))

@@ -1,4 +1,9 @@
-"""What a daemon does on SIGTERM, SIGINT and SIGHUP. Each gets an entry in the audit log first."""
+"""Handles the signals that a daemon gets: SIGTERM and SIGINT stop it, and SIGHUP reloads its
+configuration.
+
+Each signal is first entered into the audit log, the file that lists who did what at this peer.
+`node` is the running daemon.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +24,14 @@ log = logging.getLogger("gossipd")
 async def handle_signals(
     node: Node, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Stop on the first SIGTERM or SIGINT, exit at once on the second; reload on SIGHUP."""
+    """Stop on the first SIGTERM or SIGINT, and exit at once on the second. Reload the configuration
+    on SIGHUP.
+    """
     stop_with_console()
     with trio.open_signal_receiver(*STOP, *RELOAD) as signals:
         task_status.started()
-        # Not `node.stopping`: a scheduler's SIGTERM may follow the stop by `gossipd run`.
+        # Count signals, and do not use `node.stopping`. `gossipd run` may have stopped the daemon
+        # through the API, and a batch scheduler's SIGTERM after that must not interrupt the saving.
         was_signalled = False
         async for number in signals:
             await note(node.config.data_dir, "signal", name=signal.Signals(number).name)
@@ -41,9 +49,11 @@ async def handle_signals(
 
 
 async def _reload(node: Node) -> None:
-    """Read the configuration again. Changed policy is in the audit log before it takes effect."""
+    """Read and apply the configuration again. Changes of settings that protect the data (the
+    *policy*) are written to the audit log before they take effect.
+    """
     config = node.read_config_again()
     if config is not None:
-        effective, _ = reloaded(node.config, config)
-        await note_policy(effective, node.config)
+        effective_config, _ = reloaded(node.config, config)
+        await note_policy(effective_config, node.config)
         node.reload(config)

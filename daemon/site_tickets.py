@@ -1,14 +1,22 @@
-"""Binds members to the sites of a study.
+"""Makes sure that each site of a study is represented by the right member. A *study* is a training
+job among named institutions.
 
 A *site* is an institution in a study's list of sites, the *roster*. A member gets its site in its
-certificate, by redeeming a ticket that was made for that site. The founder takes the first site of
-its own roster. An *issuer* is a member that may make tickets.
+certificate, by redeeming a *ticket* (a secret invitation) that was made for that site. The
+*founder*, who created the network, takes the first site of its own roster. An *issuer* is a member
+that may make tickets.
+
+Terms:
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- the *store* is the daemon's database on disk;
+- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 
 Rules kept here:
-- a site has one valid ticket at each issuer, for one use: a new ticket cancels the last one;
+- a site has one valid ticket at each issuer, for one use: a new ticket cancels the previous ticket;
 - a ticket for a site that has a member replaces that member, which is revoked when the ticket is
   used. Only the founder can revoke every member, so only the founder invites a replacement;
-- a member that uses a ticket again keeps its site, and with a site's ticket also its role;
+- an existing member that uses a ticket keeps its site. If the ticket is for a site, the member also
+  keeps its role;
 - if the founder does not train, an issuer gets the first site of its own roster in the same way. It
   renews its certificate, and the founder adds the site;
 - issuers tell all members which sites are invited and which have joined, but no secret;
@@ -44,18 +52,24 @@ from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd")
 
-STORED = "site_tickets"  # in the store: for each site, the hash of its ticket and when it expires
-JOINED = 0  # in a notice, in place of the time at which a site's ticket expires
+STORED = "site_tickets"  # the store's key for each site's ticket: its hash, and when it expires
+# In a notice, this stands in place of a ticket's expiry time for a site that has joined.
+JOINED = 0
 MAX_PUBLISHED = (
-    MAX_SITES  # tickets, and as many sites with members; overflow rule: the last ones stay
+    MAX_SITES  # Of tickets, and also of sites with members. Overflow rule: the newest stay.
 )
-LOOK_S = 60.0  # after the disk was full, and for the rosters of added jobs
-FIRST_RETRY_S = 1.0  # the founder may get the job a moment after the request; doubles up to LOOK_S
+# The time between two checks: after a full disk, and for the rosters of further jobs.
+LOOK_S = 60.0
+# The first pause before this peer asks again for its site, doubling up to LOOK_S. The founder may
+# get the job only a moment after the request.
+FIRST_RETRY_S = 1.0
 NO_SITE = "this peer is not certified for %s (%s); ask the founder for: gossipctl invite --site %s"
 
 
 class SiteTickets:
-    """The sites' tickets at this member (`daemon.identity.invitations.SiteRegister`)."""
+    """The tickets that this member has made for sites. Implements
+    `daemon.identity.invitations.SiteRegister`.
+    """
 
     def __init__(
         self,
@@ -74,7 +88,8 @@ class SiteTickets:
         self._local = catalogue.first.local
         self._sites = self._local.sites
         self._tickets: dict[str, tuple[str, int]] = json.loads(store.get(STORED, "{}"))
-        self._open: dict[str, int] | None = None  # when the unused ones expire, once it is read
+        # By site: when its unused ticket expires. None until that is read from the store.
+        self._open: dict[str, int] | None = None
         self._lock = trio.Lock()
 
     def listed(self) -> list[str]:
@@ -85,10 +100,11 @@ class SiteTickets:
     # Tickets.
 
     def check(self, site: str) -> Message:
-        """Return what the issuer has to know about a ticket for this site, if anything. Raises
-        InvitationRefused."""
-        if wrong := why_no_sites([site]):
-            raise InvitationRefused(wrong)
+        """Check whether a ticket for this site may be made. Returns a warning for the issuer, which
+        may be empty. Raises InvitationRefused.
+        """
+        if problem := why_no_sites([site]):
+            raise InvitationRefused(problem)
         listed = self.listed()
         members = self._sites.members_of(site)
         if site not in listed and not members and (meant := self._misspelt_site(site, listed)):
@@ -138,8 +154,11 @@ class SiteTickets:
         return next(iter(same + near), "")
 
     def _why_not_replaced(self, members: list[str]) -> Message:
-        """Say why a ticket may not replace these members; empty if it may. Revoking an issuer or a
-        job's author has consequences, so the owner has to do that explicitly."""
+        """Say why a ticket may not replace these members; empty if it may.
+
+        Revoking an issuer or the submitter of a job has further consequences, so the user has to do
+        that explicitly.
+        """
         authors = {job.posted.brief()["author"] for job in self._catalogue.shown() if job.posted}
         for peer in members:
             record = self._overlay.members.get(peer)
@@ -158,7 +177,8 @@ class SiteTickets:
         """Store that the ticket with this hash is for a site. Raises StoreFailed."""
         async with self._lock:
             others = {name: entry for name, entry in self._tickets.items() if name != site}
-            # A ticket whose site is forgotten would admit a member without one.
+            # Cancel the tickets that no longer fit into the list. A ticket whose site is forgotten
+            # would admit a member without a site.
             dropped = [*others][: max(0, len(others) + 1 - MAX_PUBLISHED)]
             for name in {site, *dropped} & self._tickets.keys():
                 await self._store.in_thread(self._store.cancel_invitation, self._tickets[name][0])
@@ -172,15 +192,16 @@ class SiteTickets:
         return next((site for site, (known, _) in self._tickets.items() if known == ticket), "")
 
     def check_admission(self, ticket: str, newcomer: str) -> None:
-        """Raises Denied if the ticket's site has got a member that cannot be replaced."""
+        """Raise Denied if the ticket's site has a member that cannot be replaced."""
         site = self.site_of(ticket)
         others = [peer for peer in self._sites.members_of(site) if peer != newcomer]
         if self._why_not_replaced(others):
             raise Denied("used", f"{site} has a member already: ask the founder for a new ticket")
 
     async def admit(self, ticket: str, newcomer: str) -> str:
-        """The site of a peer that has used this ticket, or ''. Its former member is revoked. Raises
-        StoreFailed."""
+        """Return the site of a peer that has just used this ticket, or ''. The site's previous
+        member is revoked. Raises StoreFailed.
+        """
         if not (site := self.site_of(ticket)):
             return self._sites.of(newcomer)
         credentials = self._credentials
@@ -196,19 +217,21 @@ class SiteTickets:
         return site
 
     def on_changed(self) -> None:
-        """A ticket was made, used or cancelled."""
+        """Note that a ticket was made, used or cancelled."""
         self._open = None
         self._local.touch()
 
     # What all members know.
 
     async def keep(self, certify_own: Callable[[str], Awaitable[None]]) -> None:
-        """Give the founder its site, and exchange with the others which sites are invited. Runs
-        until cancelled."""
+        """Get this peer a certificate for its own site where that is due, and exchange with the
+        other members which sites are invited. Runs until cancelled.
+        """
         retry_s = FIRST_RETRY_S
         retry_at = trio.current_time()
         snapshots = self._catalogue.snapshots
-        set_backs = snapshots.count  # each cancels all tickets
+        # The number of restores from a snapshot. Each restore cancels all tickets.
+        restore_count = snapshots.count
         while True:
             site = self._founders_site()
             if site and trio.current_time() >= retry_at:
@@ -223,8 +246,8 @@ class SiteTickets:
                         log.warning(NO_SITE, site, error, shell.quote(site))
                     retry_at = trio.current_time() + retry_s
                     retry_s = min(2 * retry_s, LOOK_S)
-            if self._open is None or set_backs != snapshots.count:
-                set_backs = snapshots.count
+            if self._open is None or restore_count != snapshots.count:
+                restore_count = snapshots.count
                 self._open = self._unused()
             self._publish_sites(self._open)
             self._read_published_sites()
@@ -243,11 +266,15 @@ class SiteTickets:
         site = self._free_first_site(credentials.peer_id, self._catalogue.trained())
         if not site or credentials.is_founder:
             return site
-        trackers = [record for record in self._overlay.members.live() if not record.learner]
-        return site if any(read_chain(r.chain).role == "founder" for r in trackers) else ""
+        non_training_members = [
+            record for record in self._overlay.members.live() if not record.learner
+        ]
+        return (
+            site if any(read_chain(r.chain).role == "founder" for r in non_training_members) else ""
+        )
 
     def site_for_issuer(self, issuer: str) -> str:
-        """Return the site that an issuer without one gets with its next certificate, or ''."""
+        """Return the site that an issuer without a site gets with its next certificate, or ''."""
         members = self._overlay.members
         record = members.get(issuer)
         if members.me.learner or record is None or not record.learner:
@@ -255,7 +282,9 @@ class SiteTickets:
         return self._free_first_site(issuer, self._catalogue.shown())
 
     def _free_first_site(self, author: str, jobs: list[LocalJob]) -> str:
-        """Return the first site of an author's roster, unless another peer is invited for it."""
+        """Return the first site of the roster that `author` has submitted; '' if that site is
+        taken, or another peer is invited for it.
+        """
         sites = self._sites
         posted = filter(None, (job.posted for job in jobs))
         studies = [offer.job.study for offer in posted if offer.brief()["author"] == author]
@@ -264,7 +293,7 @@ class SiteTickets:
         return "" if is_taken or site in sites.invited or site in self._tickets else site
 
     def _unused(self) -> dict[str, int]:
-        """When each site's ticket expires or has expired, unless it was used or cancelled."""
+        """Return the expiry time of each site's ticket, unless the ticket was used or cancelled."""
         if not self._tickets:
             return {}
         after = min(expires_at for _, expires_at in self._tickets.values()) - 1
@@ -280,7 +309,8 @@ class SiteTickets:
             return
         sites = tickets | dict.fromkeys(sorted(self._sites.held())[-MAX_PUBLISHED:], JOINED)
         is_new = sites != (notices.read_own(SITES) or {})
-        if is_new and overlay.signer.knows(overlay.members.me):  # as in `member_versions`
+        # Publish only while this peer's certificate is valid by its own clock.
+        if is_new and overlay.signer.knows(overlay.members.me):
             notices.publish(SITES, sites)
 
     def _read_published_sites(self) -> None:

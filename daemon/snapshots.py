@@ -1,18 +1,20 @@
 """Detects that this peer's data directory was *set back* to an earlier state, as by restoring a
 snapshot of its virtual machine.
 
-Theory of operation. Nothing in the directory can show that. But the other members keep what this
-peer has signed, and return it on each new link. Such a signed message is called a *word* here. If
-the store does not know a word, the store is older than it, and the rule for restores applies
-(`daemon.storage.stale_state`). The words are this peer's jobs, and its notices on binding topics
-(`daemon.job.posting.own_notices`).
+Theory of operation. Nothing in the directory itself can show such a restore. But the other members
+keep what this peer has signed, and return it on each new link. Such a signed message is called a
+*word* here. If the daemon's database (the *store*) does not know a word, the store must be older
+than that word. It is then treated like a restored backup (`daemon.storage.stale_state`). The words
+are the jobs that this peer has submitted, and some of its *notices* (signed messages to all
+members): the notices on *binding* topics (`daemon.job.posting.own_notices`).
 
-Many changes leave no such word: a ticket is used, a member is blocked, ε is spent. And notices
-about a run end with it. So each such change is *marked* by a notice with a random text, which
-belongs to no run. It shows the others when something has changed here, but not what.
+Many changes leave no such word: an invitation is used, a member is blocked, privacy budget is
+spent. And the notices about a *run* (one training of a job) are deleted when that run is replaced.
+So each such change is *marked* by a notice with a random text, which belongs to no run. It shows
+the others when something has changed here, but not what.
 
 Rules kept here:
-- the jobs stop at once, also if the store cannot be written;
+- the jobs stop at once, even if the store cannot be written;
 - a word from before the last restore proves nothing new;
 - a mark that cannot be sent yet is stored, and sent with the next link.
 """
@@ -41,11 +43,14 @@ from gossipd.system.files import remove
 
 log = logging.getLogger("gossipd")
 
-MARK_DUE = "mark_due"  # in the store: 'yes' while a change is not marked
+MARK_DUE = "mark_due"  # the store's key that is 'yes' while a change has no mark yet
 MARKED_EVENTS = ("invitation.made", "invitation.cancelled", "member.enrolled")
-PAUSE_S = 1.0  # after a shared mark: the times of notices are whole seconds, and must rise
-RETRY_S = 10.0  # while the disk is full
-# It advises no approval, because the notice of a withdrawal may be yet to return.
+# The pause after a mark that several changes share. The times of notices are whole seconds, and
+# must rise.
+PAUSE_S = 1.0
+RETRY_S = 10.0  # the pause between two tries while the disk is full
+# This text does not advise an approval, because the notice of an earlier withdrawal may still be on
+# its way back.
 SET_BACK = (
     "another member has something that this peer signed on {day}, and that its data directory does"
     " not know. So the directory was set back, as by a snapshot, and counts as restored: tickets,"
@@ -56,7 +61,9 @@ SET_BACK = (
 
 
 class Snapshots:
-    """Implements the `Timeline` of a peer's jobs. `count` says how often it was set back."""
+    """Implements the callbacks of `Timeline` for all jobs of a peer. `count` is how often the peer
+    was set back since its start.
+    """
 
     def __init__(
         self,
@@ -66,14 +73,17 @@ class Snapshots:
         *,
         on_token_revoked: Callable[[str], None],
     ) -> None:
-        """`jobs` returns all of them, the network's first one first. `on_token_revoked` is as in
-        `daemon.application`."""
+        """`jobs` returns all jobs, the network's first job first. `on_token_revoked` is called for
+        each API token that is dropped.
+        """
         self._store = store
         self._data_dir = data_dir
         self._jobs = jobs
         self._on_token_revoked = on_token_revoked
         self._is_mark_due = bool(store.get(MARK_DUE))
-        self._unstored_at = 0.0  # the time of a restore that the store has yet to take
+        # The time of a detected restore that could not be written to the store yet; 0 if there is
+        # none.
+        self._unstored_at = 0.0
         self.count = 0
 
     def mark(self) -> None:
@@ -82,7 +92,9 @@ class Snapshots:
             self.mark_soon()
 
     def mark_soon(self) -> None:
-        """As `mark`, for changes that may come by the thousand. They share a mark."""
+        """Like `mark`, but for changes that may come by the thousand. The mark is sent a little
+        later, so that many changes share it.
+        """
         if self._is_mark_due:
             return
         self._is_mark_due = True
@@ -94,23 +106,29 @@ class Snapshots:
         """Publish a mark, and return whether that was possible."""
         first = self._jobs()[0]
         overlay = first.local.overlay
-        # Neighbours take a notice for a forgery if its certificate is not valid.
+        # Neighbours would treat a notice as forged if this peer's certificate is not valid.
         if not (overlay.links and overlay.signer.knows(overlay.members.me)):
             return False
         first.notices.publish(MARK, secrets.token_hex(4), at_once=True)
         return True
 
     def on_unknown_notice(self, notice: Notice) -> None:
-        """As `on_unknown_word`, unless another job knows the notice. Its signature does not name
-        the job, so a Byzantine member can return it in any."""
+        """Call `on_unknown_word` for a notice, unless any job knows that notice.
+
+        A notice's signature does not name its job, so a Byzantine member could return it in another
+        job.
+        """
         if all(job.notices.own_notices.is_unknown(notice) for job in self._jobs()):
             self.on_unknown_word(notice.proof.at)
 
     def on_unknown_word(self, signed_at: int) -> None:
-        """Apply the rule for restores, unless the word is older than the last restore."""
+        """Treat this peer as restored, unless the word (signed at the Unix time `signed_at`) is
+        older than the last restore.
+        """
         if signed_at <= max(stale_at(self._store), self._unstored_at):
             return
-        self._unstored_at = max(time.time(), signed_at)  # a snapshot may set the clock back too
+        # A snapshot may have set the clock back too.
+        self._unstored_at = max(time.time(), signed_at)
         self._distrust_store()
         for job in self._jobs():
             job.on_set_back()
@@ -120,7 +138,8 @@ class Snapshots:
         self._jobs()[0].local.report("store.set_back", {"reason": reason})
 
     def _distrust_store(self) -> None:
-        with contextlib.suppress(OSError):  # a damaged file must be deleted too
+        # Go on if the file of tokens is damaged, because it must still be deleted.
+        with contextlib.suppress(OSError):
             for token in named_tokens.NamedTokens(self._data_dir).every():
                 self._on_token_revoked(NAMED + token.name)
         try:

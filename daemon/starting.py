@@ -1,4 +1,9 @@
-"""The first steps of a daemon and of a relay: limits, the data directory and its store."""
+"""The first steps when a daemon or a relay starts: raise the limit of open files, lock the data
+directory, and open its database (the *store*).
+
+A *relay* is a member that only forwards other members' connections. The *data directory* has a
+peer's keys and state.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +18,7 @@ from daemon.storage.store import Store
 from gossipd.system.machine import allow_open_files
 
 MANY_FILES = 65_536
+# At each start, a peer's SWIM incarnation rises by a random step up to this size.
 MAX_INCARNATION_STEP = 100
 
 
@@ -21,14 +27,19 @@ class StartFailed(Exception):
 
 
 def allow_many_files() -> None:
-    """Raise this process's limit of open files, as far as the system allows. A neighbour needs
-    about six: its connections, and the memory of its models."""
+    """Raise this process's limit of open files, as far as the system allows.
+
+    Each neighbour needs about six file descriptors, for its connections and for the shared memory
+    of its models.
+    """
     allow_open_files(MANY_FILES)
 
 
 @contextmanager
 def own_directory(data_dir: Path) -> Iterator[None]:
-    """Hold the data directory, and close it to other users. Raises AlreadyRunning, StartFailed."""
+    """Lock the data directory during the block, and make it inaccessible to other users. Raises
+    AlreadyRunning, StartFailed.
+    """
     try:
         with locked(data_dir):
             close_to_others(data_dir)
@@ -38,7 +49,7 @@ def own_directory(data_dir: Path) -> Iterator[None]:
 
 
 def open_own_store(data_dir: Path) -> Store:
-    """Open the store of a data directory that this process holds. Raises StartFailed."""
+    """Open the store of a data directory that this process has locked. Raises StartFailed."""
     try:
         return open_store(data_dir)
     except DirectoryTooNew as error:

@@ -1,4 +1,8 @@
-"""Deletes the pretrained models (*bases*) that neither a job of this peer nor a saved run needs."""
+"""Deletes the pretrained models (*bases*) that neither a job of this peer nor a saved run needs.
+
+A *run* is one training of a job, and a *saved* run has a checkpoint. Each base is identified by its
+digest. The *catalogue* holds all jobs of this peer, and the directory of bases.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,7 @@ from daemon.catalogue import Catalogue
 from daemon.job.local_job import LocalJob
 from daemon.job.training.checkpoint_folders import saved_runs
 
+# The time between two checks.
 LOOK_S = 600.0
 
 
@@ -22,18 +27,23 @@ async def remove_unused_bases(catalogue: Catalogue) -> int:
     """Delete the unused bases, and return the bytes that were freed."""
     if not catalogue.bases.folder.is_dir():
         return 0
-    used = await trio.to_thread.run_sync(_of_saved_runs, catalogue.jobs())
-    # Last, because a job may have arrived meanwhile.
-    used |= {job.base.digest for job in catalogue.shown() if job.is_trained or job.base.is_own}
-    if freed := await catalogue.bases.remove_unused(used):
+    used_digests = await trio.to_thread.run_sync(_of_saved_runs, catalogue.jobs())
+    # Add the current jobs' bases only after the await, because a job may have arrived meanwhile. A
+    # job needs its base if this peer trains it or has submitted it.
+    used_digests |= {
+        job.base.digest for job in catalogue.shown() if job.is_trained or job.base.is_own
+    }
+    if freed := await catalogue.bases.remove_unused(used_digests):
         catalogue.report("base.removed", {"size_bytes": freed})
     return freed
 
 
 def _of_saved_runs(jobs: list[LocalJob]) -> set[str]:
-    """Return the digests of the bases that saved runs need. Their models are useless without
-    them."""
+    """Return the digests of the bases that saved runs need. A run's model is useless without its
+    base.
+    """
     saved = (run for job in jobs for run in saved_runs(job.config.data_dir))
-    # Checking a job takes long, and only one with a base has this key.
-    with_base = (run.job for run in saved if run.metadata and '"pinned"' in run.metadata.job)
-    return {job.base.digest for job in with_base if job is not None and job.base is not None}
+    # Parsing a job takes long, so parse only the jobs whose text has the key "pinned", which
+    # describes a base.
+    jobs_with_base = (run.job for run in saved if run.metadata and '"pinned"' in run.metadata.job)
+    return {job.base.digest for job in jobs_with_base if job is not None and job.base is not None}

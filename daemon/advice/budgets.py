@@ -41,14 +41,14 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
     declared_elsewhere = {
         run: spent for run, spent in declared(store).items() if spent and run != new_run
     }
-    earlier_count = len(earlier_runs | declared_elsewhere.keys())
+    count = len(earlier_runs | declared_elsewhere.keys())
     limit_text = ""
     if limit:
         limit_text = (
             f"your limit for all jobs with these sites is ε = {limit:g}: beyond it, this site takes"
             " no steps; studies that you joined or began separately, or deleted, are not counted"
         )
-    if not earlier_count:
+    if not count:
         return Message(limit_text)
     total: Remedy | str
     spent = _sum_of_epsilons(store, earlier_runs)
@@ -58,7 +58,7 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
         bound = spent + sum(declared_elsewhere.values()) + settings.privacy.epsilon
         total = f"the total is then at most ε = {bound:g}, and the runs' δ add up too"
     return Message(
-        f"this is a new budget, which adds to that of {counted(earlier_count, 'earlier run')} on your"
+        f"this is a new budget, which adds to that of {counted(count, 'earlier run')} on your"
         " records",
         total,
         limit_text,

@@ -67,17 +67,17 @@ def beyond_totals(job: LocalJob) -> Message:
     study's totals. It is empty if there are none.
     """
     counted_sites = job.posted.job.study.expected if job.posted else ()
-    trained_sites = job.record.current().sites
+    trained = job.record.current().sites
     has_no_certificates = not job.local.overlay.members.me.chain
     others = [
         part.name
-        for part in trained_sites
+        for part in trained
         if part.name not in counted_sites or not (part.is_certified or has_no_certificates)
     ]
     if not others:
         return Message()
     return Message(
-        f"{len(trained_sites)} sites have trained the model; the figures leave out {', '.join(others)}."
+        f"{len(trained)} sites have trained the model; the figures leave out {', '.join(others)}."
     )
 
 

@@ -1,5 +1,8 @@
 """Find mistakes in a peer's configuration beyond wrong types.
 
+A *source* is where settings come from: the file, the environment or the command line's flags. A
+*matching* says how the columns of the user's table correspond to a job's columns.
+
 Rules kept here:
 - all problems are reported at once, with hints for the right value;
 - unencrypted (*plain*) links, simulated attacks (`lie`) and the control port without TLS are only
@@ -28,7 +31,9 @@ from overlay.enrolment.tickets import is_ticket, read_ticket
 
 
 def check_source_alone(config: Config, source: str) -> list[Problem]:
-    """The problems of a single source (file, environment or flags)."""
+    """Return the problems that show in the settings of a single source. `source` names that source
+    in the messages.
+    """
     problems = []
     addresses = [("overlay.advertise", a) for a in config.overlay.advertise]
     addresses += [("overlay.join", a) for a in config.overlay.join if not is_ticket(a)]
@@ -91,7 +96,7 @@ def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
 
 
 def _check_texts(matching: dict[str, Any], key: str, source: str) -> list[Problem]:
-    """Check the tables of a matching that [data] does not have."""
+    """Check the tables of a matching that the section [data] itself does not have."""
     problems = []
     for part in SEEN:
         if not all(isinstance(text, str) for text in matching.get(part, {}).values()):

@@ -1,5 +1,8 @@
 """Stores this peer's key and certificate, and its network's certificate authority, as files in the
-data directory.
+data directory. The network's *authority* is its root certificate. The *founder* created the
+network, and has the authority's key. A *deputy* has a copy of that key, and can take over. An
+*issuer* may certify other members. A *chain* is a member's certificate together with its issuer's.
+A *site* is an institution's name in a certificate.
 
     identity.pem    this peer's Ed25519 key and, in a network, its certificate chain (mode 0600)
     network.crt     the certificate of the network's authority
@@ -48,8 +51,9 @@ class Credentials:
     """The credentials in one data directory."""
 
     def __init__(self, folder: Path, *, lifetime_s: float = LIFETIME_S) -> None:
-        """Read the files, and create a key if there is none. Certificates issued here are valid for
-        `lifetime_s`. Raises KeyUnusable or OSError."""
+        """Read the files, and create a key if there is no key yet. Certificates that this peer
+        issues are valid for `lifetime_s`. Raises KeyUnusable or OSError.
+        """
         self._folder = folder
         self._lifetime_s = lifetime_s
         self.chain: Chain = ()
@@ -58,7 +62,8 @@ class Credentials:
         self.deputy_key = read_key(folder / "deputy.key")
         key = read_key(folder / "identity.pem")
         self.key = key or new_key()
-        # Set while a change of the key has no answer: an issuer may have accepted this one.
+        # The new key during a change of the key, while the request has no answer. An issuer may
+        # already have accepted it.
         self.next_key: Ed25519PrivateKey | None = None
         if key is None:
             self._save_identity(self.key, ())
@@ -72,7 +77,9 @@ class Credentials:
 
     @property
     def network(self) -> str:
-        """The id of the network of this peer's certificate, '' without one."""
+        """The id of the network to which this peer's certificate belongs; '' without a
+        certificate.
+        """
         return id_of_key(authority_key(self.authority)) if self.chain else ""
 
     @property
@@ -101,7 +108,7 @@ class Credentials:
         self.deputy_key = key
 
     def take_over(self) -> None:
-        """The deputy becomes a founder."""
+        """Make this deputy a founder."""
         assert self.deputy_key is not None
         write_secret(self._folder / "authority.key", to_pem(self.deputy_key))
         self.authority_key = self.deputy_key
@@ -116,7 +123,11 @@ class Credentials:
         self.renew_own()
 
     def take(self, enrolled: Enrolled, *, key: Ed25519PrivateKey | None = None) -> None:
-        """Become a member of another network, or of the same one with a new key."""
+        """Store the certificates with which this peer has joined a network, or has rejoined its
+        network with a new `key`.
+
+        An authority's key of another network is deleted.
+        """
         for name in ("authority_key", "deputy_key"):
             held = getattr(self, name)
             if held is not None and key_id(held) != enrolled.network:
@@ -130,7 +141,9 @@ class Credentials:
         write_secret(self._folder / "identity.next", to_pem(key) + certificates_to_pem(*chain))
 
     def turn_over(self) -> bool:
-        """Replace the key by the next one; False if there is none. Raises KeyUnusable."""
+        """Replace the key by the key from `prepare`. Returns False if no key was prepared. Raises
+        KeyUnusable.
+        """
         prepared = self._folder / "identity.next"
         key = read_key(prepared)
         if key is None:
@@ -141,7 +154,9 @@ class Credentials:
         return True
 
     def renew(self, chain: Chain, *, key: Ed25519PrivateKey | None = None) -> None:
-        """Replace the certificate by a newer one, and the key if the certificate is for another."""
+        """Replace the certificate by a newer certificate. If that is for another key, pass that
+        `key`.
+        """
         key = key or self.key
         if read_chain(chain).peer_id != key_id(key):
             raise ValueError("the certificate is for another key")
@@ -150,8 +165,10 @@ class Credentials:
         self.chain = chain
 
     def renew_own(self, site: str = "") -> None:
-        """The founder issues a new certificate for itself, for `site` or the one that it has. It
-        ends no earlier than the current one, because the clock may be behind."""
+        """Issue a new certificate for the founder itself, for `site` or else for its current site.
+
+        It expires no earlier than the current certificate, because the clock may be behind.
+        """
         left_s = self.certified.expires_at - time.time() if self.chain else 0.0
         lifetime_s = max(self._lifetime_s, left_s)
         key = self.key.public_key()
@@ -159,7 +176,9 @@ class Credentials:
         self.renew(self.certify(key, "founder", lifetime_s=lifetime_s, site=site))
 
     def sign_again(self, revocation: Revocation) -> Revocation:
-        """The founder's own revocation of the same member, for as long as its certificates last."""
+        """Sign another member's revocation again with the authority's key. Only the founder can do
+        this.
+        """
         assert self.authority_key is not None
         now = int(time.time())
         unsigned = msgspec.structs.replace(revocation, at=now, ends_at=end_of(now, self.certified))
@@ -187,7 +206,7 @@ class Credentials:
         )
 
     def signer(self) -> MemberSigner:
-        """Signs messages as this member."""
+        """Return an object that signs messages as this member."""
         return MemberSigner(self.key, self.chain, self.authority)
 
     def contexts(self) -> Contexts:
@@ -206,6 +225,9 @@ class Credentials:
         write_secret(self._folder / "identity.pem", text)
 
     def _read_membership(self) -> None:
+        """Load the authority and this peer's chain. If they are missing or do not match, the chain
+        stays empty.
+        """
         try:
             (self.authority,) = from_pem((self._folder / "network.crt").read_bytes())
             self.chain = from_pem((self._folder / "identity.pem").read_bytes())

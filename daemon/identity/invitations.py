@@ -2,7 +2,9 @@
 
 A *ticket* is a secret line of text that admits a peer. An *invitation* is what this peer stores
 about a ticket that it has made. An *issuer* is a member that may make tickets; the founder is one.
-A newcomer may show its ticket to any member, which then passes the request on to the issuers.
+A newcomer may show its ticket to any member, which then passes the request on to the issuers. To
+*redeem* a ticket is to exchange it for a certificate. A *site* is an institution; a ticket can be
+made for one site, whose name then goes into the certificate.
 
 Rules kept here:
 - only the hash of a ticket's secret is stored, so a reader of the database cannot redeem it;
@@ -43,15 +45,18 @@ from overlay.wire.revocation import Revocation
 
 MAX_TTL_S = 30 * 86400.0
 MAX_USES = 10_000
-MAX_ASKED = 4  # addresses of issuers, for one ticket
+MAX_ASKED = 4  # the maximum number of issuers' addresses that are tried for one ticket
 UNKNOWN = (
     "no member that answers knows the ticket: it was altered, or made long ago, or its maker is"
     " away; ask for a new one"
 )
 USED = "the ticket was used already: ask for a new one"
-SHOWN = 8  # digits of a ticket's id
-MAX_PREVIEWS = 4  # jobs that are put together at once; overflow rule: the holder is told to repeat
-# The holder of a ticket gets its answer before its handshake times out.
+SHOWN = 8  # how many digits of a ticket's id are shown
+# How many previews of a job are prepared at the same time. Overflow rule: the ticket's holder is
+# told to try again.
+MAX_PREVIEWS = 4
+# The time limit for asking the issuers, so that the ticket's holder gets an answer before its
+# handshake times out.
 ASKING_S = 1.75 * PASS_ON_S
 
 
@@ -60,7 +65,9 @@ class InvitationRefused(Exception):
 
 
 class SiteRegister(Protocol):
-    """The sites of tickets, which are named by their hashes; see `daemon.site_tickets`."""
+    """Knows for which site each ticket was made (`daemon.site_tickets`). Tickets are named by their
+    hashes.
+    """
 
     async def bind(self, ticket: str, site: str, expires_at: int) -> None: ...
     def site_of(self, ticket: str) -> str: ...
@@ -83,9 +90,12 @@ class Registrar:
         preview: Callable[[str, str], Awaitable[Preview]],
         sites: SiteRegister | None = None,
     ) -> None:
-        """`exclude` stores and spreads a revocation; it returns False for one that does not
-        count. `preview` gives the job with a name to the holder of the ticket with an id, or raises
-        Denied."""
+        """`exclude` stores and spreads a revocation, and returns False if the revocation is not
+        valid.
+
+        `preview(job_name, ticket_id)` returns a job for a ticket's holder to look at, or raises
+        Denied.
+        """
         self._credentials = credentials
         self._store = store
         self._overlay = overlay
@@ -99,7 +109,7 @@ class Registrar:
 
     @property
     def authority(self) -> bytes:
-        """The network's authority, DER."""
+        """The certificate of the network's authority, in DER."""
         return self._credentials.authority
 
     async def invite(
@@ -111,7 +121,8 @@ class Registrar:
         secret = secrets.token_bytes(SECRET_BYTES)
         expires_at = int(time.time() + ttl_s)
         invitation = Invitation(_hash(secret), role, uses, expires_at)
-        if site and self._sites is not None:  # first: no such ticket is stored without its site
+        # Store the site first, so that a site's ticket never exists without its site.
+        if site and self._sites is not None:
             await self._sites.bind(invitation.hash, site, expires_at)
         await self._store.in_thread(self._store.add_invitation, invitation)
         names_relay = not set(addresses).isdisjoint(relay_addresses(self._overlay.table))
@@ -175,7 +186,7 @@ class Registrar:
             self._sites.on_changed()
 
     def _valid_invitation(self, secret: bytes) -> Invitation:
-        """The ticket with this secret, which may have been used up. Raises Denied."""
+        """Return the invitation with this secret. It may have been used up. Raises Denied."""
         if not self._credentials.may_enrol:
             raise Denied("role", "that member is no issuer (any more): ask for another ticket")
         invitation = self._store.invitation(_hash(secret))
@@ -188,8 +199,10 @@ class Registrar:
         return invitation
 
     async def show_job(self, asked: Ask, accept: Accept, *, passes_on: bool) -> Preview:
-        """The job for a ticket's holder; with `passes_on` also from the ticket's maker.
-        Raises Denied."""
+        """Return the job that a ticket's holder asks to see. Raises Denied.
+
+        If this peer does not know the ticket and `passes_on` is true, the issuers are asked.
+        """
         try:
             invitation = self._valid_invitation(asked.secret)
         except Denied as error:
@@ -206,19 +219,21 @@ class Registrar:
 
     async def _job_of_issuers(self, asked: Ask, accept: Accept) -> Preview:
         """Ask the issuers to show the job to the holder of a ticket that was not made here."""
-        ways = issuers(self._overlay, "member")[:MAX_ASKED]
-        silent = {issuer for issuer, _ in ways}
+        issuer_addresses = issuers(self._overlay, "member")[:MAX_ASKED]
+        silent = {issuer for issuer, _ in issuer_addresses}
         denied = None
         with trio.move_on_after(ASKING_S) as limit:
             async with AsyncExitStack() as asking:
 
                 async def accepted() -> None:
                     limit.deadline = math.inf
-                    await asking.aclose()  # peers that join do not wait for a large job
+                    # Release the lock, so that peers that join do not wait for the transfer of a
+                    # large job.
+                    await asking.aclose()
                     await accept()
 
                 await asking.enter_async_context(self._asking)
-                for issuer, address in ways:
+                for issuer, address in issuer_addresses:
                     try:
                         network = self._overlay.network
                         return await pass_question_on(network, address, asked, accepted)
@@ -236,11 +251,12 @@ class Registrar:
 
     async def ask_issuers(self, application: Apply) -> Chain:
         """Pass a newcomer's request on to the issuers, and return the certificate chain from the
-        one that has made its ticket. Raises Denied."""
-        ways = issuers(self._overlay, "member")[:MAX_ASKED]
-        silent = {issuer for issuer, _ in ways}
+        issuer that has made its ticket. Raises Denied.
+        """
+        issuer_addresses = issuers(self._overlay, "member")[:MAX_ASKED]
+        silent = {issuer for issuer, _ in issuer_addresses}
         async with self._asking:
-            for issuer, address in ways:
+            for issuer, address in issuer_addresses:
                 try:
                     return await pass_on(
                         self._overlay.network, address, application, authority=self.authority
@@ -254,8 +270,11 @@ class Registrar:
         raise self._not_found(silent)
 
     def _not_found(self, silent: set[str]) -> Denied:
-        """Return the refusal of a ticket that no issuer has recognized. It is not final if an
-        issuer is absent, or was asked and stayed `silent`."""
+        """Return the refusal for a ticket that no issuer has recognized.
+
+        The refusal is not final if an issuer is absent, or is in `silent` (it was asked and did not
+        answer).
+        """
         if silent:
             return Denied("away", AWAY)
         for member in self._overlay.members.members():
@@ -267,28 +286,32 @@ class Registrar:
     async def renew(
         self, chain: Chain, key: Ed25519PublicKey, revocation: Revocation | None
     ) -> Chain:
-        """A member with this chain gets a new certificate. With a new key, it revokes its old id
-        and names the new one as its successor. Raises Denied or BadCertificate."""
+        """Issue a new certificate for the member with this `chain`. Raises Denied or
+        BadCertificate.
+
+        If `key` is a new key, the member must also send a `revocation` of its old id that names the
+        new id as its successor.
+        """
         member = check_chain(chain, self.authority, time.time())
-        new = key_id(key)
+        new_id = key_id(key)
         revocations = self._overlay.members.revocations
         is_known = self._overlay.table.get(member.peer_id) is not None
         revoked_by = revocations.against(member, known=is_known)
         # A member whose answer was lost may ask again for the same key.
-        is_repeated = revoked_by is not None and revoked_by.key == (member.peer_id, new)
-        if (revoked_by is not None and not is_repeated) or new in revocations:
+        is_repeated = revoked_by is not None and revoked_by.key == (member.peer_id, new_id)
+        if (revoked_by is not None and not is_repeated) or new_id in revocations:
             raise Denied("revoked", "this peer was revoked")
         if not self._credentials.may_enrol:
             raise Denied("role", "that member is no issuer")
-        if member.is_relay and new != member.peer_id:
+        if member.is_relay and new_id != member.peer_id:
             raise Denied("role", "a relay keeps its key, so that it can be removed")
         site = member.site
         if member.role == "issuer" and not site and self._sites is not None:
             site = self._sites.site_for_issuer(member.peer_id)
         new_chain = self._certify(key, member.role, site, is_relay=member.is_relay)
-        if new != member.peer_id:
-            names_it = revocation is not None and revocation.key == (member.peer_id, new)
-            if revocation is None or not names_it or not await self._exclude(revocation):
+        if new_id != member.peer_id:
+            names_successor = revocation is not None and revocation.key == (member.peer_id, new_id)
+            if revocation is None or not names_successor or not await self._exclude(revocation):
                 raise Denied("malformed", "a new key needs a revocation of the old id naming it")
         return new_chain
 
@@ -301,7 +324,7 @@ class Registrar:
             raise Denied("role", str(error)) from None
 
     def check(self, ttl_s: float, uses: int, role: str) -> None:
-        """Raises InvitationRefused if this peer makes no such ticket."""
+        """Raise InvitationRefused if this peer may not make a ticket with these properties."""
         credentials = self._credentials
         if credentials.peer_id in self._overlay.members.revocations:
             raise InvitationRefused("this peer was excluded from the network")

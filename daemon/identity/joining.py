@@ -2,14 +2,17 @@
 has a ticket, or it founds a new network.
 
 A *ticket* is a secret line of text from an *issuer*, a member that may invite others. A peer
-*redeems* it for a certificate. *Plain* links have no encryption and need no certificate.
+*redeems* it for a certificate. The *founder* created the network, and certifies itself. *Plain*
+links have no encryption and need no certificate. A *relay* only forwards other members'
+connections.
 
 Rules kept here:
 - without a certificate there are no links, except plain links on loopback with `overlay.insecure`.
   A data directory cannot change between the two kinds of network;
 - after a ticket was redeemed, only its addresses are used, so the same command line works for later
   starts;
-- while a member answers that the ticket's issuer is off, a peer tries until the ticket expires;
+- while a member answers that the ticket's issuer is offline, the peer keeps trying until the ticket
+  expires;
 - a peer that cannot join gets an error that says what to do, before anything is opened.
 """
 
@@ -40,8 +43,11 @@ log = logging.getLogger("gossipd")
 # The ticket's issuer may start later than this peer, for example after a power failure.
 ISSUER_TIMEOUT_S = 60.0
 RETRY_S = 1.0
-PROXY_RETRY_S = 10.0  # each refusal is a line in the log of the site's IT
-AWAY_RETRY_S = 5.0  # this may go on for days, within a relay's limits for one address
+# Retry slowly behind a proxy, because each refusal is a line in the log of the institution's IT
+# department.
+PROXY_RETRY_S = 10.0
+# Retries may go on for days, and must stay within a relay's rate limit for one address.
+AWAY_RETRY_S = 5.0
 ANOTHER = "use another --data-dir"
 # The advice for a running peer whose certificate has expired.
 NEW_TICKET = "ask an issuer for a ticket (gossipctl invite), then: gossipctl join TICKET"
@@ -59,17 +65,18 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
     if config.overlay.insecure:
         return _plain_network_id(config, store, credentials)
     tickets = [read_ticket(entry) for entry in config.overlay.join if is_ticket(entry)]
-    wanted = {ticket.network for ticket in tickets}
-    if len(wanted) > 1:
+    ticket_networks = {ticket.network for ticket in tickets}
+    if len(ticket_networks) > 1:
         raise CannotJoin("the tickets are of different networks: join one of them")
-    if wanted and wanted != {credentials.network}:
-        if wanted != {store.get("network")}:
+    if ticket_networks and ticket_networks != {credentials.network}:
+        if ticket_networks != {store.get("network")}:
             _check_unused(store, credentials)
         await _enrol(tickets[0], store, credentials, tcp)
     elif not credentials.chain:
         _found_network(config, store, credentials)
     elif credentials.peer_id in Revocations(stored_revocations(store)[0]):
-        # If there is a next key, the daemon was killed during a key change and was not excluded.
+        # If a next key is stored, the daemon was killed during a change of its key. Its old id is
+        # revoked, but the peer was not excluded.
         if not credentials.turn_over() and not await _rejoin(tickets, store, credentials, tcp):
             log.warning("this peer was revoked: it has no links; ask for a new ticket")
     elif needs_ticket(credentials, is_revoked=False):
@@ -89,14 +96,17 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
 
 
 def needs_ticket(credentials: Credentials, *, is_revoked: bool) -> bool:
-    """Whether a member is out of its own network until it redeems a new ticket. The founder
-    certifies itself."""
+    """Whether a member needs a new ticket to take part in its own network again. The founder never
+    does, because it certifies itself.
+    """
     has_expired = time.time() >= credentials.certified.expires_at
     return not credentials.is_founder and (is_revoked or has_expired)
 
 
 def given_addresses(entries: Iterable[str]) -> list[str]:
-    """The addresses in `overlay.join`, also those in tickets."""
+    """Return the addresses in the entries of `overlay.join`, including the addresses inside
+    tickets.
+    """
     return [
         address
         for entry in entries
@@ -105,16 +115,18 @@ def given_addresses(entries: Iterable[str]) -> list[str]:
 
 
 def seeds(entries: Iterable[str], store: Store) -> tuple[str, ...]:
-    """The addresses to dial first: those in `entries`, which are addresses and tickets, and those
-    of the ticket that was redeemed last. They are tried again until a member answers."""
+    """Return the addresses to dial first: the addresses in `entries` (which are addresses and
+    tickets), and those of the last redeemed ticket. They are tried again until a member answers.
+    """
     return tuple(dict.fromkeys([*given_addresses(entries), *store.get("seeds").split()]))
 
 
 async def take_ticket(
     ticket: Ticket, store: Store, credentials: Credentials, tcp: Tcp, *, is_revoked: bool = False
 ) -> None:
-    """Redeem a ticket and become a member of its network, with a new key if the present one
-    `is_revoked`. Raises Denied or Unreachable."""
+    """Redeem a ticket, and become a member of its network. If `is_revoked` is true, a new key is
+    used. Raises Denied or Unreachable.
+    """
     key = new_key() if is_revoked else credentials.key
     enrolled: Enrolled = await enrol(tcp, ticket, key)
     if enrolled.network != (credentials.network or store.get("network")):
@@ -151,7 +163,7 @@ def _found_network(config: Config, store: Store, credentials: Credentials) -> No
 
 
 def _check_unused(store: Store, credentials: Credentials) -> None:
-    """Raises CannotJoin if this peer knows members or a job of its current network."""
+    """Raise CannotJoin if this peer already knows members or a job of its current network."""
     if store.members() or store.get("job_offer") or store.get("job"):
         own_network = short(credentials.network or store.get("network"))
         raise CannotJoin(
@@ -160,7 +172,7 @@ def _check_unused(store: Store, credentials: Credentials) -> None:
 
 
 async def _rejoin(tickets: list[Ticket], store: Store, credentials: Credentials, tcp: Tcp) -> bool:
-    """A revoked peer with a new ticket becomes a member again with a new key."""
+    """Make a revoked peer a member again, with a new key. Returns whether that was possible."""
     if credentials.authority_key is not None:  # the founder certifies itself
         key = new_key()
         credentials.renew(credentials.certify(key.public_key(), "founder"), key=key)
@@ -176,7 +188,8 @@ async def _rejoin(tickets: list[Ticket], store: Store, credentials: Credentials,
 
 
 async def _enrol(ticket: Ticket, store: Store, credentials: Credentials, tcp: Tcp) -> None:
-    ends = trio.current_time() + ISSUER_TIMEOUT_S
+    """Redeem a ticket, and retry while its issuer cannot be reached. Raises CannotJoin."""
+    deadline = trio.current_time() + ISSUER_TIMEOUT_S
     last_warning = ""
     while True:
         try:
@@ -188,11 +201,13 @@ async def _enrol(ticket: Ticket, store: Store, credentials: Credentials, tcp: Tc
             if left_s <= 0:
                 reason = "the ticket has expired, and its maker is not online: ask for a new one"
                 raise CannotJoin(reason) from None
-            ends = trio.current_time() + left_s  # also if the relay restarts meanwhile
+            # Extend the deadline, so that this peer also keeps trying if the relay restarts
+            # meanwhile.
+            deadline = trio.current_time() + left_s
             warning = f"{error}. This peer keeps trying; ask the ticket's maker to start gossipd"
             wait_s = AWAY_RETRY_S
         except Unreachable as error:
-            if trio.current_time() > ends:
+            if trio.current_time() > deadline:
                 raise CannotJoin(str(error)) from None
             warning = f"{error}; trying again"
             wait_s = RETRY_S

@@ -1,8 +1,9 @@
 """Adds a relay to this peer's network, and lists the relays' addresses for tickets.
 
 A *relay* is a member that only joins the connections of members that cannot reach each other. A new
-relay prints a one-time *code* with its address and a secret. With that code, an issuer *adopts* the
-relay: it gives it a certificate.
+relay prints a one-time *code* with its address and a secret. With that code, an *issuer* (a member
+that may certify others) *adopts* the relay: it gives the relay a certificate. A *ticket* is the
+invitation with which a new peer joins. `page=` gives a message's wording for the peer's web page.
 """
 
 from __future__ import annotations
@@ -21,29 +22,35 @@ from overlay.membership.table import Membership
 from overlay.runtime import JoinFailed, Overlay
 from overlay.transport.websocket import Tcp
 
-RETRY_S = 0.2  # an adopted relay closes its port for a moment
+# The pause between two dials. A relay closes its port for a moment after it was adopted.
+RETRY_S = 0.2
 
 
 class NotAdded(Exception):
-    """The relay is no member; the message says why and what to do."""
+    """The relay has not become a member; the message says why and what to do."""
 
 
 def relay_addresses(table: Membership) -> list[str]:
-    """Return the addresses of the relays that were not removed, also of those that are off. The
-    first address of each comes first, because a ticket has room for few."""
+    """Return the addresses of the relays that were not removed, including relays that are offline.
+
+    The first addresses of all relays come first, then their second addresses, and so on, because a
+    ticket has room for only a few.
+    """
     records = [table.get(peer) for peer in sorted(table.relays) if peer not in table.revocations]
-    ranks = zip_longest(*(record.own_addresses for record in records if record))
-    return [address for rank in ranks for address in rank if address]
+    addresses_by_rank = zip_longest(*(record.own_addresses for record in records if record))
+    return [address for rank in addresses_by_rank for address in rank if address]
 
 
 async def add_relay(
     code: RelayCode, overlay: Overlay, *, credentials: Credentials, tcp: Tcp, profile: str
 ) -> None:
-    """Certify the relay with this code, and link to it. Raises NotAdded.
+    """Certify the relay that has printed this code, and link to it. Raises NotAdded.
 
-    If the connection was lost halfway, a second call completes the first."""
+    If the connection was lost halfway, a second call completes the first.
+    """
     if overlay.table.get(code.relay) is not None or code.relay in overlay.table.revocations:
         raise NotAdded(Message(USED, "a relay prints a new one when it is removed"))
+    # Becomes true if the relay asks for a certificate, and so belonged to no network yet.
     was_free = False
 
     def offer(key: Ed25519PublicKey) -> Adopt:

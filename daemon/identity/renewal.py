@@ -1,16 +1,18 @@
 """Renews this peer's certificate in time, and changes its key on demand.
 
-An *issuer* is a member that may certify others; the founder is one. A peer's id is derived from its
-key.
+An *issuer* is a member that may certify others; the *founder*, who created the network, is an
+issuer too. A peer's id is derived from its key. A *site* is an institution's name in a certificate.
 
 Rules kept here:
 - a certificate is renewed after two thirds of its lifetime, by any issuer that answers. Only the
-  founder renews an issuer's. A failure is reported, and the renewal is tried again;
-- a certificate is never replaced by a worse one: one that is not valid now, ends no later, is for a
-  lower role, or lacks this peer's site or its mark as a relay;
-- a new key is a new id. The peer uses its old certificate to get one for the new key, revokes the
-  old id itself, and restarts under the new id with all its state. If the peer is an issuer, the
-  founder certifies it, and signs again what it had signed about others under the old id.
+  founder renews an issuer's certificate. A failure is reported, and the renewal is tried again;
+- a certificate is never replaced by a worse certificate. A new certificate is worse if it is not
+  valid now, expires no later, is for a lower role, or lacks this peer's site or its mark as a
+  relay;
+- a new key is a new id. The peer uses its old certificate to get a certificate for the new key,
+  revokes the old id itself, and restarts under the new id with all its state. If the peer is an
+  issuer, the founder certifies it, and signs again what it had signed about others under the old
+  id.
 """
 
 from __future__ import annotations
@@ -44,8 +46,9 @@ from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd")
 
-LOOK_S = 60.0  # check at least so often: clocks are set, machines sleep, issuers are revoked
-RETRY_SHARE = 1 / 50  # of a certificate's lifetime, between two tries
+# Check at least this often, because clocks are set, machines sleep, and issuers are revoked.
+LOOK_S = 60.0
+RETRY_SHARE = 1 / 50  # the pause between two tries, as a fraction of the certificate's lifetime
 MIN_RETRY_S = 1.0
 
 
@@ -83,7 +86,7 @@ class NotRenewed(Exception):
 
 
 def due_at(certified: Certified) -> float:
-    """When to renew a certificate, Unix seconds: two thirds after it was made."""
+    """Return when to renew a certificate, in Unix seconds: after two thirds of its lifetime."""
     made_at = certified.begins_at + BACKDATED.total_seconds()
     return made_at + (certified.expires_at - made_at) * 2 / 3
 
@@ -94,22 +97,22 @@ async def keep_certificate(node: Renewing) -> None:
     while True:
         certified = node.credentials.certified
         is_useless = _has_lost_its_issuer(node) or _is_not_valid_yet(node)
-        left = 0.0 if is_useless else due_at(certified) - time.time()
-        if left > 0:
-            await trio.sleep(min(left, LOOK_S))
+        left_s = 0.0 if is_useless else due_at(certified) - time.time()
+        if left_s > 0:
+            await trio.sleep(min(left_s, LOOK_S))
             continue
         try:
             await renew(node)
             reported = ""
         except (NotRenewed, OSError) as error:
             reason = str(error)
-            if time.time() >= certified.expires_at:  # then no issuer renews it
+            if time.time() >= certified.expires_at:  # no issuer renews an expired certificate
                 reason = f"this peer's certificate has expired: {NEW_TICKET}"
             if reason != reported:
                 reported = reason
                 node.report("certificate.not_renewed", {"reason": reported})
-        # Wait also after a renewal: if the clocks are far apart, the new certificate is due at
-        # once.
+        # Wait even after a successful renewal: if the clocks are far apart, the new certificate is
+        # due at once.
         await trio.sleep(max(MIN_RETRY_S, min(LOOK_S, _lifetime_s(certified) * RETRY_SHARE)))
 
 
@@ -129,8 +132,10 @@ async def renew(node: Renewing) -> None:
 
 
 async def take_site(node: Renewing, site: str) -> None:
-    """Get a certificate for the first site of a roster that this peer has submitted. The founder
-    certifies itself, and an issuer asks the founder. Raises NotRenewed or OSError."""
+    """Get a certificate that names `site`, the first site of a study that this peer has submitted.
+
+    The founder certifies itself, and an issuer asks the founder. Raises NotRenewed or OSError.
+    """
     async with node.certificate_lock:
         if node.wants_restart:
             return
@@ -170,9 +175,12 @@ async def rotate(node: Renewing) -> str:
 async def _from_an_issuer(
     node: Renewing, key: Ed25519PrivateKey, revocation: Revocation | None = None
 ) -> Chain:
-    """Get a certificate for this peer's key, or for a new key with the `revocation` of the old id.
-    In the second case, each issuer is first tested with an ordinary renewal, because the old id
-    cannot be used any more after the real request."""
+    """Get a certificate from an issuer, for this peer's key or for a new key. A new key needs the
+    `revocation` of the old id.
+
+    For a new key, each issuer is first tested with an ordinary renewal, because the old id cannot
+    be used any more after the real request.
+    """
     reasons = []
     credentials = node.credentials
     for _, address in issuers(node.overlay, credentials.certified.role):
@@ -206,25 +214,30 @@ async def _ask(
 
 
 def _why_worse(node: Renewing, offered: Certified, *, must_outlast: bool) -> str:
-    """What makes a valid certificate worse than the one that this peer has, or ''."""
-    held = node.credentials.certified
-    if ROLES.index(offered.role) > ROLES.index(held.role):
-        return f"a certificate of role {offered.role}, and this peer's is {held.role}"
-    if held.site and offered.site != held.site:  # releases before 0.3.0 leave it out
-        return f"a certificate without the site {held.site}: upgrade gossipd there"
-    if held.is_relay and not offered.is_relay:  # releases before 0.4.0 leave it out
+    """Say what makes a valid `offered` certificate worse than this peer's current certificate; ''
+    if it is not worse.
+    """
+    current = node.credentials.certified
+    if ROLES.index(offered.role) > ROLES.index(current.role):
+        return f"a certificate of role {offered.role}, and this peer's is {current.role}"
+    if current.site and offered.site != current.site:  # releases before 0.3.0 leave the site out
+        return f"a certificate without the site {current.site}: upgrade gossipd there"
+    if current.is_relay and not offered.is_relay:  # releases before 0.4.0 leave the mark out
         return "a certificate that is not a relay's: upgrade gossipd there"
-    if must_outlast and offered.expires_at <= held.expires_at and not _has_lost_its_issuer(node):
+    if must_outlast and offered.expires_at <= current.expires_at and not _has_lost_its_issuer(node):
         return "a certificate that ends no later than the one that this peer has"
     return ""
 
 
 def _is_not_valid_yet(node: Renewing) -> bool:
-    """Whether the founder certified itself while its clock was ahead, so that the certificate
-    begins in the future. If the clock shows a time before the network was founded, the clock is
-    wrong, and the certificate is good."""
+    """Whether this peer is the founder, and has certified itself while its clock was ahead, so that
+    its certificate begins in the future.
+
+    If the clock now shows a time before the network was founded, the clock is wrong and the
+    certificate is good.
+    """
     credentials = node.credentials
-    if not credentials.is_founder:  # no issuer takes a certificate that is not valid yet
+    if not credentials.is_founder:  # no issuer would renew a certificate that is not valid yet
         return False
     return founded_at(credentials.authority) <= time.time() < credentials.certified.begins_at
 
@@ -236,17 +249,21 @@ def _has_lost_its_issuer(node: Renewing) -> bool:
 
 
 def issuers(overlay: Overlay, wanted: Role) -> list[tuple[str, str]]:
-    """Return (id, address) for the members that may certify this role. The best address of each
-    comes first, because callers try only a few."""
+    """Return (id, address) pairs for the live members that may certify the role `wanted`.
+
+    The best address of each member comes first, because callers try only a few pairs.
+    """
     table = overlay.members
-    ways = []
+    addresses_by_issuer = []
     for record in table.live():
         if record.peer_id == table.me.peer_id or not record.chain:
             continue
         role = read_chain(record.chain).role
         if role == "founder" or (role == "issuer" and wanted == "member"):
-            ways.append([(record.peer_id, way) for way in overlay.ways_to(record.peer_id)])
-    return [way for rank in zip_longest(*ways) for way in rank if way]
+            addresses_by_issuer.append(
+                [(record.peer_id, way) for way in overlay.ways_to(record.peer_id)]
+            )
+    return [way for rank in zip_longest(*addresses_by_issuer) for way in rank if way]
 
 
 def _lifetime_s(certified: Certified) -> float:

@@ -44,15 +44,17 @@ def why_open(data_dir: Path) -> Message:
     """
     if private.is_private(data_dir):
         return NO_MESSAGE
-    move_advice = "stop gossipd, move its files into a new folder, and name that with --data-dir"
+    move = "stop gossipd, move its files into a new folder, and name that with --data-dir"
     if private.is_for_all_users(data_dir):
-        advice = f"it is a folder for all users, so {move_advice}"
+        advice = f"it is a folder for all users, so {move}"
     elif not private.is_own(data_dir):
         command = shell.command("take folder", data_dir)
-        advice = f"it belongs to another user, so run as {shell.ADMINISTRATOR}: {command}; or {move_advice}"
+        advice = (
+            f"it belongs to another user, so run as {shell.ADMINISTRATOR}: {command}; or {move}"
+        )
     else:
         command = shell.command("close folder", data_dir)
-        advice = f"run: {command}; if its file system ignores that, {move_advice}"
+        advice = f"run: {command}; if its file system ignores that, {move}"
     return Message(
         f"{data_dir} is open to other users of this machine, who may read results and logs",
         Remedy(advice, page=ASK_OPERATOR),

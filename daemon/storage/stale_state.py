@@ -199,7 +199,9 @@ def _hold_private_training(db: sqlite3.Connection) -> str:
 
 
 def _name_secrets(_: sqlite3.Connection) -> str:
-    """`backup.restore` does not unpack SECRET_FILES."""
+    """Only return the sentence for the owner. There is nothing to do here, because `backup.restore`
+    does not unpack SECRET_FILES.
+    """
     return (
         "those of the control API are dropped. The daemon writes new files control.token and"
         " read.token; for a named one: gossipctl token issue"

@@ -1,6 +1,16 @@
-"""A peer's persistent state: one SQLite database (WAL) in the data directory.
+"""Defines `Store`, which holds a peer's persistent state in one SQLite database in the data
+directory.
 
 This module has the tables and their queries; `database` has transactions and their failures.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *notice* is a member's signed message to all other members, on a named *topic*;
+- a *ticket* is a secret text with which a new peer joins the network;
+- a network has a *first* job, and can have *added* jobs that run beside it;
+- the table `meta` has simple keys and values (`get`, `put`);
+- in the table `rounds` and its methods, `job` is the name of a run;
+- a *former* member has been away for so long that the member table no longer lists it.
 
 Rules kept here:
 - calls block on the disk, so the event loop uses `in_thread`;
@@ -64,17 +74,18 @@ CREATE TABLE IF NOT EXISTS private_steps (
 );
 """
 # Overflow rule: beyond this number the oldest tickets are deleted.
-MAX_INVITATIONS = 100_000  # 10 MB
-# Overflow rule: when database and write-ahead log could exceed MAX_BYTES, the oldest PRUNED rounds
-# are deleted. A round takes 0.5 to 2 kB: the weights of its neighbours are most of it.
+MAX_INVITATIONS = 100_000  # about 10 MB
+# Overflow rule: when the database and its write-ahead log could exceed MAX_BYTES, the oldest PRUNED
+# rounds are deleted. A round takes 0.5 to 2 kB, mostly for the mixing weights of its neighbours.
 MAX_BYTES = 190_000_000
 PRUNED = 1000
-# Rounds that stay even if all the rest leaves no room: training reads them after a restart.
+# This many rounds are never deleted, even if the database is too large. Training reads them after a
+# restart.
 KEPT_ROUNDS = 1000
 
 
 def _rounds(rows: Iterable[tuple[float, int, str]]) -> list[dict[str, Any]]:
-    """The rounds' metrics, without those that cannot be read."""
+    """Decode the stored metrics of rounds. Rows that cannot be decoded are skipped."""
     metrics = []
     for at, number, data in rows:
         with suppress(ValueError, TypeError):
@@ -84,7 +95,7 @@ def _rounds(rows: Iterable[tuple[float, int, str]]) -> list[dict[str, Any]]:
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """The metrics of a round that ended `at` a Unix time."""
+    """The metrics of round `number` of a run. `at` is the Unix time at which the round ended."""
 
     at: float
     run: str
@@ -94,7 +105,15 @@ class Round:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """What a peer was given of a run within an hour (`hour` in hours since 1970, UTC)."""
+    """What one peer was sent in one hour.
+
+    | `hour`: the hour, counted since 1970 in UTC.
+    - `peer`: the receiver's id.
+    - `run`: the run that the data belong to.
+    - `what`: the kind of data, such as "model".
+    - `first_round`, `last_round`: the range of rounds that the data come from.
+    - `messages`, `bytes`: how much was sent.
+    """
 
     hour: int
     peer: str
@@ -122,8 +141,12 @@ class Sent:
 
 @dataclass(frozen=True, slots=True)
 class PrivateSteps:
-    """Steps of a run with differential privacy: the noise relative to the clipping norm, and the
-    probability of a record to be in a step."""
+    """A number of training steps with differential privacy, in one run.
+
+    | `noise`: the standard deviation of the noise, relative to the clipping norm.
+    - `rate`: the probability that a training example is in a step.
+    - `steps`: the number of steps.
+    """
 
     run: str
     noise: float
@@ -137,8 +160,13 @@ class PrivateSteps:
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """A ticket that this peer made: the hash of its secret, its maximum number of uses, and when it
-    expires (Unix seconds)."""
+    """A ticket that this peer has made.
+
+    | `hash`: the hash of its secret.
+    - `role`: the role that a new member gets with it.
+    - `uses`: how many peers may use it.
+    - `expires_at`: when it expires, in Unix seconds; 0 if it was cancelled.
+    """
 
     hash: str
     role: Role
@@ -150,8 +178,10 @@ class Store:
     """The database. Several threads may write."""
 
     def __init__(self, path: Path, *, version: int = 0) -> None:
-        """`version`: of the data directory, if the database is new or does not tell its own. Raises
-        StoreFailed, sqlite3.Error or OSError."""
+        """Open or create the database. `version` is the version of the data directory; it is used
+        if the database is new or has lost its own version. Raises StoreFailed, sqlite3.Error or
+        OSError.
+        """
         self.path = path
         self._limiter = trio.CapacityLimiter(1)
         self._db = Database(path, SCHEMA, version=version)
@@ -164,13 +194,13 @@ class Store:
         log.info(
             "the metrics of the oldest rounds are deleted, to free disk space; this takes a while"
         )
-        with suppress(StoreFailed):  # on a full disk, it is tried at the next start
+        with suppress(StoreFailed):  # on a full disk, the next start tries again
             while self._prune():
                 pass
             self.rewrite()
 
     def rewrite(self) -> None:
-        """See `Database.rewrite`."""
+        """Rewrite the database, so that no deleted data remain in its file."""
         self._db.rewrite()
 
     async def in_thread(self, call: Callable[..., T], *args: Any) -> T:
@@ -196,7 +226,9 @@ class Store:
         return str(rows[0][0]) if rows else default
 
     def put(self, values: dict[str, str], *, durable: bool = False) -> None:
-        """Store the values of several keys, atomically. `durable` as in `Database.write`."""
+        """Store the values of several keys, atomically. If `durable` is true, they also survive a
+        loss of power.
+        """
         rows = list(values.items())
         self._db.write(("INSERT OR REPLACE INTO meta VALUES (?, ?)", rows), durable=durable)
 
@@ -219,7 +251,9 @@ class Store:
         return [row[0] for row in self._db.read(query, (job,))]
 
     def put_notices(self, texts: dict[tuple[str, str], str], job: str = "") -> None:
-        """Store a job's encoded notices by member and topic, atomically; '' deletes one."""
+        """Store a job's encoded notices by (member, topic), atomically. An empty text deletes a
+        notice.
+        """
         rows = [(job, *key, text) for key, text in texts.items() if text]
         gone = [(job, *key) for key, text in texts.items() if not text]
         self._db.write(
@@ -233,7 +267,7 @@ class Store:
         return [json.loads(row[0]) for row in rows]
 
     def put_members(self, records: Iterable[tuple[str, dict[str, Any]]], gone: list[str]) -> None:
-        """Store changed member records, and delete those of the peers in `gone`."""
+        """Store changed member records, and delete the records of the peers in `gone`."""
         rows = [(peer, json.dumps(record)) for peer, record in records]
         self._db.write(
             ("INSERT OR REPLACE INTO members VALUES (?, ?)", rows),
@@ -248,7 +282,9 @@ class Store:
     def put_former_members(
         self, records: Iterable[tuple[str, dict[str, Any]]], gone: Iterable[str]
     ) -> None:
-        """Store the records of new former members, and delete those of the peers in `gone`."""
+        """Store the records of new former members, and delete the records of the peers in
+        `gone`.
+        """
         rows = [(_former_key(peer), json.dumps(record)) for peer, record in records]
         self._db.write(
             ("INSERT OR REPLACE INTO meta VALUES (?, ?)", rows),
@@ -294,7 +330,9 @@ class Store:
         self._db.write(("UPDATE invitations SET expires_at = 0 WHERE hash = ?", [(hashed,)]))
 
     def redeem(self, hashed: str, peer_id: str) -> bool:
-        """Use a ticket; False if it has no uses left. The same peer can use it again at no cost."""
+        """Use a ticket for a peer. Returns False if the ticket has no uses left. If the same peer
+        uses it again, that counts as no further use.
+        """
         left = "uses > (SELECT count(*) FROM redeemed WHERE redeemed.hash = invitations.hash)"
         self._db.write(
             (
@@ -341,8 +379,9 @@ class Store:
     def rounds(
         self, job: str, *, since: int, limit: int, before: int = sys.maxsize
     ) -> list[dict[str, Any]]:
-        """The metrics of the rounds from `since` on and `before` another, oldest first; only the
-        newest `limit`."""
+        """Return the metrics of a run's rounds with `since` <= number < `before`, the oldest first.
+        Only the newest `limit` rounds are returned.
+        """
         rows = self._db.read(
             "SELECT at, round, data FROM rounds WHERE job = ? AND round >= ? AND round < ?"
             " ORDER BY id DESC LIMIT ?",
@@ -351,7 +390,9 @@ class Store:
         return _rounds(rows[::-1])
 
     def first_and_last_round(self, job: str) -> list[dict[str, Any]]:
-        """The metrics of a run's oldest and newest stored round, without those of a merge."""
+        """Return the metrics of a run's oldest and newest stored round. The final averaging after
+        the last round does not count.
+        """
         query = (
             "SELECT at, round, data FROM rounds WHERE job = ?"
             " AND json_extract(data, '$.merged') IS NULL ORDER BY id {} LIMIT 1"
@@ -361,8 +402,9 @@ class Store:
         )
 
     def overview(self, job: str, points: int) -> list[dict[str, Any]]:
-        """The metrics of `points` rounds, evenly spread over all stored ones, oldest first: where
-        possible of rounds with an accuracy."""
+        """Return the metrics of about `points` rounds, evenly spread over all stored rounds, the
+        oldest first. Rounds with an accuracy are preferred.
+        """
         span = "SELECT min(round), max(round) FROM rounds WHERE job = ?"
         first, last = self._db.read(span, (job,))[0]
         if first is None:
@@ -383,7 +425,7 @@ class Store:
         return metrics
 
     def add_sent(self, entries: Iterable[Sent]) -> None:
-        """Add to the record of what was sent. Nothing deletes from it."""
+        """Add entries to the log of sent data. Entries are never deleted."""
         rows = [dataclasses.astuple(entry) for entry in entries]
         self._db.write(
             (
@@ -401,7 +443,9 @@ class Store:
         return [Sent(*row) for row in self._db.read(query, (since, limit))[::-1]]
 
     def sent_in_run(self, run: str) -> list[Sent]:
-        """What each peer was given of a run, in all hours together (`hour` is the first one)."""
+        """Return what each peer was sent in a run, added up over all hours. The field `hour` is the
+        first of these hours.
+        """
         rows = self._db.read(
             "SELECT min(hour), peer, run, what, min(first_round), max(last_round), sum(messages),"
             " sum(bytes) FROM sent WHERE run = ? GROUP BY peer, what ORDER BY sum(bytes) DESC",
@@ -423,7 +467,7 @@ class Store:
         ]
 
     def forget_private_steps(self, values: dict[str, str]) -> None:
-        """Begin to count again, and store these values."""
+        """Delete all counted steps and store `values`, in one transaction."""
         self._db.write(
             ("DELETE FROM private_steps", [()]),
             ("INSERT OR REPLACE INTO meta VALUES (?, ?)", list(values.items())),
@@ -443,6 +487,9 @@ class Store:
 
 
 def _former_key(peer: str) -> str:
-    """The key of a former member. Releases before 0.5.0 ignore it, but would take a row among the
-    members for a recent absence. It is short, because `rescue` recognises keys by their length."""
+    """Return the key in `meta` for a former member.
+
+    Former members are not in the table `members`, because releases before 0.5.0 would take such a
+    row for a recent absence. The key is short, because `rescue` recognises keys by their length.
+    """
     return f"former {peer[:30]}"
