@@ -90,7 +90,7 @@ LEFT = "left_first_job"  # the store's key that says whether this peer has left 
 class Terms:
     """What the owner has chosen for an added job.
 
-    | `joined`: whether this peer trains the job.
+    - `joined`: whether this peer trains the job.
     - `data`: its data source; '' for the same as in the first job.
     - `script`: the command of its training script, or ''.
     - `priority`: if jobs cannot run at the same time, a higher priority goes first. The first job

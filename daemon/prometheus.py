@@ -45,7 +45,7 @@ Subject = TypeVar("Subject", Node, LocalJob)
 class Figure(Generic[Subject]):
     """A metric of the whole peer, or of each job.
 
-    | `text`: its help text.
+    - `text`: its help text.
     - `read`: returns its value. If the metric has `labels`, it returns a mapping from the labels'
       values to the metric's value. None means that a value is not known.
     """

@@ -1,1 +1,3 @@
-"""What the owner should know: how training goes, what is wrong, and what to do about it."""
+"""Writes the texts that tell a peer's user how the training goes, what is wrong, and what to do
+about it.
+"""

@@ -32,8 +32,8 @@ SET_CLOCK = f"set it, or have the network set it ({shell.command('set clock')})"
 class ClockState:
     """The error of this machine's clock.
 
-    | `ahead_s`: by how many seconds the clock is ahead; negative if it is behind, None if that is
-    unknown.
+    - `ahead_s`: by how many seconds the clock is ahead; negative if it is behind, None if that is
+      unknown.
     - `difference`: that error in words if it is too large; otherwise ''.
     """
 

@@ -1,6 +1,6 @@
 """Defines the two forms of advice that the daemon gives to its user.
 
-| A `Finding` is the result of one check of `gossipctl doctor` (`daemon.advice.doctor`).
+- A `Finding` is the result of one check of `gossipctl doctor` (`daemon.advice.doctor`).
 - A `Headline` is the sentence with which a job's status begins.
 
 Both hold a `Message`: a text, and *remedies* that say what to do. Each text and remedy has one

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 def describe(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
     """Return the properties and weights of one graph of a period.
 
-    | `rounds`: all graphs of the period.
+    - `rounds`: all graphs of the period.
     - `at`: the index of the graph to describe.
     - `rule`: the job's rule for the weights.
     - `me`: the peer whose weights are returned.

@@ -105,8 +105,8 @@ def promises(
 ) -> list[str]:
     """Return the sentences that say what a job with secure aggregation hides, and what not.
 
-    | `records`: the number of training records of each member that counts, by name, as far as it is
-    known.
+    - `records`: the number of training records of each member that counts, by name, as far as it is
+      known.
     - `me`: this peer's name.
     - `repeats_among`: if this peer's update repeats, the number of members that count. It is 0 if
       the update does not repeat, and None before the first round, when that is not known.

@@ -1,1 +1,3 @@
-"""The methods of the control API, one module per namespace."""
+"""The JSON-RPC methods of the daemon's control API, which gossipctl and other clients call. Each
+module has the methods for one subject, and `methods` collects them all.
+"""

@@ -1,11 +1,17 @@
-"""Serves the HTTP path `/average`, on which a program averages tensors with other members, without
-a job. This module checks the parameters and the owner's limits, and moves the tensors.
-`daemon.averaging` computes the mean.
+"""Serves the HTTP path `/average` of the control API. With it, a program averages tensors with the
+programs at other members, like an all-reduce, and without a training job. This module checks the
+parameters and the limits that this peer's owner has set, and moves the tensors. `daemon.averaging`
+computes the mean.
+
+Calls with the same *key* are averaged together. In a *masked* average, the members add random masks
+that cancel in the sum, so that nobody sees another's tensors. A *layout* is the tensors' names,
+shapes and dtypes. `node` is the running daemon.
 
 Rules kept here:
 - a call is in the audit log before any member hears of it;
 - a client that disconnects ends its call;
-- an error is answered as those of `daemon.control.transfers` are.
+- an error is answered with a JSON-RPC error object and the status REFUSED, as in
+  `daemon.control.transfers`.
 """
 
 from __future__ import annotations
@@ -38,9 +44,9 @@ from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.protocol.shared_memory import Payload
 from overlay.transport.websocket import open_unwrapping_nursery
 
-MAX_KEY_LENGTH = 256  # characters; a daemon remembers thousands of keys
+MAX_KEY_LENGTH = 256  # In characters. It is limited because a daemon remembers thousands of keys.
 WEEK_S = 7 * 86400
-MAX_AFTER = 2**52  # leaves room to count on, in the integers that all languages have
+MAX_AFTER = 2**52  # later means get higher numbers, which must still be exact in a float64
 
 Key = Annotated[str, msgspec.Meta(min_length=1, max_length=MAX_KEY_LENGTH)]
 Timeout = Annotated[float, msgspec.Meta(gt=0, le=WEEK_S)]
@@ -48,7 +54,16 @@ P = TypeVar("P")
 
 
 class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The parameters of `Daemon.average`, as the query of a URL gives them."""
+    """The parameters of the client's `Daemon.average`, as they arrive in the URL's query.
+
+    - `weight`: the weight of this peer's tensors in the mean.
+    - `min_peers`: how many members must call, including this peer.
+    - `timeout`, `grace`: in seconds. Once `min_peers` have called, others have `grace` to call too.
+    - `peers`: the names or ids of the members that may take part; None for all.
+    - `after`: the number of the mean from which the tensors were trained. If the key has had a
+      later mean, the call is late.
+    - `keep`: whether the daemon keeps the mean, so that others can fetch it later.
+    """
 
     key: Key
     weight: Annotated[float, msgspec.Meta(ge=0, le=1e18)] = 1.0
@@ -75,15 +90,19 @@ AUDIT = Audit(shows=("members", "masked", "keep"), is_repeated=True)
 async def serve(
     node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
 ) -> None:
-    """Answer a request of the admin. Raises NotAdmitted."""
+    """Answer a GET or POST of /average. The caller has the admin right. Raises NotAdmitted."""
     if scope["method"] == "GET":
         await _serve_last_mean(node, auditor, scope, receive, send)
         return
     body = TensorBody(scope, receive)
     try:
         parameters = _parameters(scope["query_string"], Parameters)
-        shown = {"members": parameters.peers, "masked": parameters.masked, "keep": parameters.keep}
-        async with auditor.recorded("average", "", shown, AUDIT):
+        audited = {
+            "members": parameters.peers,
+            "masked": parameters.masked,
+            "keep": parameters.keep,
+        }
+        async with auditor.recorded("average", "", audited, AUDIT):
             parts = await _compute_response(node, parameters, body, receive)
     except RpcError as error:
         if not body.has_ended:
@@ -97,7 +116,7 @@ async def serve(
 async def _serve_last_mean(
     node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
 ) -> None:
-    """Answer with the last mean of a key, or with the status 204 if it has had none."""
+    """Answer with the last mean of a key, or with the status 204 if the key has had no mean."""
     await Upload(receive).finish()
     try:
         parameters = _parameters(scope["query_string"], LookupParameters)
@@ -127,7 +146,7 @@ def _refusal(error: RpcError) -> str:
 
 
 def _parameters(query: bytes, kind: type[P]) -> P:
-    """Read a URL's query. Raises RpcError."""
+    """Parse a URL's query into the struct `kind`. Raises RpcError."""
     try:
         lists = parse_qs(query.decode(), keep_blank_values=True, errors="strict")
         values = {name: texts if name == "peers" else texts[-1] for name, texts in lists.items()}
@@ -141,7 +160,9 @@ def _parameters(query: bytes, kind: type[P]) -> P:
 async def _compute_response(
     node: Node, parameters: Parameters, body: TensorBody, receive: Receive
 ) -> list[Payload]:
-    """Return the parts of the response, or none if the client has gone. Raises RpcError."""
+    """Take part in the average, and return the mean as the parts of a safetensors file. The list is
+    empty if the client has disconnected. Raises RpcError.
+    """
     parts: list[Payload] = []
 
     async def fill(values: memoryview) -> None:
@@ -162,6 +183,7 @@ async def _compute_response(
 
 
 def _header(node: Node, layout: Layout, mean: Mean) -> bytes:
+    """Return the safetensors header of a mean. Its metadata name the members and their weights."""
     names = {peer: node.catalogue.name_of(peer) for peer in mean.weights}
     ids = sorted(names, key=names.__getitem__)
     metadata = {
@@ -186,7 +208,9 @@ def _reporting_failure(node: Node, key: str) -> Iterator[None]:
 
 
 def _release_frames(error: BaseException | None) -> None:
-    """Free the tensors in an error's frames, which would wait for the next garbage collection."""
+    """Clear the local variables in an error's traceback. Otherwise the tensors in them would stay
+    in memory until the next garbage collection.
+    """
     while error is not None:
         traceback.clear_frames(error.__traceback__)
         error = error.__context__
@@ -229,8 +253,11 @@ async def _request(node: Node, parameters: Parameters) -> Request:
 async def _resolve_members(
     node: Node, words: Iterable[str] | None, *, timeout_s: float
 ) -> frozenset[str] | None:
-    """Return the ids of named members and of this peer. It waits, because a daemon that has just
-    joined may not know all members yet. Raises AverageFailed."""
+    """Return the ids of the named members and of this peer; None if no members are named.
+
+    It waits for unknown names, because a daemon that has just joined may not know all members yet.
+    Raises AverageFailed.
+    """
     if words is None:
         return None
     is_live = node.overlay.members.is_live
@@ -249,7 +276,9 @@ async def _resolve_members(
 
 
 async def _read_layout(body: TensorBody) -> Layout:
-    """Read the header of a body. Raises AverageFailed, NotAdmitted."""
+    """Read the header of the safetensors file in a request's body. Raises AverageFailed,
+    NotAdmitted.
+    """
     size_bytes = body.size_bytes
     if size_bytes < LENGTH_BYTES:
         raise malformed(f"it has only {size_bytes} bytes")

@@ -1,4 +1,14 @@
-"""The control API's methods for several jobs in one network: list, add, join, leave and remove."""
+"""The control API's methods for a network with several jobs: list, add, join, leave and remove.
+
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a network has a *first* job, and can have *added* jobs that run beside it;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- the *catalogue* holds all jobs that this peer knows;
+- to *join* a job means to train it at this peer, and `Terms` are the owner's choices for that;
+- `node` is the running daemon.
+"""
 
 from __future__ import annotations
 
@@ -18,14 +28,14 @@ from gossipd.api.parameters import DataSource, JobName, JobTable, JobToml, Prior
 from gossipd.messages import Message, Remedy
 from learner.job.combinations import weakness
 
-SHORT = 4  # digits of an id
+SHORT = 4  # the fewest digits of an id by which a job can be named
 FIRST = "the network's first job cannot be removed; replace it: gossipctl job submit FILE"
 
 
 @method("job.list", read_only=True)
 async def jobs(node: Node, /) -> JobList:
     """The network's jobs, the first one first."""
-    return {"jobs": [_brief(job) for job in node.catalogue.shown()]}
+    return {"jobs": [_list_entry(job) for job in node.catalogue.shown()]}
 
 
 @method("job.add", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("data",)))
@@ -78,6 +88,7 @@ async def join(
 )
 async def leave(node: Node, /, name: JobName) -> JobMembership:
     """Train a job of job.list no longer. Its model and its approval stay, and the others go on."""
+    # If this peer was in a secure sum, later sums without it could reveal its update.
     is_exposed = named(node, name).approval_keeper.summed()
     answer = await _take_part(node, name, Terms())
     if is_exposed:
@@ -98,6 +109,7 @@ async def remove(node: Node, /, name: JobName) -> JobMembership:
 
 
 async def _take_part(node: Node, name: str, terms: Terms) -> JobMembership:
+    """Join or leave a job, as `terms` say."""
     job = named(node, name)
     if job is node.catalogue.first and not node.config.learner.enabled:
         raise RpcError(Code.NOT_TRAINING, "this daemon was started without a learner")
@@ -105,11 +117,14 @@ async def _take_part(node: Node, name: str, terms: Terms) -> JobMembership:
 
 
 def named(node: Node, name: str) -> LocalJob:
-    """The job with this name, run or beginning of an id. Raises RpcError (job_invalid)."""
+    """Find a job by its name, its current run, or the beginning of its id. Raises RpcError
+    (job_invalid).
+    """
     matches = [job for job in node.catalogue.shown() if name in (job.name, job.run)]
-    # A new job may have taken the name of one whose author was revoked.
+    # If a new job has taken the name of a job whose author was revoked, prefer the new job.
     matches = [job for job in matches if not (job.id and has_revoked_author(job))] or matches
-    if not matches and len(name) >= SHORT:  # an id also finds a removed job, whose models are here
+    # An id also finds a removed job, because its models are still stored here.
+    if not matches and len(name) >= SHORT:
         matches = [job for job in node.catalogue.jobs() if job.id.startswith(name)]
     if len(matches) != 1:
         what = f"{len(matches)} jobs are" if matches else "no job is"
@@ -127,7 +142,7 @@ def _membership(job: LocalJob) -> JobMembership:
     return {"job": job.id, "name": job.name, "joined": job.is_trained}
 
 
-def _brief(job: LocalJob) -> ListedJob:
+def _list_entry(job: LocalJob) -> ListedJob:
     """Build a job's entry in `job.list`."""
     local = job.local
     posted = job.posted
@@ -140,8 +155,8 @@ def _brief(job: LocalJob) -> ListedJob:
         if record.learner and record.peer_id not in local.progress.withdrawals
     ]
     if posted.job.study.closed:
-        of_sites = local.sites.members_of_all(posted.job.study.sites)
-        trainers = [peer for peer in trainers if peer in of_sites]
+        site_members = local.sites.members_of_all(posted.job.study.sites)
+        trainers = [peer for peer in trainers if peer in site_members]
     return {
         **brief,
         "job": job.id,

@@ -1,7 +1,12 @@
-"""All methods of the control API, for calls, for `rpc.discover` and for the documentation.
+"""Collects all JSON-RPC methods of the control API, for calls, for `rpc.discover` and for the
+documentation. A method is a function with the decorator `@method` (`daemon.control.declaring`).
 
-The study's methods are imported when a client first asks for a method that the core lacks, so a
-daemon that only trains does not load them.
+The methods come from two packages: `daemon.api` (the *core*), and the optional `gossipd_study.api`,
+which is for studies among institutions. The second is imported only when a client asks for a method
+that the core lacks, so a daemon that only trains does not load it.
+
+`Node` is the running daemon, and `LocalJob` is one of its training jobs. A network has a *first*
+job, whose id is '', and can have *added* jobs.
 """
 
 from __future__ import annotations
@@ -32,7 +37,7 @@ CORE_API = "daemon.api"
 
 @functools.cache
 def declared() -> Mapping[str, Method]:
-    """All methods, by name."""
+    """Import all modules with methods, and return the methods by name."""
     _import_modules(CORE_API)
     if has_study():
         _import_modules(STUDY_API)
@@ -47,7 +52,9 @@ def _import_modules(package: str) -> None:
 
 @dataclass(frozen=True, eq=False)
 class MethodTable(Mapping[str, Method]):
-    """The methods for a client that means this `job`. The `auditor` records their calls."""
+    """Maps each name to a method that is ready to call: it is bound to this `node` and this `job`,
+    and the `auditor` writes its calls to the audit log.
+    """
 
     node: Node
     job: LocalJob
@@ -72,7 +79,9 @@ class MethodTable(Mapping[str, Method]):
         return self.auditor.around(bound, f"{self.job.name} {self.job.run}" if has_run else "")
 
     def _for_added_job(self, bound: Method, *, is_about_job: bool) -> Method:
-        """Tell the application which job a call means, and name that job in an error's advice."""
+        """Wrap a method for an added job. The wrapper tells `node.application` which job the call
+        is about, and adds the job's name to the commands that an error message suggests.
+        """
 
         @functools.wraps(bound.handler)
         async def handler(*connection: Any, **arguments: Any) -> Any:

@@ -1,8 +1,13 @@
 """The control API's methods about membership: revoking members, appointing deputies, and changing
 this peer's key.
 
-The *founder* holds the network's key, the *authority*. An *issuer* may invite members. A *deputy*
-has a copy of the authority's key, and can take over from a lost founder.
+Terms:
+- the *founder* has created the network, and holds the key of its certificate *authority*;
+- an *issuer* is a member that may invite others and sign their certificates;
+- a *deputy* has a copy of the authority's key, and can take over if the founder is lost;
+- a *job* is the settings with which all peers train, and its *author* is the member that submitted
+  it. A network has a *first* job, and can have *added* jobs;
+- `node` is the running daemon. Its `signer` is None in a network without certificates.
 """
 
 from __future__ import annotations
@@ -58,7 +63,8 @@ async def revoke(
         raise refused("only the founder and issuers revoke: ask one of them")
     if len(reason) > MAX_REASON or not reason.isprintable():
         raise refused(f"the reason must be printable, {MAX_REASON} characters at most")
-    # The founder may exclude a peer that the members have forgotten: its key still signs.
+    # The founder may also name a peer that the members have forgotten, by its full id. That peer's
+    # key is still valid until it is revoked.
     forgotten = _id_in(peer) if credentials.is_founder else ()
     revoked = peer_named(node.catalogue.member_names(with_relays=True, ids=forgotten), peer)
     former = node.overlay.table.former.get(revoked)
@@ -80,14 +86,18 @@ async def revoke(
         "reason": reason,
         **await _submit_again(node, revoked),
     }
-    if added_jobs := _added_jobs(node, revoked):
+    if added_jobs := _text_on_added_jobs(node, revoked):
         answer["added_jobs"] = added_jobs
     return answer
 
 
-def _added_jobs(node: Node, revoked: str) -> str:
-    """What happens to the jobs that a revoked member has added. They are not submitted again,
-    because that would begin a new run of each, in the name of this peer."""
+def _text_on_added_jobs(node: Node, revoked: str) -> str:
+    """Return a text that tells the user what happens to the jobs that a revoked member has added,
+    or '' if there are none.
+
+    These jobs are not submitted again, because that would begin a new training of each, in the name
+    of this peer.
+    """
     names = [
         repr(job.name)
         for job in node.catalogue.shown()
@@ -98,13 +108,18 @@ def _added_jobs(node: Node, revoked: str) -> str:
 
 async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
     """Submit the network's first job again if its author was revoked, because new members do not
-    take it from a revoked author. Returns the new run as `submitted`, or '' and a `warning`."""
+    accept a job from a revoked author.
+
+    The result has the name of the new run as `submitted`. If nothing was submitted, that is '', and
+    a `warning` says why the job could not be.
+    """
     first = node.catalogue.first
     if first.posted is None or first.posted.brief()["author"] != revoked:
         return {"submitted": ""}
     if first.posted.job.privacy.active:
         return {"submitted": "", "warning": NEW_BUDGET}
-    if first.board.unapproved or asked_threshold(first.posted.job):  # submitting would approve it
+    # Submitting the job would approve it, without the user's consent.
+    if first.board.unapproved or asked_threshold(first.posted.job):
         return {"submitted": "", "warning": JOBLESS.format(error="that needs your approval")}
     try:
         return {"submitted": (await first.submit_again(first.posted)).run}
@@ -168,12 +183,13 @@ async def rotate_key(node: Node, /) -> RotatedKey:
     successor = await node.successor()
     if had_links:
         await successor.first_neighbour()
-    # `restarting`: the first release answered before its next node was there.
+    # `restarting` is kept for clients of the first release, which answered before the restart was
+    # complete.
     return {"before": old, "peer": new, "spelled": spelled(new), "restarting": True}
 
 
 def _id_in(word: str) -> tuple[str, ...]:
-    """The id that a word is, if it is one."""
+    """Return a tuple with the peer id that `word` spells, or an empty tuple if it is not an id."""
     try:
         return (read_id(word),)
     except ValueError:

@@ -1,4 +1,10 @@
-"""The control API's methods for the daemon itself and its events."""
+"""The control API's methods for the daemon itself: its identity and status, its diagnosis of
+problems, stopping it, and its events.
+
+`node` is the running daemon, and `job` is the training job that the client means. The *overlay* is
+the peer-to-peer network. The *headline* is one sentence that tells the user what is going on.
+`gossipd.api` explains each key of the results.
+"""
 
 from __future__ import annotations
 
@@ -176,7 +182,7 @@ async def subscribe(
 
 
 def _membership(node: Node) -> OwnCertificate:
-    """This peer's role, the end of its certificate, and the reason if it was revoked."""
+    """Return this peer's role, when its certificate expires, and the reason if it was revoked."""
     if node.signer is None:
         return {"role": None, "certificate_expires_at": None, "revoked": None}
     certified = node.signer.certified
@@ -189,7 +195,7 @@ def _membership(node: Node) -> OwnCertificate:
 
 
 def _join_error(node: Node) -> str:
-    """Why this peer could not join other members, '' if it has joined or did not try."""
+    """Return why this peer could not join other members; '' if it has joined or did not try."""
     failures = node.events.since(0, prefix="dial.failed")
     alone = len(node.overlay.members.live()) == 1
     return str(failures[-1].data["reason"]) if failures and alone else ""

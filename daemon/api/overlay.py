@@ -1,4 +1,14 @@
-"""The control API's methods for the overlay: members, graphs, joining and leaving."""
+"""The control API's methods for the *overlay* (the peer-to-peer network): list its members,
+describe its graphs, join it and leave it.
+
+Terms:
+- the *mixing graph* says who averages models with whom;
+- a *ticket* is a secret text with which a new peer joins the network;
+- a *robust rule* is a way of averaging that limits the influence of Byzantine peers;
+- a member's *record* is its signed description, with its name, addresses and certificate chain;
+- a *site* is an institution, and a job's *roster* lists the sites that take part;
+- `node` is the running daemon, and `job` is the training job that the client means.
+"""
 
 from __future__ import annotations
 
@@ -50,14 +60,16 @@ NEEDS_TICKET = (
     " gossipctl invite there, and gossipctl join TICKET here"
 )
 JOIN_TIMEOUT_S = 10.0
-# Of all topologies with 10,000 peers, the slowest takes 5 s.
+# The time limit for analysing a graph. With 10,000 peers, the slowest topology takes 5 s.
 REPORT_TIMEOUT_S = 60.0
-GRAPH_LIBRARIES = ("networkx", "numpy", "scipy")  # an installation for relaying lacks them
+# An installation that is only meant for a relay lacks these libraries.
+GRAPH_LIBRARIES = ("networkx", "numpy", "scipy")
 
 
 def _robust(chosen: Robust, degree: int) -> Tolerance:
-    """How many Byzantine neighbours a robust rule tolerates at this degree, and the job's
-    number."""
+    """Describe the job's robust rule: how many Byzantine neighbours the job assumes (`liars`), and
+    how many the rule can tolerate with `degree` neighbours.
+    """
     return {
         "rule": chosen.rule if chosen.active else "mean",
         "liars": chosen.liars if chosen.active else 0,
@@ -67,7 +79,9 @@ def _robust(chosen: Robust, degree: int) -> Tolerance:
 
 
 def _certificate(record: Record) -> MemberCertificate:
-    """A member's role and the end of its certificate; None in a network of plain links."""
+    """Return a member's role and when its certificate expires. Both are None in a network without
+    certificates.
+    """
     if not record.chain:
         return {"role": None, "expires_at": None}
     certified = read_chain(record.chain)
@@ -82,9 +96,14 @@ def _not_joined(message: Message | str, *, outcome: str = "declined", why: str =
 
 
 async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
-    """The result of `graph_report.describe`, computed in a process that ends with this call.
+    """Run `graph_report.describe` in a child process that ends with this call, and return its
+    result.
 
-    Raises OSError if it cannot be started, subprocess.CalledProcessError if it fails."""
+    `rounds` has the graph of each round, and `at` is the index of the round to describe. `rule`
+    names the mixing weights, and `me` is this peer's id.
+
+    Raises OSError if it cannot be started, subprocess.CalledProcessError if it fails.
+    """
     command, options = popen_arguments(module_command("daemon.advice.graph_report"))
     done = await trio.run_process(
         command,
@@ -103,7 +122,7 @@ async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
     A member that has been absent for a day is left out, unless its certificate has expired."""
     table = node.overlay.table
     left_out = job.left_out.members() | too_old(node, job)
-    having_key = deputies(node)
+    deputy_ids = deputies(node)
     versions = node.catalogue.versions.known()
     return [
         _member(
@@ -111,7 +130,7 @@ async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
             job,
             member,
             left_out=left_out.get(member.record.peer_id, ""),
-            has_key=member.record.peer_id in having_key,
+            has_key=member.record.peer_id in deputy_ids,
             version=versions.get(member.record.peer_id),
         )
         for member in (*table.members(), *expired_former(table))
@@ -121,11 +140,14 @@ async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
 def _member(
     node: Node, job: LocalJob, member: Member, *, left_out: str, has_key: bool, version: str | None
 ) -> ListedMember:
+    """Build a member's entry in `overlay.members`. `left_out` says why it does not take part in the
+    training, or is ''. `has_key` says that it has the network authority's key.
+    """
     overlay = node.overlay
     record = member.record
-    is_near = record.peer_id in overlay.links or record.peer_id == overlay.my_id
+    has_known_links = record.peer_id in overlay.links or record.peer_id == overlay.my_id
     state = job.local.view.state(record.peer_id)
-    in_job = job.local.overlay.members.get(record.peer_id) or record
+    job_record = job.local.overlay.members.get(record.peer_id) or record
     certificate = _certificate(record)
     return {
         "peer": record.peer_id,
@@ -136,29 +158,32 @@ def _member(
         "version": version,
         "addresses": list(record.addresses),
         "incarnation": record.incarnation,
-        "learner": in_job.learner,
-        "part": in_job.part + 1 if in_job.part >= 0 else None,
+        "learner": job_record.learner,
+        "part": job_record.part + 1 if job_record.part >= 0 else None,
         "self": record.peer_id == overlay.my_id,
         "neighbour": record.peer_id in overlay.all_links,
-        "links": sorted(overlay.graph.links(record.peer_id)) if is_near else None,
+        "links": sorted(overlay.graph.links(record.peer_id)) if has_known_links else None,
         **certificate,
         "deputy": has_key and certificate["role"] != "founder",
         "train": state.state if state is not None else None,
-        "trains": "no" if left_out or not in_job.learner else _trains(job, member),
+        "trains": "no" if left_out or not job_record.learner else _trains(job, member),
         "left_out": left_out,
         "accuracy": _accuracy(job, record.peer_id),
     }
 
 
 def _trains(job: LocalJob, member: Member) -> str:
-    """Return the column `trains` of a member: 'yes', 'no', or its state of training."""
+    """Return the column `trains` of a member: 'yes', 'no', or another state of its training, such
+    as 'paused'.
+    """
     peer = member.record.peer_id
     if not member.is_live or job.posted is None:
         return "no"
     if peer == job.local.overlay.my_id:
         state: str = job.local.progress.state
     elif (reported := job.local.view.state(peer)) is not None:
-        state = reported.state  # not `life`, which would turn a stalled member into a stopped one
+        # Use `state` and not `life`, which would show a stalled member as stopped.
+        state = reported.state
     else:
         state = State.TRAINING
     if state == State.TRAINING:
@@ -198,7 +223,8 @@ async def topology(
     rule = posted.job.gossip.mixing if posted is not None else "metropolis"
     period = job_graph.topology.period if which == "mixing" else 1
     at = (number - 1) % period
-    # The spectral gap of a whole period is computed only for small graphs.
+    # A graph may change from round to round, and repeats after `period` rounds. The spectral gap of
+    # a whole period is computed only for small graphs.
     steps = range(period) if len(overlay_graph.members()) <= MAX_DENSE else (at,)
     rounds = [
         rows_of(job_graph, step + 1) if which == "mixing" else _links(overlay_graph)
@@ -225,7 +251,7 @@ async def topology(
 
 
 def _links(graph: Neighbourhood) -> Rows:
-    """The links for membership, of all live members."""
+    """Return the graph of the links that the membership protocol uses, for all live members."""
     return {peer: dict.fromkeys(sorted(graph.observers(peer))) for peer in graph.members()}
 
 
@@ -255,6 +281,7 @@ async def join(
 
 
 async def _connect(node: Node, address: str, *, has_ticket: bool) -> JoinedNetwork:
+    """Connect to a member of this peer's own network at `address`. Raises RpcError."""
     _check_not_revoked(node)
     try:
         split_address(address)
@@ -294,13 +321,16 @@ def _check_not_revoked(node: Node) -> None:
 
 
 async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
+    """Join the network of a ticket. If this peer needs a new certificate for that, it redeems the
+    ticket, and the node restarts. Raises RpcError.
+    """
     try:
         ticket = read_ticket(text)
     except ValueError as error:
         raise RpcError(Code.BAD_ADDRESS, str(error)) from None
-    is_back = ticket.network == node.credentials.network
+    is_same_network = ticket.network == node.credentials.network
     is_revoked = node.is_revoked(node.overlay.my_id)
-    if is_back and not needs_ticket(node.credentials, is_revoked=is_revoked):
+    if is_same_network and not needs_ticket(node.credentials, is_revoked=is_revoked):
         if node.site_tickets.listed():
             return await _join_as_site(node, ticket)
         return await _join_at_any(node, ticket.addresses)
@@ -312,7 +342,7 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
                 page="gossipd was started without encryption",
             )
         )
-    if not is_back and not node.catalogue.may_change_network():
+    if not is_same_network and not node.catalogue.may_change_network():
         raise _not_joined(
             Message(
                 f"this daemon belongs to network {short(node.credentials.network)} already",
@@ -336,9 +366,12 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
 
 
 async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
-    """Redeem a ticket of this peer's own network, which may certify it for a site of a study. If
-    the ticket is refused, as that with which this peer has joined is, only its addresses are
-    used."""
+    """Redeem a ticket for the network that this peer is in already, because it may certify this
+    peer for a site of a study.
+
+    The ticket may be refused, for example because this peer has used it to join. Then it only gives
+    the addresses to connect to.
+    """
     credentials = node.credentials
     warning = "the ticket is for no site"
     try:

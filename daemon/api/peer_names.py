@@ -1,5 +1,7 @@
-"""Resolves the `peer` parameter of the control API's methods to a member's id.
-`daemon.member_names` has the rules."""
+"""Finds the member that a client of the control API means by a `peer` parameter, such as a name or
+the beginning of an id. `daemon.member_names` has the rules; this module converts its errors to
+those of the API.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
 """The control API's methods for relays: adding, listing and removing them.
 
-A *relay* is a member that only joins the connections of members that cannot reach each other. It
-prints a one-time *code*, with which an issuer adds it.
+A *relay* is a member that trains nothing, and only forwards the connections of members that cannot
+reach each other directly. At its start it prints a one-time *code*. With that code, the network's
+*founder* or an *issuer* (a member that may sign certificates) adds it. `node` is the running
+daemon.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ LAST = (
 )
 
 
-# The audit log would record a parameter with the name `code`.
+# The parameter is a secret, and stays out of the audit log. It is not called `code`, because the
+# log records a parameter of that name for `job.approve`.
 @method("relay.add", errors=[Code.NETWORK_REFUSED])
 async def add(
     node: Node, /, relay_code: Annotated[str, "what `gossipd relay` has printed"]
@@ -51,7 +54,8 @@ async def add(
         code = read_code(relay_code)
     except ValueError as error:
         raise refused(str(error)) from None
-    older = _older_members(node)  # first: a member that gets a relay announces its version anew
+    # List them before the relay is added, because members then announce their versions anew.
+    older = _older_members(node)
     try:
         await add_relay(
             code,
@@ -92,6 +96,7 @@ async def remove(
     if relay not in table.relays:
         raise refused(f"{peer[:64]!r} is no relay; to list them: gossipctl relay")
     revoked = await revoke(node, relay, "the relay was removed")
+    # `is_hidden` means that most other members cannot dial this peer.
     is_last = node.overlay.is_hidden and not any(map(table.is_live, table.relays))
     return {"removed": relay, "name": revoked["name"], "warning": LAST if is_last else ""}
 
@@ -111,10 +116,13 @@ def _described(node: Node, peer: str) -> ListedRelay:
 
 
 def _older_members(node: Node) -> list[Record]:
-    """Return the members that may not tell a relay from other members, also absent ones."""
+    """Return the members, online or not, that may run a release too old to tell a relay from other
+    members.
+    """
     protocols = node.catalogue.versions.protocols()
     for peer, release in node.catalogue.versions.known().items():
-        if release != EARLIER_RELEASES:  # one that PROTOCOLS lacks is later than this one
+        # A release that PROTOCOLS does not list is newer than this one, so it knows relays.
+        if release != EARLIER_RELEASES:
             protocols.setdefault(peer, PROTOCOLS.get(release, RELAYS_SINCE))
     return [
         record

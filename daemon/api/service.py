@@ -1,4 +1,10 @@
-"""Opens the control API's listeners, and gives each request the methods of the current `Node`."""
+"""Starts the daemon's control API. It opens the listeners (the Unix socket, and the TCP port if one
+is configured), and gives each request the JSON-RPC methods of the current `Node`.
+
+A `Node` is the daemon's state as a member of one network. It is replaced when the daemon changes
+its key or its network, while the listeners stay open. A *job* is one training with its settings; a
+peer can have several.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +34,9 @@ from overlay.addresses import joined_address, split_address
 
 
 class ControlApi:
-    """The control API of a daemon. It continues while the daemon restarts its node (for another key
-    or network); calls then wait for the next node."""
+    """The control API of a daemon. While the daemon replaces its node, calls wait for the
+    new node.
+    """
 
     def __init__(
         self, config: Config, events: EventLog, application: Application, nursery: trio.Nursery
@@ -103,21 +110,22 @@ class ControlApi:
     # Implements `control.app.Service`.
 
     async def methods(self, job: str) -> Mapping[str, Method]:
-        """The methods that speak of a job, given by its name or id. Raises RpcError."""
+        """Return the methods for the job with this name or id. Raises RpcError."""
         node = await self._current()
         return methods.MethodTable(node, _job_named(node, job), self._auditor)
 
     async def events_of(self, job: str) -> EventLog:
-        """The events of a job."""
+        """Return the event log of the job with this name or id."""
         return _job_named(await self._current(), job).local.events
 
     async def metrics(self) -> str:
-        """The newest figures in Prometheus' text format."""
-        from daemon import prometheus  # imported here: its library takes a megabyte
+        """Return the current metrics in Prometheus' text format."""
+        # Imported here, because its library takes a megabyte of memory.
+        from daemon import prometheus
 
         return prometheus.render(await self._current())
 
 
 def _job_named(node: Node, name: str) -> LocalJob:
-    """Return the job with a name, or the usual one for ''. Raises RpcError."""
+    """Return the job with this name, or the default job for ''. Raises RpcError."""
     return named(node, name) if name else node.catalogue.usual()

@@ -1,15 +1,17 @@
-"""Moves the tensors of a call of `average` from the calling program to this daemon, and the mean
-back.
+"""Moves the tensors of a call of `average` from the calling program to this daemon, and moves the
+mean back. (`average` is like an all-reduce among the members of the network.)
 
-`POST /average` has a whole safetensors file as its body. A caller on this machine can POST to
-SHARED_PATH instead, without a body. The file is then in memory whose descriptor came with the
-connection's first bytes, and the header SHARED_LENGTH has its size. An answer with that header has
-left its own file in the same memory.
+There are two ways:
+- `POST /average` has a whole safetensors file as its body, and so has the answer;
+- a caller on this machine can POST to SHARED_PATH instead, without a body. The file is then in
+  shared memory, whose file descriptor the caller has passed with the connection's first bytes. The
+  header SHARED_LENGTH gives the file's size. If the answer has that header too, the daemon has
+  written the mean into the same memory.
 
 Rules kept here:
 - the values are copied before they are checked, so the caller cannot change them afterwards;
-- without usable memory, the answer is 404 and nothing has happened. A daemon of 0.4.0 answers the
-  same, so a client has one reason to send the whole file;
+- without usable shared memory, the answer is 404, and nothing has happened. A daemon of release
+  0.4.0 answers the same, so in both cases the client falls back to `POST /average`;
 - a mean that cannot be written to the memory goes into the answer's body.
 """
 
@@ -31,18 +33,23 @@ from learner.protocol.shared_memory import Payload
 
 CONTENT_TYPE = "application/octet-stream"
 SHARED_HEADER = SHARED_LENGTH.lower().encode()
+# The most digits in the header SHARED_LENGTH.
 MAX_DIGITS = 18
 
 
 class TensorBody(Upload):
-    """The file of a request, which has `size_bytes`."""
+    """Reads the safetensors file of a request, from its body or from shared memory, and sends the
+    answer in the same way. `size_bytes` is the file's size.
+    """
 
     def __init__(self, scope: dict[str, Any], receive: Receive) -> None:
-        """Raises NotAdmitted."""
+        """Raises NotAdmitted if the request's headers are wrong, or if the shared memory is
+        missing.
+        """
         super().__init__(receive)
         self.size_bytes = content_length(scope)
         self._memory: PassedMemory | None = None
-        self._offset = 0  # of the next byte in the memory
+        self._offset = 0  # where the next read of the shared memory begins
         if scope.get("path") == SHARED_PATH:
             self._memory = scope["state"]["passed_memory"]()
             if self._memory is None:
@@ -69,7 +76,7 @@ class TensorBody(Upload):
         await self.finish()
 
     async def answer(self, parts: Sequence[Payload], send: Send) -> None:
-        """Send the parts of a file."""
+        """Send the answer, a safetensors file that consists of these parts."""
         headers = []
         if self._memory is not None:
             with suppress(OSError):

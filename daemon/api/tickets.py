@@ -1,7 +1,14 @@
 """The control API's methods for tickets: making, listing and cancelling them.
 
-A *ticket* is a secret line of text with which a new peer joins. It has addresses at which the
-network can be reached. The *registrar* of an issuer makes and checks tickets.
+Terms:
+- a *ticket* is a secret line of text with which a new peer joins the network. It contains addresses
+  at which the network can be reached;
+- the network's *founder* and its *issuers* may invite others. Their *registrar* makes and checks
+  tickets;
+- a *site* is an institution that takes part in a study. A ticket can be for one site;
+- a *relay* forwards the connections of members that cannot reach each other directly;
+- `node` is the running daemon. It restarts to open a port, and `node.successor()` is then the new
+  node. Its address is NOWHERE while it does not listen.
 """
 
 from __future__ import annotations
@@ -37,11 +44,15 @@ HERE_ONLY = (
     "this daemon was told to listen on {listen} (--listen, or overlay.listen in {file}),"
     " which other machines cannot reach: start it with --listen '*:{port}'"
 )
-# A ticket also has the addresses of so many other members, because this peer's may change.
+# A ticket also has the addresses of up to this many other members, because this peer's address may
+# change.
 OTHERS = 3
-TTL_S = 3600.0  # the default of `ttl_s` in all releases, so it cannot become None
-SITE_TTL_S = 14 * 86400.0  # institutions read their mail days apart
-PASSES_ON_VERSION = 13  # of the protocol in which members ask the issuers for newcomers
+# The default of `ttl_s`. Earlier releases have published it, so it cannot be changed to None.
+TTL_S = 3600.0
+# The default for a site's ticket. Institutions may take days to read their mail.
+SITE_TTL_S = 14 * 86400.0
+# The first protocol version in which a member forwards a newcomer's request to an issuer.
+PASSES_ON_VERSION = 13
 
 
 @method(
@@ -86,9 +97,11 @@ async def make_ticket(
         raise refused(f"{PLAIN}; here a peer stands for a site by its name: gossipd start --name")
     registrar = _registrar(node)
     notes = []
-    if site is not None and ttl_s is TTL_S:  # not given: a parsed 3600 is another object
+    # The test with `is` tells the default from a 3600 that the client has given, which is another
+    # object.
+    if site is not None and ttl_s is TTL_S:
         ttl_s = SITE_TTL_S
-    wanted: Role = "issuer" if role == "issuer" else "member"
+    checked_role: Role = "issuer" if role == "issuer" else "member"
     if role not in ("member", "issuer"):
         raise refused(f"{role[:40]!r} is no role: member or issuer")
     if site is not None:
@@ -102,7 +115,8 @@ async def make_ticket(
             raise refused(Message.of(error)) from None
     needs_port = not relay_addresses(node.overlay.table)
     if needs_port and node.overlay.address == NOWHERE and not node.config.overlay.outbound_only:
-        await node.listen_for_others("*" if remote else "127.0.0.1")  # after `gossipd open`
+        # A daemon that `gossipd open` has started does not listen yet.
+        await node.listen_for_others("*" if remote else "127.0.0.1")
         node = await node.successor()
         registrar = _registrar(node)
     elif (
@@ -116,7 +130,7 @@ async def make_ticket(
     addresses, warning = await _addresses_and_warning(node)
     try:
         text, ticket = await registrar.invite(
-            addresses, ttl_s=ttl_s, uses=uses, role=wanted, site=site or ""
+            addresses, ttl_s=ttl_s, uses=uses, role=checked_role, site=site or ""
         )
     except InvitationRefused as error:
         raise refused(Message.of(error)) from None
@@ -126,7 +140,7 @@ async def make_ticket(
         "addresses": list(ticket.addresses),
         "expires_at": ticket.expires_at,
         "uses": uses,
-        "role": wanted,
+        "role": checked_role,
         "site": site,
     }
     return answer, [note for note in (*notes, warning) if note]
@@ -179,7 +193,9 @@ async def _listen_for_others(node: Node) -> Node:
 
 
 async def _addresses_and_warning(node: Node) -> tuple[tuple[str, ...], Message]:
-    """Where strangers can reach this peer, the best first, and a warning if only some can."""
+    """Return the addresses for a ticket, and a warning if not everybody can reach them. If they are
+    all private, it first asks the router to forward a port. Raises RpcError if there is no address.
+    """
     if not (addresses := ticket_addresses(node)):
         raise refused(
             Message(
@@ -206,11 +222,11 @@ async def _addresses_and_warning(node: Node) -> tuple[tuple[str, ...], Message]:
         _, is_private_only = min(map(_public_first, addresses))
         if is_private_only:
             port = split_address(node.overlay.address)[1]
-            return addresses, _home_ticket(port)
+            return addresses, _local_network_warning(port)
     return addresses, NO_MESSAGE
 
 
-def _home_ticket(port: int) -> Message:
+def _local_network_warning(port: int) -> Message:
     """Warn that a ticket has only addresses of the local network."""
     return Message(
         "only peers in your local network can use this ticket, because no router forwards a port to"
@@ -225,20 +241,23 @@ def _home_ticket(port: int) -> Message:
 
 
 def ticket_addresses(node: Node) -> tuple[str, ...]:
-    """As many addresses as a ticket can have: those of relays, this peer's, and others'."""
+    """Return up to MAX_ADDRESSES for a ticket: first those of relays, then this peer's, and then
+    those of some neighbours.
+    """
     own = sorted(node.overlay.members.me.own_addresses, key=_public_first)
     relays = sorted(relay_addresses(node.overlay.table), key=_public_first)
     addresses = (
         *relays[: MAX_ADDRESSES - 1],
         *own,
         *_others(node),
-    )  # a place stays for this peer
+    )  # leave room for one of this peer's addresses
     return tuple(address for address in addresses if address != NOWHERE)[:MAX_ADDRESSES]
 
 
 def _others(node: Node) -> list[str]:
-    """Return the best addresses of a few neighbours that can be dialled. A newcomer can show its
-    ticket there, and they pass its request on to an issuer."""
+    """Return the best address of each of a few neighbours that can be dialled. A newcomer can show
+    its ticket to such a neighbour, which forwards the request to an issuer.
+    """
     overlay = node.overlay
     records = [overlay.members.get(peer) for peer in sorted(overlay.links)
                if overlay.version_of(peer) >= PASSES_ON_VERSION]  # fmt: skip

@@ -1,4 +1,9 @@
-"""The control API's methods for named tokens."""
+"""The control API's methods that issue, list and revoke *named tokens*.
+
+A named token is a bearer token for the API's TCP port that belongs to one person. The audit log
+records that person's name with each call, and the token can be revoked on its own. `node` is the
+running daemon.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,8 @@ async def issue(
     read_only: Annotated[bool, "whether it can only call methods that change nothing"] = False,
 ) -> IssuedToken:
     """Make a token for one person. It is shown only once."""
-    if WHO.get().startswith(NAMED):  # its holder could outlast a revocation
+    # Otherwise its holder could keep access after a revocation, through a second token.
+    if WHO.get().startswith(NAMED):
         raise RpcError(Code.NOT_ALLOWED, "a named token cannot issue others; use the socket")
     if not re.fullmatch(r"[\w.@-]{1,64}", name):
         raise RpcError(Code.BAD_NAME, "a name has 1 to 64 letters, digits and . _ @ -")
@@ -56,6 +62,8 @@ async def revoke(node: Node, /, name: Annotated[str, "from token.list"]) -> Revo
         if all(token.name != name for token in tokens.every()):
             raise RpcError(Code.BAD_NAME, "no token has this name; see: gossipctl token list")
         tokens.revoke(name)
+    # Let the daemon notice if a restored snapshot of its disk brings the token back
+    # (`daemon.snapshots`).
     node.catalogue.snapshots.mark()
     node.application.on_token_revoked(NAMED + name)
     return {"revoked": name}
@@ -63,6 +71,7 @@ async def revoke(node: Node, /, name: Annotated[str, "from token.list"]) -> Revo
 
 @contextlib.contextmanager
 def _tokens(node: Node) -> Iterator[NamedTokens]:
+    """Yield the stored tokens, and convert an OSError of the block to an RpcError."""
     try:
         yield NamedTokens(node.config.data_dir)
     except OSError as error:

@@ -1,5 +1,9 @@
-"""The control API's methods with which the owner blocks peers, and allows jobs to use code and data
-of this machine. These decisions hold for all jobs."""
+"""The control API's methods with which the user who runs this peer decides whom and what to trust.
+
+`train.block` excludes another peer from this peer's training. `train.allow` lets training jobs,
+which other members may have submitted, use code or data on this machine. Both decisions hold for
+all jobs of this peer. `node` is the running daemon, and its `catalogue` holds the jobs.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +66,7 @@ async def disallow(
 
 
 async def _permit(node: Node, names: list[str], allowed: bool) -> AllowedNames:
+    """Add `names` to what jobs may use, or remove them if `allowed` is false."""
     if wrong := [problem for name in names if (problem := check_allowed(str(name)))]:
         raise refused(wrong[0])
     for job in node.catalogue.jobs():

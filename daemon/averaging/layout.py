@@ -52,7 +52,7 @@ class Layout:
 
     All members sort their tensors by dtype and name, whatever order their files had.
 
-    | `entries`: the tensors by name, with their offsets in the buffer.
+    - `entries`: the tensors by name, with their offsets in the buffer.
     - `size_bytes`: the size of the buffer.
     - `runs`: for each dtype, in order, the number of values.
     - `places_in_file_order`: where each tensor of the caller's file goes in the buffer.

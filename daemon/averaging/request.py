@@ -18,7 +18,7 @@ from learner.protocol.shared_memory import Payload
 class Request:
     """The parameters of one call.
 
-    | `weight`: the weight of this peer's tensors in the mean.
+    - `weight`: the weight of this peer's tensors in the mean.
     - `min_peers`: the minimum number of members in the mean, including this peer.
     - `peers`: the ids of the members that may be in the mean, including this peer; None admits all.
     - `is_masked`: whether to hide each member's values by secure aggregation.
@@ -54,7 +54,7 @@ class Lookup:
 class Mean:
     """The result of a call.
 
-    | `parts`: the mean's bytes, in consecutive pieces and without padding.
+    - `parts`: the mean's bytes, in consecutive pieces and without padding.
     - `weights`: the weight of each member in the mean, by id.
     - `number`: which mean of its key this is, from 1.
     - `audience`: the members that may fetch it later; None means all members.

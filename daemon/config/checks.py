@@ -110,7 +110,9 @@ def _check_texts(matching: dict[str, Any], key: str, source: str) -> list[Proble
 
 
 def check_merged(config: Config, source: str) -> list[Problem]:
-    """The problems of the complete configuration."""
+    """Return the problems that show only in the complete configuration, in which all sources are
+    merged.
+    """
     problems = _check_control(config.control, source)
     for key in ("listen", "advertise", "insecure") if config.overlay.outbound_only else ():
         if getattr(config.overlay, key):
@@ -140,7 +142,9 @@ def check_merged(config: Config, source: str) -> list[Problem]:
 
 
 def _check_plain(config: Config, beyond: list[str], source: str) -> list[Problem]:
-    """Refuse plain links beyond this machine, or with tickets."""
+    """Return a problem if plain (unencrypted) links are combined with an address of another
+    machine, or with a ticket. `beyond` has the configured addresses that are not loopback.
+    """
     hint = "leave overlay.insecure (--insecure) out: links are then encrypted"
     listen = config.overlay.listen
     if listen and not _is_loopback(listen):
@@ -156,7 +160,9 @@ def _check_plain(config: Config, beyond: list[str], source: str) -> list[Problem
 
 
 def _check_control(control: ControlSettings, source: str) -> list[Problem]:
-    """Beyond loopback, the control port needs TLS and its host names."""
+    """Return the problems of the control API's TCP port. If it is not on loopback, it needs TLS. If
+    it listens on all addresses, it also needs the host names that clients use.
+    """
     problems = []
     if bool(control.tls_certificate) != bool(control.tls_key):
         missing = "tls_certificate" if control.tls_key else "tls_key"
@@ -189,7 +195,9 @@ def _is_loopback(address: str) -> bool:
 
 
 def check_allowed(reference: str) -> str:
-    """What is wrong with the name of something that jobs may use here, or ''."""
+    """Check an entry of `learner.allow`, which names code or data that jobs may use on this
+    machine. Return what is wrong with it, or ''.
+    """
     if is_code_reference(reference) or reference == DOWNLOAD or not check_source(reference):
         return ""
     forms = f"package.module:name, folder:PATH, npz:PATH, csv:PATH or {DOWNLOAD}"
@@ -197,5 +205,6 @@ def check_allowed(reference: str) -> str:
 
 
 def _is_part(text: str) -> bool:
+    """Whether a text is a valid `data.part`: 'k' or 'k/n', with 1 ≤ k ≤ n."""
     match = re.fullmatch(r"(\d+)(?:/(\d+))?", text)
     return bool(match) and 1 <= int(match[1]) <= int(match[2] or match[1])  # type: ignore[index]

@@ -1,7 +1,9 @@
-"""Stores the data settings of an added job: the file that its owner has chosen on the page in the
-browser, and how to read it. An *added* job is any job but the network's first.
+"""Stores which data file the user has chosen for an added job on the daemon's web page, and how
+that file is read.
 
-The first job's choice is part of what a start remembers (`remembered`).
+A *job* is the settings with which all peers train. A network has a *first* job, and can have
+*added* jobs that run beside it. The choice for the first job is not stored here, but with the
+settings of the last start (`daemon.config.remembered`).
 """
 
 from __future__ import annotations
@@ -29,7 +31,9 @@ def write_chosen_data(job_dir: Path, data: DataSettings) -> None:
 def read_chosen_data(job_dir: Path) -> DataSettings | None:
     """Return the stored settings, or None if the page has chosen no data for this job.
 
-    Damaged settings give no source: without its matching, a file would be misread."""
+    If the stored file is damaged, the result has no data source. A data file must not be used
+    without its *matching* (how its columns correspond to the job's), because it would be misread.
+    """
     try:
         return msgspec.json.decode((job_dir / FILE).read_bytes(), type=DataSettings)
     except FileNotFoundError:

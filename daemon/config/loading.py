@@ -1,7 +1,9 @@
-"""Read a peer's configuration from file, environment and flags into one checked Config.
+"""Reads a peer's configuration from its three *sources* (the file, the environment and the command
+line's flags) into one checked `Config`.
 
-Precedence: flag > GOSSIPD_* variable > file > default. All mistakes in all sources are reported at
-once, each with its source. `remembered` adds what a daemon knows of its last start.
+The precedence is: flag > GOSSIPD_* variable > file > default. All mistakes in all sources are
+reported at once, each with its source. A *table* is a nested dictionary as in TOML: section, then
+key. The module `remembered` adds the settings that a daemon has stored at its last start.
 """
 
 from __future__ import annotations
@@ -23,15 +25,16 @@ from learner.schema import Problem, SchemaError, parse, settable, suggestion
 # How people write a yes or no in an environment variable.
 YES = ("true", "yes", "on", "1")
 NO = ("false", "no", "off", "0")
-# What Kubernetes sets in a pod for each Service, such as "gossipd" or "gossipd-alice": the name,
-# and the value where a mistyped setting could have that name
+# Matches the variables (as NAME=VALUE) that Kubernetes sets in a pod for each Service. For a
+# Service called "gossipd" or "gossipd-alice" they begin with GOSSIPD_, and must not be reported as
+# unknown settings. The value is matched too where a mistyped setting could have the same name
 # (https://kubernetes.io/docs/concepts/services-networking/service/#environment-variables).
 OF_A_SERVICE = re.compile(
     r"\w+_SERVICE_(HOST|PORT|PORT_\w+)=.*"
     r"|\w+_PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=.*"
     r"|\w+_PORT=(tcp|udp|sctp)://.*"
 )
-# Configuration keys that SIGHUP puts into force.
+# The configuration keys that a running daemon reloads at SIGHUP. All others need a restart.
 RELOADED = (
     "node.log_level",
     "node.notify",
@@ -57,10 +60,10 @@ RELOADED = (
 def load_config(
     file: Path | None, *, flags: Mapping[str, Any], environ: Mapping[str, str]
 ) -> Config:
-    """The configuration from all its sources.
+    """Read the configuration from all its sources.
 
-    `file` None: $GOSSIPD_CONFIG, or the default file if it exists. The keys of `flags` are dotted
-    ('overlay.listen'). Raises SchemaError with all problems of all sources.
+    If `file` is None, $GOSSIPD_CONFIG is read, or else the default file if that exists. The keys of
+    `flags` are dotted, as in 'overlay.listen'. Raises SchemaError with all problems of all sources.
     """
     problems: list[Problem] = []
     named = named_file(file, environ)
@@ -74,15 +77,21 @@ def load_config(
 
 
 def named_file(file: Path | None, environ: Mapping[str, str]) -> Path | None:
-    """The configuration file that the owner names, by a flag or by $GOSSIPD_CONFIG."""
+    """Return the configuration file that the user has named by a flag or by $GOSSIPD_CONFIG, or
+    None.
+    """
     return file or (Path(environ["GOSSIPD_CONFIG"]) if "GOSSIPD_CONFIG" in environ else None)
 
 
 def config_of(
     layers: Sequence[tuple[str, dict[str, Any]]], path: Path, problems: list[Problem]
 ) -> Config:
-    """The configuration from the tables of its sources, by their names; later ones win. `path` is
-    its file. Raises SchemaError with their problems, after the `problems` of reading them."""
+    """Check and merge the sources into a Config.
+
+    `layers` has the name and the table of each source; a later source overrides an earlier one.
+    `path` is the configuration file. `problems` has what went wrong while the sources were read.
+    Raises SchemaError with these problems and all new ones.
+    """
     for source, table in layers:
         try:
             parse(Config, table, source=source, check=check_source_alone)
@@ -100,7 +109,9 @@ def config_of(
 
 
 def read_file(path: Path, problems: list[Problem]) -> dict[str, Any]:
-    """The table in a file; empty, with further `problems`, if it cannot be read."""
+    """Read a TOML file. If that fails, append the reasons to `problems`, and return an
+    empty table.
+    """
     try:
         return read_toml(path)
     except FileNotFoundError:
@@ -114,41 +125,47 @@ def read_file(path: Path, problems: list[Problem]) -> dict[str, Any]:
 
 
 def read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[str, Any]:
-    """Variables GOSSIPD_<SECTION>_<KEY>, and short forms such as GOSSIPD_DATA_DIR."""
+    """Return the table of the settings in the variables GOSSIPD_<SECTION>_<KEY>, and in short forms
+    such as GOSSIPD_DATA_DIR. Unknown variables are appended to `problems`.
+    """
     known = {
-        f"GOSSIPD_{part.name}_{key.name}".upper(): (part.name, key)
-        for part in settable(Config)
-        for key in fields(part.default_factory)  # type: ignore[arg-type]
+        f"GOSSIPD_{section_name.name}_{key.name}".upper(): (section_name.name, key)
+        for section_name in settable(Config)
+        for key in fields(section_name.default_factory)  # type: ignore[arg-type]
     }
-    short = {
+    short_forms = {
         "GOSSIPD_DATA_DIR": "GOSSIPD_NODE_DATA_DIR",
         "GOSSIPD_NAME": "GOSSIPD_NODE_NAME",
         "GOSSIPD_LISTEN": "GOSSIPD_OVERLAY_LISTEN",
         "GOSSIPD_SOCKET": "GOSSIPD_CONTROL_SOCKET",
     }
-    # For gossipctl, for training scripts, which may start programs, and for load_config itself.
-    others = {
+    # These variables are not settings. They are read by gossipctl, by training scripts (which may
+    # start programs that inherit them), and by load_config itself.
+    non_settings = {
         "GOSSIPD_CONFIG", "GOSSIPD_URL", "GOSSIPD_TOKEN_FILE", "GOSSIPD_CA_FILE", "GOSSIPD_TIMEOUT",
         "GOSSIPD_JOB", "GOSSIPD_ALONE", "GOSSIPD_FIGURES", "GOSSIPD_SUPERVISED", "GOSSIPD_BASES",
         "GOSSIPD_SET", "GOSSIPD_FRESH", "GOSSIPD_CONFIG_OF_PARENT", "GOSSIPD_PREEMPTION_FILE",
     }  # fmt: skip
     table: dict[str, Any] = {}
     for name, text in environ.items():
-        if not name.startswith("GOSSIPD_") or name in others:
+        if not name.startswith("GOSSIPD_") or name in non_settings:
             continue
         if OF_A_SERVICE.fullmatch(f"{name}={text}"):
             continue
-        if short.get(name, name) not in known:
-            hint = suggestion(name, [*known, *short])
+        if short_forms.get(name, name) not in known:
+            hint = suggestion(name, [*known, *short_forms])
             problems.append(Problem("environment", name, "unknown variable", hint))
             continue
-        part, key = known[short.get(name, name)]
-        table.setdefault(part, {})[key.name] = _from_text(text, str(key.type))
+        section_name, key = known[short_forms.get(name, name)]
+        table.setdefault(section_name, {})[key.name] = _from_text(text, str(key.type))
     return table
 
 
 def _from_text(text: str, hint: str) -> Any:
-    """The value of a variable, as shells, .env files and container tools write it."""
+    """Parse the value of a variable, as shells, .env files and container tools write it. `hint` is
+    the setting's type. A value that cannot be parsed stays text, and is reported by the later
+    check.
+    """
     text = text.strip()
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
         text = text[1:-1]
@@ -165,11 +182,11 @@ def _from_text(text: str, hint: str) -> Any:
 
 
 def nested(flags: Mapping[str, Any]) -> dict[str, Any]:
-    """The table of settings with dotted keys."""
+    """Convert dotted keys to a table: {'a.b': 1} becomes {'a': {'b': 1}}."""
     table: dict[str, Any] = {}
     for dotted, value in flags.items():
-        part, _, key = dotted.partition(".")
-        table.setdefault(part, {})[key] = value
+        section_name, _, key = dotted.partition(".")
+        table.setdefault(section_name, {})[key] = value
     return table
 
 
@@ -182,17 +199,20 @@ def _merge(base: dict[str, Any], layer: Mapping[str, Any]) -> None:
 
 
 def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:
-    """The old configuration with the new values of the RELOADED keys, and the other keys that have
-    changed, which need a restart."""
+    """Return the old configuration with the new values of the RELOADED keys, and a list of the
+    other keys that have changed. Those need a restart.
+    """
     for dotted in RELOADED:
-        part, key = dotted.split(".")
-        changed = dataclasses.replace(getattr(old, part), **{key: getattr(getattr(new, part), key)})
-        old = dataclasses.replace(old, **{part: changed})
+        section_name, key = dotted.split(".")
+        changed = dataclasses.replace(
+            getattr(old, section_name), **{key: getattr(getattr(new, section_name), key)}
+        )
+        old = dataclasses.replace(old, **{section_name: changed})
     before = dataclasses.asdict(old)
     after = dataclasses.asdict(new)
     return old, [
-        f"{part.name}.{key}"
-        for part in settable(Config)
-        for key, value in before[part.name].items()
-        if after[part.name][key] != value
+        f"{section_name.name}.{key}"
+        for section_name in settable(Config)
+        for key, value in before[section_name.name].items()
+        if after[section_name.name][key] != value
     ]

@@ -1,5 +1,9 @@
-"""Writes a *matching* into the owner's configuration file. A matching says how the headings, codes
-and units of the owner's table correspond to a job's (`learner.job.proposal`)."""
+"""Writes a *matching* into the user's configuration file, and keeps the rest of that file as it is.
+
+A matching says how the column names, codes and units of the user's own table correspond to those
+that a training job expects (`learner.job.proposal`). It is stored under `data.matchings`, by the
+job's name.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +19,15 @@ from learner.schema import Problem, SchemaError, toml_value
 
 
 def with_matching(file: Path, job: str, matching: Matching) -> str:
-    """Return the text of a file, which need not exist, with this matching for the job with this
-    name. Its other settings and comments stay. Raises SchemaError, OSError."""
+    """Return the new text of a configuration file, in which the job with this name has this
+    matching.
+
+    The file need not exist, and is not written here. Its other settings and its comments are kept.
+    Raises SchemaError, OSError.
+    """
     text = read_text(file) if file.exists() else ""
-    wanted = parse_toml(text, source=str(file))
-    wanted.setdefault("data", {}).setdefault("matchings", {})[job] = matching
+    intended = parse_toml(text, source=str(file))
+    intended.setdefault("data", {}).setdefault("matchings", {})[job] = matching
     try:
         document: Any = tomlkit.parse(text)
         if job in document.get("data", {}).get("matchings", {}):
@@ -27,15 +35,19 @@ def with_matching(file: Path, job: str, matching: Matching) -> str:
         elif document.get("data", {}).get("matchings") == {}:
             del document["data"]["matchings"]
         edited = f"{tomlkit.dumps(document).rstrip()}\n\n{_sections(job, matching)}".lstrip()
-        if parse_toml(edited, source=str(file)) == wanted:
+        # Use the edited text only if it has exactly the intended settings.
+        if parse_toml(edited, source=str(file)) == intended:
             return edited
     except (TOMLKitError, SchemaError):
-        pass  # such as `data = {…}` on one line, to which no section can be added
+        # For example, the file has `data = {…}` on one line, and TOML allows no further section of
+        # such a table.
+        pass
     hint = f"add to data.matchings by hand: {toml_value(job)} = {toml_value(matching)}"
     raise SchemaError([Problem(str(file), "", "has a form that gossipd cannot edit", hint)])
 
 
 def _sections(job: str, matching: Matching) -> str:
+    """Write a matching as TOML sections."""
     lines = [] if matching else [f"[data.matchings.{toml_value(job)}]"]
     for part, settings in matching.items():
         lines.append(f"[data.matchings.{toml_value(job)}.{part}]")

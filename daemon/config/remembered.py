@@ -1,21 +1,24 @@
 """Stores the settings of a daemon's last start in its data directory, so that `gossipd start` needs
 no flags the next time.
 
-An *upload* is a data file that the owner has chosen on the page in the browser.
+Two things are remembered: where the configuration file is, and the settings that describe the
+*site* (the institution that runs this peer: its name, data and privacy limits, see `SITE`),
+wherever they came from. Settings of the machine or of a single start, such as addresses, invitation
+tickets and commands, are not stored. They may be wrong after a restore from a backup, and may
+contain secrets.
 
-It remembers where the configuration file is, and the settings that describe the site (`SITE`) from
-all sources. Settings of the machine or of one start, such as addresses, tickets and commands, are
-not stored: they may be wrong after a restore, and may contain secrets.
+The *page* is the daemon's web interface. An *upload* is a data file that the user has chosen there.
 
 Rules kept here:
-- a flag, a variable or a file that is named now wins over what is remembered;
-- a file that is not named is read again. It wins where it has changed since the last start;
-- if that file is gone, as after a restore on another machine, its settings of the site stay;
+- a flag, a variable or a file that is named at this start overrides what is remembered;
+- if no file is named, the last start's file is read again. A setting that has changed in it since
+  the last start overrides what is remembered;
+- if that file is gone, as after a restore on another machine, its site settings still apply;
 - the limits on the use of the data are remembered with the data. Permissions are not;
-- paths of data are stored as absolute ones, so the working directory does not matter;
-- data that were chosen on the page are remembered like a flag. Their settings (`OF_UPLOAD`) replace
-  those of the file, and are dropped when other data are named. The data that they have replaced
-  are no other data, so the same command goes on with the page's choice.
+- paths of data are stored as absolute paths, so the working directory does not matter;
+- an upload is remembered like a flag. Its settings (`OF_UPLOAD`) replace those of the file, and are
+  dropped when the user names other data. The data that the upload has replaced do not count as
+  other data, so the same command as before keeps the upload.
 """
 
 from __future__ import annotations
@@ -48,13 +51,16 @@ FILE = "start.json"
 VERSION = 1
 SOURCE = "data.source"
 DATASETS = "data.dir"
+# The dotted keys of the settings that describe the site, and are always remembered.
 SITE = (
     "node.name",
     *(f"data.{key.name}" for key in fields(DataSettings)),
     *(f"privacy.{key.name}" for key in fields(PrivacySettings)),
 )
-OF_UPLOAD = ("source", "matchings", *DataSettings().own)  # keys of [data]
-# Further settings, which are remembered only where they are stricter than their default.
+# The keys of [data] that belong to an upload.
+OF_UPLOAD = ("source", "matchings", *DataSettings().own)
+# Further settings. Each is remembered only if its value is stricter than the default, which its
+# function tests.
 LIMITS: dict[str, Callable[[Any], bool]] = {
     "overlay.outbound_only": lambda value: value is True,
     "learner.approve": lambda value: value == "always",
@@ -65,15 +71,19 @@ LIMITS: dict[str, Callable[[Any], bool]] = {
 FORGET = "gossipd start --forget"
 UPLOAD_STAYS = "the data that were chosen on the page replace {}; to go back, choose that there"
 
-Settings = dict[str, Any]  # by dotted keys
+Settings = dict[str, Any]  # values by dotted keys, such as 'data.source'
 
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """The content of FILE. `given`: the settings that no file has, or that override it. `file`: the
-    configuration file, '' if there was none. `in_file`: its settings as they are written there,
-    and `folder`: the working directory to which its paths of data are relative. `replaced`: the
-    source that was given before data were chosen on the page."""
+    """What is remembered of the last start. This is the content of FILE.
+
+    - `given`: the settings that did not come from the configuration file, or that override it.
+    - `file`: the path of the configuration file, or '' if there was none.
+    - `in_file`: the relevant settings of that file, as they were written there.
+    - `folder`: the working directory to which the file's paths of data are relative.
+    - `replaced`: the data source that was given before an upload replaced it, or ''.
+    """
 
     version: int = VERSION
     given: Settings = field(default_factory=dict)
@@ -85,8 +95,13 @@ class Memory:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """The `config` of a start, and the `memory` for the next one. `recalled` says what it takes
-    from the last start, and `warnings` what is wrong with that."""
+    """The result of `recall`.
+
+    - `config`: the configuration of this start.
+    - `memory`: what is to be stored for the next start.
+    - `recalled`: the settings that were taken from the last start, as lines for the user.
+    - `warnings`: the problems with those settings, for the user.
+    """
 
     config: Config
     memory: Memory
@@ -97,44 +112,47 @@ class Start:
 def recall(
     file: Path | None, *, flags: Mapping[str, Any], environ: Mapping[str, str], forget: bool = False
 ) -> Start:
-    """As `load_config`, with what the data directory remembers, unless that is to be forgotten.
-    Nothing is written. Raises SchemaError."""
+    """Load the configuration like `load_config`, and add what the data directory remembers of the
+    last start. With `forget`, nothing is added. Nothing is written here. Raises SchemaError.
+    """
     problems: list[Problem] = []
     warnings: list[str] = []
     variables = read_environ(environ, problems)
     options = nested(flags)
-    now = _dotted(variables) | _dotted(options)
+    given_now = _dotted(variables) | _dotted(options)
     named = named_file(file, environ)
     config_file = _read_config_file(named or default_config_file(), is_required=bool(named))
-    data_dir = _data_dir(_dotted(config_file.table) | now)
+    data_dir = _data_dir(_dotted(config_file.table) | given_now)
     last = Memory() if forget else _read(data_dir / FILE, warnings)
 
-    kept = dict(last.given)
+    remembered = dict(last.given)
     if not named and last.file:
         config_file = _file_of_last_start(last, default=config_file)
-        kept = _settings_of_lost_file(last, warnings) | kept
+        remembered = _settings_of_lost_file(last, warnings) | remembered
 
-    # What is named now, or has changed in the file, replaces what is remembered.
-    written = _dotted(config_file.table)
+    # A setting that is given now, or has changed in the file, replaces the remembered one.
+    file_settings = _dotted(config_file.table)
     is_same_file = not named and str(config_file.path.absolute()) == last.file
-    changed = _changed_keys(written, last.in_file if is_same_file else {})
-    if _keeps_upload(last, now, written):
-        edited = _changed_keys(written, last.in_file)
+    changed = _changed_keys(file_settings, last.in_file if is_same_file else {})
+    if _keeps_upload(last, given_now, file_settings):
+        edited = _changed_keys(file_settings, last.in_file)
         changed = {key for key in changed if key in edited or not key.startswith("data.")}
-        if SOURCE in now:
+        if SOURCE in given_now:
             warnings.append(UPLOAD_STAYS.format(last.replaced))
             _drop_settings_of_data(variables)
             _drop_settings_of_data(options)
-            now = _dotted(variables) | _dotted(options)
-    kept = {key: value for key, value in kept.items() if key not in changed | now.keys()}
+            given_now = _dotted(variables) | _dotted(options)
+    remembered = {
+        key: value for key, value in remembered.items() if key not in changed | given_now.keys()
+    }
     if upload_with(str(last.given.get(SOURCE))):
-        _separate_upload_settings(kept, config_file.table.get("data"), warnings)
-    folder = _base_folder(written, changed, last.folder if is_same_file else "")
-    _anchor_paths(config_file.table, written, folder)
+        _separate_upload_settings(remembered, config_file.table.get("data"), warnings)
+    folder = _base_folder(file_settings, changed, last.folder if is_same_file else "")
+    _anchor_paths(config_file.table, file_settings, folder)
 
     layers = [
         (str(config_file.path), config_file.table),
-        (f"{data_dir / FILE} (see {FORGET})", _remembered_table(kept, config_file, data_dir)),
+        (f"{data_dir / FILE} (see {FORGET})", _remembered_table(remembered, config_file, data_dir)),
         ("environment", variables),
         ("command line", options),
     ]
@@ -142,18 +160,20 @@ def recall(
     _warn_of_missing_data(config, warnings)
     has_file = is_same_file or config_file.path.exists()
     memory = Memory(
-        given=kept | _absolute(_site_settings(now), _working_directory()),
+        given=remembered | _absolute(_site_settings(given_now), _working_directory()),
         file=str(config_file.path.absolute()) if has_file else "",
-        in_file=_watched_settings(written),
+        in_file=_watched_settings(file_settings),
         folder=folder if has_file else "",
-        replaced=last.replaced if SOURCE in kept else "",
+        replaced=last.replaced if SOURCE in remembered else "",
     )
-    return Start(config, memory, _describe_recalled(kept, config_file), tuple(warnings))
+    return Start(config, memory, _describe_recalled(remembered, config_file), tuple(warnings))
 
 
 @dataclass(frozen=True, slots=True)
 class _ConfigFile:
-    """A configuration file as it was read. It `is_recalled` if only the last start has named it."""
+    """A configuration file as it was read. `is_recalled` is true if it was named at the last start,
+    and not at this one.
+    """
 
     path: Path
     table: dict[str, Any]
@@ -168,7 +188,7 @@ def _read_config_file(path: Path, *, is_required: bool) -> _ConfigFile:
 
 
 def _file_of_last_start(last: Memory, *, default: _ConfigFile) -> _ConfigFile:
-    """Choose the file of a start that names none."""
+    """Choose the configuration file for a start that names none."""
     path = Path(last.file)
     if path == default.path.absolute():
         return default
@@ -176,11 +196,13 @@ def _file_of_last_start(last: Memory, *, default: _ConfigFile) -> _ConfigFile:
         return replace(_read_config_file(path, is_required=True), is_recalled=True)
     if default.path.exists():
         return default
-    return replace(default, path=path)  # it may return
+    return replace(default, path=path)  # the missing file may come back
 
 
 def _settings_of_lost_file(last: Memory, warnings: list[str]) -> Settings:
-    """Return the site's settings of the last start's file, if that file is gone."""
+    """If the last start's file is gone, return the site settings that it had. Otherwise return
+    none.
+    """
     if os.path.exists(last.file):
         return {}
     if last.in_file or Path(last.file) != default_config_file().absolute():
@@ -198,7 +220,9 @@ def _drop_settings_of_data(table: dict[str, Any]) -> None:
 
 
 def _anchor_paths(table: dict[str, Any], written: Settings, folder: str) -> None:
-    """Make a file's paths of data absolute, if they are relative to another folder than this."""
+    """Make the paths of data in a file's `table` absolute, if they are relative to a `folder` other
+    than the working directory.
+    """
     if folder != _working_directory():
         paths = {key: written[key] for key in (SOURCE, DATASETS) if key in written}
         for key, value in _absolute(paths, folder).items():
@@ -207,7 +231,8 @@ def _anchor_paths(table: dict[str, Any], written: Settings, folder: str) -> None
 
 def _remembered_table(kept: Settings, file: _ConfigFile, data_dir: Path) -> dict[str, Any]:
     if file.is_recalled:
-        # It may name a data directory relative to another folder, or the one of a backup.
+        # Keep the present data directory. The file may name it relative to another folder, or may
+        # name the directory from which a backup was made.
         return nested(kept | {"node.data_dir": str(data_dir)})
     return nested(kept)
 
@@ -221,7 +246,7 @@ def _warn_of_missing_data(config: Config, warnings: list[str]) -> None:
 
 
 def _describe_recalled(kept: Settings, file: _ConfigFile) -> tuple[str, ...]:
-    """List what a start takes from the last one, for its owner."""
+    """List the settings that this start takes from the last one, as lines for the user."""
     recalled = []
     if file.is_recalled:
         recalled.append(f"the settings in {file.path}")
@@ -232,7 +257,9 @@ def _describe_recalled(kept: Settings, file: _ConfigFile) -> tuple[str, ...]:
 
 
 def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
-    """Whether data were chosen on the page, are still there, and no new ones are named."""
+    """Whether the last start's upload stays in use: its file still exists, and the user names no
+    new data.
+    """
     source = str(last.given.get(SOURCE))
     if not upload_with(source) or missing_path(source):
         return False
@@ -244,7 +271,11 @@ def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
 
 
 def _separate_upload_settings(kept: Settings, in_file: object, warnings: list[str]) -> None:
-    """Keep the settings of uploaded data and those of other data apart."""
+    """Make sure that the settings of an upload and those of other data are not mixed.
+
+    If the upload stays, its settings are removed from the file's [data] section (`in_file`). If it
+    is replaced, they are removed from the remembered settings (`kept`).
+    """
     if SOURCE not in kept:
         warnings.append("the data that are named now replace those that were chosen on the page")
     for key in OF_UPLOAD:
@@ -255,7 +286,9 @@ def _separate_upload_settings(kept: Settings, in_file: object, warnings: list[st
 
 
 def remember_also(data_dir: Path, settings: Settings) -> None:
-    """Add settings of the SITE, as if they had been flags of the last start. Raises OSError."""
+    """Remember further settings of SITE, as if they had been flags of the last start. Raises
+    OSError.
+    """
     last = _read(data_dir / FILE, [])
     if SOURCE in settings and not upload_with(before := str(last.given.get(SOURCE, ""))):
         last = replace(last, replaced=before)
@@ -265,12 +298,14 @@ def remember_also(data_dir: Path, settings: Settings) -> None:
 def forget_setting(data_dir: Path, key: str) -> None:
     """Undo `remember_also` for one setting. Raises OSError."""
     last = _read(data_dir / FILE, [])
-    kept = {name: value for name, value in last.given.items() if name != key}
-    _write(data_dir / FILE, replace(last, given=kept))
+    remembered = {name: value for name, value in last.given.items() if name != key}
+    _write(data_dir / FILE, replace(last, given=remembered))
 
 
 def remember(start: Start) -> None:
-    """Store a start's memory. The caller holds the data directory. Raises OSError."""
+    """Store what the next start should remember. The caller must have locked the data directory.
+    Raises OSError.
+    """
     _write(start.config.data_dir / FILE, start.memory)
 
 
@@ -311,13 +346,13 @@ def _file_is_gone(file: str) -> str:
 
 
 def _data_dir(settings: Settings) -> Path:
-    """The data directory of settings that are not checked yet."""
+    """Return the data directory that these settings name. The settings are not checked yet."""
     named = settings.get("node.data_dir")
     return Config(node=NodeSettings(data_dir=named if isinstance(named, str) else "")).data_dir
 
 
 def _dotted(table: Mapping[str, Any]) -> Settings:
-    """The reverse of `nested`."""
+    """Convert a table of sections to dotted keys. This is the reverse of `nested`."""
     parts = {name: part for name, part in table.items() if isinstance(part, dict)}
     return {f"{name}.{key}": value for name, part in parts.items() for key, value in part.items()}
 
@@ -331,28 +366,34 @@ def _site_settings(settings: Settings) -> Settings:
 
 
 def _watched_settings(settings: Settings) -> Settings:
-    """Select the site's settings and all LIMITS, also those that are not strict, so that a change
-    of them is noticed."""
+    """Select the site settings and all keys of LIMITS. Limits that are not strict are included, so
+    that the next start notices when they change in the file.
+    """
     return {key: value for key, value in settings.items() if key in SITE or key in LIMITS}
 
 
 def _working_directory() -> str:
     try:
         return os.getcwd()
-    except FileNotFoundError:  # it was deleted
+    except FileNotFoundError:  # the working directory was deleted
         return os.sep
 
 
 def _base_folder(written: Settings, changed: set[str], last: str) -> str:
-    """The folder to which a file's paths are relative: the `last` one, unless the file names other
-    data now, and these are found from the working directory."""
+    """Return the folder to which the configuration file's paths are relative.
+
+    That is the `last` start's folder, unless the file now names other data and these can be found
+    from the working directory.
+    """
     source = written.get(SOURCE)
     is_here = SOURCE in changed and isinstance(source, str) and not missing_path(source)
     return _working_directory() if is_here or not last else last
 
 
 def _absolute(settings: Settings, folder: str) -> Settings:
-    """The settings with paths of data that hold in any working directory."""
+    """Return the settings with absolute paths of data. Relative paths are resolved against
+    `folder`.
+    """
     absolute = dict(settings)
     if isinstance(path := absolute.get(DATASETS), str) and path:
         absolute[DATASETS] = os.path.join(folder, os.path.expanduser(path))
@@ -361,6 +402,7 @@ def _absolute(settings: Settings, folder: str) -> Settings:
         kind, colon, path = source.partition(":")
         prefix, path = (f"{kind}:", path) if colon and kind in PATHS else ("", source)
         absolute[SOURCE] = source_of(prefix + os.path.join(folder, os.path.expanduser(path)))
-        if absolute[SOURCE].partition(":")[0] not in PATHS:  # only a folder has no known ending
+        # A path without a known file extension is a folder.
+        if absolute[SOURCE].partition(":")[0] not in PATHS:
             absolute[SOURCE] = f"folder:{absolute[SOURCE]}"
     return absolute

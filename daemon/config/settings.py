@@ -1,7 +1,18 @@
-"""One peer's configuration, as dataclasses with the paths and defaults that follow from it.
+"""Defines one peer's configuration: a dataclass for each section of gossipd.toml, and the paths and
+defaults that follow from the settings.
 
-`loading` reads it from its sources, and `checks` finds mistakes. The job's settings are in
-`learner.job`.
+The module `loading` reads the configuration from the file, the environment and the flags, and
+`checks` finds mistakes. The text in each `setting(…)` is the help that users read.
+
+Terms:
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- a *job* is the settings with which all peers train. They are not defined here, but in
+  `learner.job`;
+- a network has a *first* job, and can have *added* jobs. Each added job has its own copy of
+  `Config`;
+- the *owner* is the person or organization that runs this peer;
+- a *script* is the owner's own PyTorch training program;
+- a *base* is a pretrained model that a job builds on.
 """
 
 from __future__ import annotations
@@ -20,8 +31,10 @@ from gossipd.system.names import fits_socket
 from gossipd.tasks.withholding import MIN_RECORDS
 from learner.schema import found, section, setting
 
-LAUNCHER_LOCK = "run.lock"  # in a data directory whose daemon `gossipd run` has started
+# The lock file in a data directory whose daemon was started by `gossipd run`.
+LAUNCHER_LOCK = "run.lock"
 DEFAULT_PORT = 7400
+# The situations in which the daemon can run the owner's command `node.notify`.
 OCCASIONS = ("approve", "left out", "cut off", "worse", "certificate")
 
 
@@ -199,7 +212,7 @@ class LearnerSettings:
 
     @property
     def threads_of_each(self) -> int:
-        """The threads of one learner; 0: all usable cores (`gossipd.cores`)."""
+        """The number of threads for one learner; 0 means all usable cores (`gossipd.cores`)."""
         if self.threads or self.jobs_at_once == 1:
             return self.threads
         return max(1, usable_cores() // self.jobs_at_once)
@@ -337,13 +350,14 @@ class Config:
     share: ShareSettings = section(ShareSettings)
     privacy: PrivacySettings = section(PrivacySettings)
     lie: LieSettings = section(LieSettings)
-    job: str = found("")  # the id of an added job, whose configuration this is
-    priority: int = found(0)  # which of several jobs goes first
-    file: str = found("gossipd.toml")  # where the owner writes settings: the path of the file
+    job: str = found("")  # the id of the added job that this copy is for; '' for the first job
+    priority: int = found(0)  # if not all jobs can train at once, a higher priority goes first
+    file: str = found("gossipd.toml")  # the path of the configuration file
 
     def own_table(self, job_name: str) -> dict[str, Any]:
-        """Return the owner's settings for reading its table in a job, and the file that has them
-        (`learner.job.columns.OwnTable`)."""
+        """Return the owner's settings for reading its data table in the job with this name, in the
+        form of `learner.job.columns.OwnTable`. Its key `file` tells the owner where to change them.
+        """
         file = self.file
         if self.job:
             file += ", unless this job was given --data: then use gossipd data check --accept"
@@ -357,7 +371,7 @@ class Config:
 
     @property
     def peer_dir(self) -> Path:
-        """The data directory of the whole peer; an added job has its own inside it."""
+        """The data directory of the whole peer. An added job's `data_dir` is a folder inside it."""
         return self.data_dir.parents[1] if self.job else self.data_dir
 
     @property
@@ -377,7 +391,7 @@ class Config:
 
     @property
     def script_socket(self) -> Path:
-        """Where training scripts attach to the learner."""
+        """The socket at which training scripts connect to this job's learner."""
         return self.script_socket_of(self.job)
 
     def script_socket_of(self, job: str) -> Path:
@@ -386,7 +400,9 @@ class Config:
         usual = control.with_suffix(f".{job[:8]}.script" if job else ".script")
         if not job or fits_socket(usual):
             return usual
-        # No longer than control.sock. Scripts ask the daemon for an added job's path.
+        # The usual path is too long for a Unix socket, so use a name that is no longer than
+        # "control.sock". Scripts need not know it, because they ask the daemon for an added job's
+        # path.
         return control.with_name(f"{zlib.crc32(os.fsencode(usual.name)):08x}.job")
 
     @property
@@ -414,7 +430,9 @@ class Config:
 
     @property
     def own_part(self) -> tuple[int | None, int | None]:
-        """The configured (zero-based part, number of parts); None for what is not configured."""
+        """This peer's part of a shared data set (`data.part`), as (index from 0, number of parts).
+        A value that is not configured is None.
+        """
         if not self.data.part:
             return None, None
         number, _, total = self.data.part.partition("/")
@@ -422,14 +440,14 @@ class Config:
 
     @property
     def secrets(self) -> tuple[str, ...]:
-        """The paths that no code of a job may read."""
+        """The paths that the code of a job must not be able to read."""
         control = self.control
         files = self.token_file, self.read_token_file, control.tls_key, self.control_socket
         return tuple(map(str, filter(None, (self.peer_dir, self.file, *files))))
 
     @property
     def display_name(self) -> str:
-        """The configured name, or the host's."""
+        """The configured name, or else the host name."""
         return self.node.name or socket.gethostname()
 
 

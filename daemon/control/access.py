@@ -1,12 +1,17 @@
-"""Access control for the control API: tokens, host names, and protection against web pages.
+"""Decides who may call the daemon's control API: it checks tokens and host names, and refuses
+requests from web pages.
+
+The API has a Unix socket (the *control socket*), and optionally a TCP port. The port has two
+*shared* tokens (admin and read-only), and can have *named* tokens, one for each person. A `scope`
+is the ASGI dictionary that describes a request.
 
 Rules kept here:
-- the control socket belongs to the owner and needs no token. TCP needs a named token or one of two
-  shared ones; every request is compared with both of these, in constant time;
-- requests with a header that only browsers send are refused everywhere. Over TCP, unknown host
-  names are refused too (DNS rebinding), and so are bodies of another media type (some of which a
-  web page can send without a CORS preflight);
-- a token is only in its file and in requests, never in logs or errors.
+- only the daemon's own user can open the control socket, so it needs no token. The TCP port needs a
+  named or a shared token. Each request is compared with both shared tokens, in constant time;
+- a request with a header that only browsers send is refused, on both the socket and the port;
+- the TCP port also refuses unknown host names (against DNS rebinding), and bodies with an
+  unexpected media type (a web page can send some types without a CORS preflight);
+- a token appears only in its file and in requests, and never in logs or errors.
 """
 
 from __future__ import annotations
@@ -27,16 +32,17 @@ from gossipd.system import shell
 from gossipd.system.private import is_private, open_private
 from overlay.addresses import is_loopback
 
-# RFC 6454, and Fetch Metadata (https://www.w3.org/TR/fetch-metadata/). A web page can neither
-# remove nor change the second header.
+# The headers that only browsers send: Origin (RFC 6454), and Sec-Fetch-Site
+# (https://www.w3.org/TR/fetch-metadata/). A web page can neither remove nor change the latter.
 BROWSER_HEADERS = (b"origin", b"sec-fetch-site")
-NAMED = "token "  # begins the `who` of a named token
+NAMED = "token "  # the prefix of `Caller.who` for a named token
 # The causes of a `TokenRefused`.
 NO_TOKEN = "no token"
 WRONG_TOKEN = "wrong or revoked token"
 ONLY_READS = "the token only reads"
 WRONG_LINK = "wrong or old link or token of the page"
-HAS_HOME: ContextVar[bool] = ContextVar("has home", default=False)  # set for each request
+# The `Caller.has_home` of the current request.
+HAS_HOME: ContextVar[bool] = ContextVar("has home", default=False)
 
 
 class Right(enum.Enum):
@@ -48,9 +54,12 @@ class Right(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """An admitted client, and what the audit log calls it.
+    """A client that was admitted.
 
-    One that `has_home` may also reach this user's other data directories."""
+    - `who`: the client's name in the audit log.
+    - `has_home`: whether the client may also reach the other data directories of the daemon's user.
+      That is so for a client of the control socket.
+    """
 
     right: Right
     who: str
@@ -83,7 +92,9 @@ class Tokens:
     named: NamedTokens | None = None
 
     def caller(self, authorization: bytes) -> Caller | None:
-        """The sender of an Authorization header, None if it has no valid token."""
+        """Return the caller for the value of an Authorization header, or None if it has no valid
+        token.
+        """
         scheme, _, sent = authorization.partition(b" ")
         is_admin = hmac.compare_digest(sent, self.admin.encode())
         is_reader = hmac.compare_digest(sent, self.read_only.encode())
@@ -91,7 +102,8 @@ class Tokens:
             return None
         if is_admin or is_reader:
             return Caller(Right.ADMIN if is_admin else Right.READ_ONLY, "the shared token")
-        with contextlib.suppress(OSError):  # token.list tells the owner
+        # If the file of named tokens is unreadable, `token.list` reports that.
+        with contextlib.suppress(OSError):
             if named_token := self.named and self.named.find(sent):
                 right = Right.READ_ONLY if named_token.read_only else Right.ADMIN
                 return Caller(right, NAMED + named_token.name)
@@ -100,7 +112,12 @@ class Tokens:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The access rules of one listener; without tokens, those of the control socket."""
+    """The access rules of one listener.
+
+    - `tokens`: the valid tokens; None for the control socket, which needs none.
+    - `hosts`: the host names that a request's Host header may have.
+    - `loopback_names`: whether all names of the loopback interface are accepted too.
+    """
 
     tokens: Tokens | None = None
     hosts: frozenset[str] = frozenset()
@@ -135,13 +152,15 @@ class Access:
 
 
 def access_over_tcp(host: str, *, names: Iterable[str], tokens: Tokens) -> Access:
-    """The access rules for a TCP listener at `host` that clients also reach by `names`."""
+    """Return the access rules for a TCP listener at `host`. `names` are further host names by which
+    clients reach it.
+    """
     hosts = frozenset(host_name(name) for name in (*names, host))
     return Access(tokens, hosts, loopback_names=is_loopback(host))
 
 
 def host_name(text: str) -> str:
-    """The host in a Host header ('name', 'name:port', '[address]:port'), in lower case."""
+    """Return the host of a Host header ('name', 'name:port', '[address]:port'), in lower case."""
     if text.count(":") > 1 and not text.startswith("["):
         return text.lower()  # an IPv6 address without brackets, from the configuration
     name = text if text.endswith("]") or ":" not in text else text[: text.rfind(":")]
@@ -177,7 +196,7 @@ def read_token(path: Path) -> str:
 
 
 def check_private(path: Path) -> None:
-    """Raises PermissionError if other users can read a file with a secret."""
+    """Raise PermissionError if other users can read this file, which holds a secret."""
     if not is_private(path):
         command = shell.command("close file", path)
         raise PermissionError(f"{path} is readable by others; run: {command}")

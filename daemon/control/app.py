@@ -1,13 +1,17 @@
-"""The control API over HTTP and websocket, as an ASGI application.
+"""The daemon's control API over HTTP and websocket, as an ASGI application. It admits each request,
+and routes it by its path.
 
-POST /rpc, websocket /rpc, GET /metrics, GET /healthz, GET and POST /average, and the paths of
-`control.transfers`.
+The paths are: POST /rpc and websocket /rpc (JSON-RPC), GET /metrics, GET /healthz, GET and POST
+/average, and the paths of `control.transfers` (model files).
 
-/rpc/NAME is about another job than the one that this peer trains. `control.listener` serves it,
-`control.access` decides who may call, and `control.websocket` has an accepted websocket.
+A peer can have several *jobs* (trainings with their own settings). /rpc is about the job that this
+peer trains, and /rpc/NAME is about the job with that name.
+
+`control.listener` runs this application, `control.access` decides who may call, and
+`control.websocket` serves a websocket once it is accepted.
 
 Rules kept here:
-- access is decided by the request's headers;
+- access is decided by the request's headers alone;
 - the number of websockets is limited.
 """
 
@@ -32,7 +36,8 @@ from daemon.events import EventLog
 
 MAX_WEBSOCKETS = 16
 
-# A browser's websocket names the protocols it speaks, and closes if none is accepted.
+# A browser lists its subprotocols when it opens a websocket, and closes the websocket if the server
+# accepts none of them.
 SUBPROTOCOL = "gossipd"
 
 
@@ -40,13 +45,17 @@ Application = Callable[[dict[str, Any], Receive, Send], Awaitable[None]]
 
 
 class Service(Protocol):
-    """What the application serves. Both methods may wait while the daemon restarts its node."""
+    """What the application needs from the daemon. Its methods may wait while the daemon restarts
+    its node, for example to join another network.
+    """
 
     async def methods(self, job: str) -> Mapping[str, Method]:
-        """The method table for a job, '' for the one that this peer trains. Raises RpcError."""
+        """Return the JSON-RPC methods for a job; '' is the job that this peer trains. Raises
+        RpcError.
+        """
 
     async def events_of(self, job: str) -> EventLog:
-        """The events of a job. Raises RpcError."""
+        """Return the event log of a job. Raises RpcError."""
 
     async def metrics(self) -> str:
         """The text of GET /metrics."""
@@ -56,7 +65,7 @@ class Gate(Protocol):
     """Decides who may call."""
 
     def admit(self, scope: dict[str, Any]) -> Caller:
-        """The caller, by the request's headers. Raises NotAdmitted."""
+        """Return the caller, as the request's headers identify it. Raises NotAdmitted."""
 
 
 class ControlApp:
@@ -73,7 +82,9 @@ class ControlApp:
         average: Application | None = None,
         websockets: OpenWebsockets | None = None,
     ) -> None:
-        """Without `transfers`, the listener has no paths for models. `average` serves that path."""
+        """`transfers` serves the paths for model files, and `average` the path /average. If one of
+        them is None, this listener does not have those paths.
+        """
         self._average = average
         self._refusals = refusals or Refusals()
         self._transfers = transfers
@@ -81,12 +92,14 @@ class ControlApp:
         self._events = events
         self._access = access
         self._open_websockets = websockets or OpenWebsockets()
-        self._websockets = 0  # of this listener
+        self._websockets = 0  # how many websockets this listener has open
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
+        # The clock is the connection's deadline. It is stopped while an admitted request is served.
         clock: Clock = scope["state"]["clock"]
         if not scope["http_version"].startswith("1."):
-            clock.cut()  # HTTP/2 has several requests per connection, which would avoid the limits
+            # Refuse HTTP/2: its parallel requests on one connection would avoid the limits.
+            clock.cut()
             return
         try:
             caller = self._access.admit(scope)
@@ -99,7 +112,7 @@ class ControlApp:
                 await self._websocket(scope, receive, send, caller.right)
         except NotAdmitted as refusal:
             self.count(scope, refusal)
-            clock.start()  # Hypercorn waits for ever if a large body is left unread
+            clock.start()  # hypercorn would wait forever if a large body is left unread
             await refuse(scope, receive, send, refusal)
         finally:
             clock.start()
@@ -115,7 +128,7 @@ class ControlApp:
         async def receive_if_admitted() -> Any:
             message = await receive()
             if message["type"] == "http.request" and message.get("body"):
-                self._access.admit(scope)  # its token may have been revoked meanwhile
+                self._access.admit(scope)  # raises if the token was revoked during the upload
             return message
 
         path, job = _split(scope["path"])
@@ -123,7 +136,8 @@ class ControlApp:
             case "POST", "/rpc":
                 if (body := await read_body(receive_if_admitted)) is None:
                     return
-                RECEIVE_OF_CALL.set(receive)  # each request has a task of its own
+                # Each request runs in its own task, so this value is not shared.
+                RECEIVE_OF_CALL.set(receive)
                 methods = await self._methods(job)
                 text = await answer(
                     body,
@@ -161,8 +175,11 @@ class ControlApp:
     async def _while_admitted(
         self, application: Application, scope: dict[str, Any], receive: Receive, send: Send
     ) -> None:
-        """Serve a request that waits for long, and watches for its client's end meanwhile. Raises
-        NotAdmitted if the token is revoked before the answer begins."""
+        """Run an `application` that may wait for long, and check the caller's token every CHECK_S.
+
+        The check runs inside `receive`, which the application calls to notice that its client
+        disconnects. Raises NotAdmitted if the token is revoked before the answer begins.
+        """
         is_answering = False
 
         async def receive_and_check() -> Any:
@@ -182,7 +199,7 @@ class ControlApp:
     async def _websocket(
         self, scope: dict[str, Any], receive: Receive, send: Send, right: Right
     ) -> None:
-        await receive()  # websocket.connect
+        await receive()  # the ASGI message websocket.connect
         path, job = _split(scope["path"])
         if path != "/rpc":
             raise NotAdmitted(404, "the websocket is /rpc\n")
@@ -197,7 +214,7 @@ class ControlApp:
             self._websockets -= 1
 
     async def _methods(self, job: str) -> Mapping[str, Method]:
-        """Raises NotAdmitted if there is no such job."""
+        """Return the methods for a job. Raises NotAdmitted if there is no such job."""
         try:
             return await self._service.methods(job)
         except RpcError as error:
@@ -230,6 +247,8 @@ class ControlApp:
 
 
 def _split(path: str) -> tuple[str, str]:
-    """The path of the API, and the name of a job in it."""
+    """Split a URL's path into the API's path and a job's name: '/rpc/a' gives ('/rpc', 'a'). The
+    name is '' if there is none.
+    """
     first, _, job = path[1:].partition("/")
     return (f"/{first}", job) if job and f"/{first}" in ("/rpc", *PATHS) else (path, "")

@@ -1,16 +1,20 @@
-"""Writes the calls of the control API into the audit log (`daemon.storage.audit`).
+"""Writes the calls of the control API into the *audit log*, the file in which the daemon records
+who did what (`daemon.storage.audit`).
 
-The method table does so for every method that is not read-only, and for those that give results.
-Each method declares its own rule (`jsonrpc.Audit`).
+The method table (`daemon.api.methods`) wraps each method in an `Auditor`. It records every method
+that is not read-only, and the read-only methods that return results of a training. Each method
+declares what is recorded about it (`jsonrpc.Audit`). A *run* is one training of a job.
 
 Rules kept here:
 - the entry is written before the call. If the call fails, a second entry says so;
-- a call that cannot be recorded is refused, unless it stops something or frees the disk;
-- reading is recorded before the reply, if that has results. If the entry fails, the owner still
-  gets them, and the daemon's log says so;
-- only the parameters that a rule names are recorded, so a new one cannot add records or secrets;
+- a call that cannot be recorded is refused, unless it stops something or frees disk space;
+- a read-only call is recorded before its reply is sent, if the reply has results. If that entry
+  cannot be written, the caller still gets the results, and the daemon's log says so;
+- only the parameters that a method's rule names are recorded. So a new parameter cannot put
+  training data or secrets into the log by accident;
 - entries are written in a thread, one at a time, because the event loop must not wait for the disk.
-  A caller goes on only when its entry is on the disk, so entries keep the order of their causes.
+  A caller goes on only when its entry is on the disk, so a cause is always listed before its
+  effect.
 """
 
 from __future__ import annotations
@@ -37,7 +41,8 @@ from overlay.enrolment.tickets import is_ticket
 
 log = logging.getLogger("gossipd.control")
 
-WHO: ContextVar[str] = ContextVar("who", default="unknown")  # set for each request
+# The name of the current request's caller.
+WHO: ContextVar[str] = ContextVar("who", default="unknown")
 # The settings that decide what others may do with this site's data.
 POLICY = (
     *("learner.approve", "learner.allow", "learner.code", "learner.jobs_from"),
@@ -45,40 +50,48 @@ POLICY = (
     *("overlay.outbound_only", "overlay.listen"),
     *("privacy.require", "privacy.epsilon", "privacy.secure_aggregation", "data.source"),
 )
+# A recorded text is cut to MAX_CHARACTERS, and a recorded list to MAX_ITEMS.
 MAX_CHARACTERS = 200
 MAX_ITEMS = 64
-# Equal calls of a repeated method get one entry in this time. Pages poll results, so a caller also
-# gets one entry in this time for each method with results and each run.
+# Within this time, equal calls of a method with `Audit.is_repeated` share one entry. The web page
+# polls results, so reading is limited too: one entry in this time for each caller, method and run.
 REPEATS_S = 3600.0
-RETRY_S = 60.0  # after a failed entry of a reading, so that a page does not flood the daemon's log
+# The pause after the entry of a read-only call could not be written. Without it, a polling page
+# would flood the daemon's log with errors.
+RETRY_S = 60.0
 
 
 @dataclass(slots=True)
 class Auditor:
-    """Records calls in the audit log of a data directory. Unless it `is_strict`, a call goes on if
-    its entry cannot be written."""
+    """Records calls in the audit log of a data directory. If `is_strict` is false, a call goes on
+    even if its entry cannot be written.
+    """
 
     data_dir: Path
     is_strict: bool = True
+    # By (caller, action): the job and details of the last entry, and its time.
     _last: dict[tuple[str, str], tuple[object, float]] = field(default_factory=dict)
+    # By (caller, action, job): the time until which further reading needs no new entry.
     _read_until: dict[tuple[str, str, str], float] = field(default_factory=dict)
 
     def around(self, method: Method, job: str) -> Method:
-        """Wrap a method, so that each call gets an entry."""
+        """Wrap a method, so that its calls are recorded. `job` is 'NAME RUN' of the job that the
+        calls are about, or ''.
+        """
         has_results = method.audit.has_results
         if method.read_only and has_results is None:
             return method
 
         @functools.wraps(method.handler)
         async def handler(**arguments: Any) -> Any:
-            run = arguments.get("run")  # it may be an earlier one
-            meant = f"{job.rpartition(' ')[0]} {_loggable(run)}" if job and run else job
+            run = arguments.get("run")  # the call may be about an earlier run than the current one
+            job_and_run = f"{job.rpartition(' ')[0]} {_loggable(run)}" if job and run else job
             if has_results is not None:
                 reply = await method.handler(**arguments)
                 if has_results(reply):
-                    await self._record_reading(method.name, meant)
+                    await self._record_reading(method.name, job_and_run)
                 return reply
-            async with self.recorded(method.name, meant, arguments, method.audit):
+            async with self.recorded(method.name, job_and_run, arguments, method.audit):
                 return await method.handler(**arguments)
 
         return replace(method, handler=handler)
@@ -87,24 +100,29 @@ class Auditor:
     async def recorded(
         self, action: str, job: str, arguments: Mapping[str, Any], rule: Audit
     ) -> AsyncIterator[None]:
-        """Record the action of the block. Raises RpcError."""
+        """Record an action before the block runs, and record its failure if the block raises.
+
+        Raises RpcError if the action must be recorded and cannot be.
+        """
         who = WHO.get()
         now = trio.current_time()
-        number = 0
+        entry_number = 0
         details = {key: _loggable(value) for key, value in arguments.items() if key in rule.shows}
-        last, at = self._last.get((who, action), (None, now))
-        if not rule.is_repeated or last != (job, details) or now - at > REPEATS_S:
+        last, last_at = self._last.get((who, action), (None, now))
+        if not rule.is_repeated or last != (job, details) or now - last_at > REPEATS_S:
             is_needed = self.is_strict and not rule.is_always_possible
-            number = await self._append(action, job, details, is_needed=is_needed)
+            entry_number = await self._append(action, job, details, is_needed=is_needed)
             self._last[who, action] = (job, details), now
         try:
             yield
         except Exception as error:
             self._last.pop((who, action), None)
-            if number:
-                # Its message may quote records.
+            if entry_number:
+                # Record only the error's kind, because its message may quote training data.
                 kind = error.data["kind"] if isinstance(error, RpcError) else type(error).__name__
-                await self._append("failed", job, {"entry": number, "error": kind}, is_needed=False)
+                await self._append(
+                    "failed", job, {"entry": entry_number, "error": kind}, is_needed=False
+                )
             raise
 
     async def _record_reading(self, action: str, job: str) -> None:
@@ -115,13 +133,17 @@ class Auditor:
         if reading in self._read_until:
             return
         self._read_until[reading] = now + RETRY_S
-        with trio.CancelScope(shield=True):  # the caller's next calls rely on this entry
+        # Shielded, because the caller's next calls rely on this entry.
+        with trio.CancelScope(shield=True):
             if await self._append(action, job, {}, is_needed=False):
                 self._read_until[reading] = now + REPEATS_S
 
     async def _append(
         self, action: str, job: str, details: Mapping[str, Any], *, is_needed: bool
     ) -> int:
+        """Write an entry, and return its number. If that fails, raise RpcError if the entry
+        `is_needed`, and otherwise return 0.
+        """
         entry = WHO.get(), action, job, details
         try:
             return await trio.to_thread.run_sync(
@@ -160,12 +182,14 @@ async def note(data_dir: Path, action: str, **details: Any) -> None:
 
 
 async def note_run(data_dir: Path, name: str, run: str) -> None:
-    """Record the run that a call has made; its own entry was written before that was known."""
+    """Record the run that a call has started. The call's own entry cannot name the run, because it
+    was written before the run existed.
+    """
     await note(data_dir, "submitted", who=WHO.get(), job=f"{name} {run}")
 
 
 async def note_policy(config: Config, before: Config) -> None:
-    """Record the settings of POLICY that differ from those `before`."""
+    """Record the settings of POLICY whose values differ from those in `before`."""
     values = {key: attrgetter(key)(config) for key in POLICY}
     changed: dict[str, Any] = {
         key: _loggable(value) for key, value in values.items() if value != attrgetter(key)(before)
@@ -175,11 +199,12 @@ async def note_policy(config: Config, before: Config) -> None:
 
 
 def _loggable(value: object) -> object:
-    """Shorten a value for the log, and hide tickets and temporary paths."""
+    """Shorten a value for the log, and hide temporary paths and tickets (secret invitations)."""
     if isinstance(value, list | tuple):
         return [_loggable(str(element)) for element in value[:MAX_ITEMS]]
     if value is None or isinstance(value, int | float):
         return value
     if re.search(r"/transfer-[0-9a-f]+\.part(/|$)", str(value)):
-        return "a file of the client"  # the daemon does not learn its path
+        # The daemon has only a temporary copy, and does not know the client's path.
+        return "a file of the client"
     return "a ticket" if is_ticket(str(value)) else str(value)[:MAX_CHARACTERS]

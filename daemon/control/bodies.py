@@ -1,5 +1,9 @@
-"""Reads and sends the large bodies of the control API's HTTP messages in pieces, so that none has
-to be copied whole. `receive` and `send` are those of ASGI."""
+"""Reads and sends the large HTTP bodies of the control API, such as models, in pieces, so that no
+body has to be copied whole. It also notices when a client disconnects.
+
+`scope`, `receive` and `send` are the three arguments of an ASGI application. Hypercorn is the HTTP
+server.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +19,17 @@ from daemon.control.responses import Header, Receive, Send
 from learner.protocol.shared_memory import Payload
 
 PIECE_BYTES = 1 << 20
-JOINED_BYTES = 1 << 16  # a socket's buffer takes such a response at once
-PAUSE_LIMIT_S = 30.0  # between two pieces of an upload
+# A response up to this size is sent in one piece, because a socket's buffer takes it at once.
+JOINED_BYTES = 1 << 16
+PAUSE_LIMIT_S = 30.0  # the longest pause between two pieces of an upload
+# The `receive` of the POST whose JSON-RPC call is being served; None on a websocket.
 RECEIVE_OF_CALL: ContextVar[Receive | None] = ContextVar("receive_of_call", default=None)
 
 
 def content_length(scope: dict[str, Any]) -> int:
-    """The size of a request's body, which Hypercorn enforces. Raises NotAdmitted."""
+    """Return the Content-Length of a request, which Hypercorn enforces. Raises NotAdmitted if there
+    is none.
+    """
     headers = dict(scope["headers"])
     if b"content-length" not in headers or b"transfer-encoding" in headers:
         raise NotAdmitted(411, "send the header Content-Length\n")
@@ -29,7 +37,12 @@ def content_length(scope: dict[str, Any]) -> int:
 
 
 class Upload:
-    """The body of a request. All methods raise NotAdmitted if the client pauses for long."""
+    """Reads the body of a request. All methods raise NotAdmitted if the client pauses for
+    PAUSE_LIMIT_S.
+
+    `has_ended` says that nothing more will arrive. `is_whole` says that the body has ended
+    normally, and not because the client has disconnected.
+    """
 
     def __init__(self, receive: Receive) -> None:
         self._receive = receive
@@ -38,14 +51,16 @@ class Upload:
         self.is_whole = False
 
     async def piece(self) -> bytearray:
-        """Return about PIECE_BYTES, and nothing at the end."""
+        """Return the next piece of about PIECE_BYTES. It is empty at the end of the body."""
         piece = bytearray()
         while len(piece) < PIECE_BYTES and (data := await self._take(PIECE_BYTES)):
             piece += data
         return piece
 
     async def read_into(self, memory: memoryview) -> None:
-        """Fill `memory`. Raises NotAdmitted if the body ends before."""
+        """Fill `memory` with the next bytes. Raises NotAdmitted if the body is too short
+        for that.
+        """
         while memory:
             data = await self._take(len(memory))
             if not data:
@@ -54,7 +69,7 @@ class Upload:
             memory = memory[len(data) :]
 
     async def finish(self) -> None:
-        """Read the message that ends the body, after all its bytes were read."""
+        """Read the ASGI message that ends the body. Call this after all bytes were read."""
         while await self._take(PIECE_BYTES):
             pass
 
@@ -75,15 +90,16 @@ class Upload:
 async def until_client_leaves() -> None:
     """Wait until the client of the current POST has disconnected; on a websocket, return at once.
 
-    A disconnect does not cancel a method. So a method that should last as long as its client calls
-    this."""
+    A disconnect does not cancel a JSON-RPC method. So a method calls this if it should last as long
+    as its client is connected.
+    """
     if (receive := RECEIVE_OF_CALL.get()) is not None:
         with trio.CancelScope() as scope:
             await cancel_on_disconnect(receive, scope)
 
 
 async def cancel_on_disconnect(receive: Receive, scope: trio.CancelScope) -> None:
-    """Cancel a scope as soon as the client has gone."""
+    """Cancel `scope` as soon as the client has disconnected."""
     while (await receive())["type"] != "http.disconnect":
         pass
     scope.cancel()
@@ -96,7 +112,9 @@ async def send_parts(
     send: Send,
     more: Sequence[Header] = (),
 ) -> None:
-    """Send bytes and files as one response, or until the client has gone."""
+    """Send `parts` (bytes, or paths of files) as the body of one response, with `more` headers.
+    Stops early if the client disconnects.
+    """
     size = sum(map(_size, parts))
     headers = [(b"content-type", content_type.encode()), (b"content-length", b"%d" % size), *more]
     await send({"type": "http.response.start", "status": 200, "headers": headers})
@@ -117,8 +135,8 @@ async def send_parts(
                     while piece := await file.read(PIECE_BYTES):
                         await send_piece(piece)
             else:
-                for at in range(0, len(part), PIECE_BYTES):
-                    await send_piece(part[at : at + PIECE_BYTES])
+                for offset in range(0, len(part), PIECE_BYTES):
+                    await send_piece(part[offset : offset + PIECE_BYTES])
         is_whole = True
         nursery.cancel_scope.cancel()
     if is_whole:

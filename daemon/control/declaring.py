@@ -1,15 +1,22 @@
-"""Defines `@method`, which declares a function as a method of the control API.
+"""Defines the decorator `@method`, which declares a function as a JSON-RPC method of the daemon's
+control API.
+
+`Node` is the whole running daemon, and `LocalJob` is one of its training jobs. The *page* is the
+daemon's web interface.
 
 Rules kept here:
-- a method is an async function with `@method` in a module of `daemon.api` or of the study's
-  `api`. The decorator has all rules for it, and nothing else lists it;
-- its positional-only parameters say what it is about: the `Node`, the `LocalJob` that the client
-  means, or both. The others are the client's, each `Annotated` with its meaning;
-- its result has a type of `gossipd.api`, which explains the keys;
-- its docstring's first line is its summary;
+- a method is an async function with `@method` in a module of `daemon.api` or of
+  `gossipd_study.api`. The decorator's arguments are all the rules for that method, and there is no
+  separate list of methods;
+- the daemon fills a method's positional-only parameters (its *subjects*): the `Node`, the
+  `LocalJob` that the client means, or both. The client gives the other parameters, and each of
+  these is `Annotated` with its meaning;
+- a method's result has a type of `gossipd.api`, which explains the keys;
+- the first line of a method's docstring is its summary;
 - errors are RpcErrors with the kinds of `control.errors`; the codes keep their meaning;
-- a method lets StoreFailed pass: `control.jsonrpc` tells the client;
-- no method returns a secret, except those that are made for one use.
+- a method need not catch StoreFailed (a failed write to the database), because `control.jsonrpc`
+  reports it to the client;
+- no method returns a secret, unless that secret is made for one use.
 """
 
 from __future__ import annotations
@@ -27,7 +34,8 @@ __all__ = ["DECLARED", "Audit", "WithoutDaemon", "about", "method", "subjects_of
 
 H = TypeVar("H", bound=Handler)
 
-DECLARED: dict[str, Method] = {}  # by name, once their modules are imported
+# All methods by name. It is filled while their modules are imported.
+DECLARED: dict[str, Method] = {}
 
 
 def method(
@@ -39,22 +47,26 @@ def method(
     audit: Audit | None = None,
     without_daemon: WithoutDaemon | None = None,
 ) -> Callable[[H], H]:
-    """Declare a method. The read-only token may call those that are `read_only`. The page may
-    also call those that are `on_page`; a tuple names the only parameters that it may give.
+    """Declare a method with this name.
 
-    `errors` are those that it can raise, besides `openrpc.COMMON_ERRORS` and `not_allowed`.
-
-    By default, the audit log gets each call of a method that is not `read_only`, but none of its
-    parameters. And by default, only those that are `read_only` work without a daemon."""
-    rule = audit or Audit()
+    - `read_only`: the method changes nothing, so the read-only token and the page may call it.
+    - `on_page`: the page may call it although it is not read-only. A tuple names the only
+      parameters that the page may give.
+    - `errors`: the errors that it can raise, besides `openrpc.COMMON_ERRORS` and `not_allowed`.
+    - `audit`: what the audit log records. By default, that is each call of a method that is not
+      `read_only`, but none of its parameters.
+    - `without_daemon`: what it does on a data directory whose daemon is not running. By default,
+      only `read_only` methods work there.
+    """
+    audit_rule = audit or Audit()
     offline = without_daemon or (WithoutDaemon.READS if read_only else WithoutDaemon.REFUSED)
 
     def declare(handler: H) -> H:
         assert name not in DECLARED, name
-        assert inspect.signature(handler).parameters.keys() >= set(rule.shows), name
+        assert inspect.signature(handler).parameters.keys() >= set(audit_rule.shows), name
         summary = (handler.__doc__ or "").strip().splitlines()[0]
         DECLARED[name] = Method(
-            name, summary, handler, read_only, on_page, tuple(errors), rule, offline
+            name, summary, handler, read_only, on_page, tuple(errors), audit_rule, offline
         )
         return handler
 

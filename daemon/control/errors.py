@@ -1,6 +1,7 @@
-"""The control API's exception and error codes.
+"""Defines `RpcError`, which the JSON-RPC methods of the daemon's control API raise, and its error
+codes.
 
-A code's meaning never changes.
+Clients rely on the codes, so a code's meaning never changes.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Code(IntEnum):
     TOO_MANY_SUBSCRIPTIONS = -32021
 
 
-# For rpc.discover and the reference.
+# The meaning of each code, for `rpc.discover` and the reference documentation.
 MEANINGS = {
     Code.PARSE_ERROR: "the request is not valid JSON",
     Code.INVALID_REQUEST: "it is not a JSON-RPC 2.0 request, or exceeds a limit",
@@ -87,7 +88,9 @@ DATA_TYPES: dict[Code, object] = {
 class RpcError(Exception):
     """An error for the client, with a message for the user, and `data` for programs.
 
-    If the page words the message differently, `data.page` has that wording."""
+    A `Message` can have one wording for the terminal and another for the daemon's web page. If the
+    two differ, `data.page` has the wording for the page.
+    """
 
     def __init__(self, code: Code, message: Message | str, **data: Any) -> None:
         super().__init__(message)
@@ -99,15 +102,17 @@ class RpcError(Exception):
 
 
 def refused(message: Message | str) -> RpcError:
-    """The error for what the network does not permit."""
+    """Return the error for an action that the network's rules do not permit."""
     return RpcError(Code.NETWORK_REFUSED, message)
 
 
 def job_invalid(message: Message | str, *problems: str) -> RpcError:
-    """The error for a job that cannot be submitted, or for one that does not fit the call."""
+    """Return the error for a job that cannot be submitted, or that does not fit the call."""
     return RpcError(Code.JOB_INVALID, message, problems=[*problems] or [str(message)])
 
 
 def store_failed(error: StoreFailed) -> RpcError:
-    """The error for a failed write: `disk_full` or `store_failed`."""
+    """Return the error for a failed write to the disk. Its kind is `disk_full` or
+    `store_failed`.
+    """
     return RpcError(Code.STORE_FAILED, str(error), kind=error.kind.replace(".", "_"))

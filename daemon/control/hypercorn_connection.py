@@ -1,9 +1,11 @@
-"""One connection served by Hypercorn: the only module that uses its undocumented parts.
+"""Lets the HTTP server Hypercorn serve one connection of the control API. This is the only module
+that uses Hypercorn's undocumented parts.
 
-The documented interface is `hypercorn.trio.serve`, a whole server, which cannot keep the limits of
-`listener`. Used instead, as of Hypercorn 0.18: `TCPServer` (its constructor, `run`, `idle_task`
-and `protocol_send`), `ASGIWrapper`, `WorkerContext` and `RawData`.
-tests/daemon/control/test_hypercorn_connection.py fails where another version differs.
+Hypercorn's documented interface is `hypercorn.trio.serve`. That is a whole server, which cannot
+enforce the limits of `daemon.control.listener`. So this module uses, as of Hypercorn 0.18:
+`TCPServer` (its constructor, `run`, `idle_task` and `protocol_send`), `ASGIWrapper`,
+`WorkerContext` and `RawData`. If another version of Hypercorn differs in these,
+tests/daemon/control/test_hypercorn_connection.py fails.
 """
 
 from __future__ import annotations
@@ -22,11 +24,12 @@ from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
 
+# The websocket close code for a message that is too big (RFC 6455, 7.4.1).
 CLOSE_TOO_BIG = 1009
 
 
 class _NoTimer:
-    """Stands in for Hypercorn's timer for pauses, which starts two tasks for each request."""
+    """Replaces Hypercorn's idle timer, which would start two tasks for each request."""
 
     async def restart(self, task_group: object, action: object) -> None:
         pass
@@ -36,11 +39,13 @@ class _NoTimer:
 
 
 class Connection(TCPServer):
-    """Hypercorn's connection, which `run` serves until it ends, with two changes.
+    """Hypercorn's connection, with two changes. Its method `run` serves it until it ends.
 
-    After a message that is too big, it calls `too_big`. Hypercorn alone would tell the client, but
-    go on reading and keeping what comes. And it has no idle timer: Hypercorn's outlives the
-    connection, which would then be counted for seconds after its client has left.
+    First, it calls `too_big` after a websocket message that is too big. Hypercorn alone would tell
+    the client, but would go on reading and buffering what the client sends.
+
+    Second, it has no idle timer. Hypercorn's timer outlives the connection, so the connection would
+    count against the listener's limit for seconds after its client has left.
     """
 
     def __init__(
@@ -59,7 +64,8 @@ class Connection(TCPServer):
         self.idle_task = _NoTimer()  # type: ignore[assignment]
 
     async def protocol_send(self, event: Event) -> None:
-        if isinstance(event, RawData) and not event.data:  # the end of each response
+        # Hypercorn ends each response with empty data, which need not be sent.
+        if isinstance(event, RawData) and not event.data:
             return
         await super().protocol_send(event)
         if isinstance(event, RawData) and _is_close_frame(event.data, CLOSE_TOO_BIG):
@@ -67,5 +73,7 @@ class Connection(TCPServer):
 
 
 def _is_close_frame(data: bytes, code: int) -> bool:
-    """RFC 6455, 5.5.1; no HTTP response and no text begins with the byte 0x88."""
+    """Whether `data` is a websocket close frame with this code (RFC 6455, 5.5.1). No HTTP response
+    and no text frame begins with the byte 0x88.
+    """
     return data[:1] == b"\x88" and data[2:4] == code.to_bytes(2, "big")

@@ -1,11 +1,14 @@
-"""JSON-RPC 2.0: bytes in, bytes out, no transport.
+"""Answers the JSON-RPC 2.0 requests of the daemon's control API. `answer` takes the text of a
+request, calls the method, and returns the text of the response. This module knows nothing about
+HTTP or websockets.
 
-jsonrpcserver checks each request and its arguments; docs/architecture.md says why
-the loop around it is ours.
+The library jsonrpcserver only validates each request and its arguments. docs/architecture.md says
+why the dispatching is done here. A `hint` is a type annotation.
 
 Rules kept here:
-- every error has a code, a message and `data.kind`, a stable name for programs; no traceback;
-- a batch is answered in order, one member after the other, up to MAX_BATCH;
+- every error has a code, a message and `data.kind`, a stable name for programs. No error has a
+  traceback;
+- a batch is answered in order, one request after the other, and has at most MAX_BATCH requests;
 - a request that is nested deeper than MAX_DEPTH is refused before it is processed;
 - a number without a fraction, such as 2.0, is an integer, as in JSON Schema;
 - a read-only caller reaches only methods that change nothing.
@@ -32,45 +35,51 @@ from daemon.storage.store import StoreFailed
 log = logging.getLogger("gossipd.control")
 
 MAX_BATCH = 64
-MAX_DEPTH = 32  # a job is nested four deep
+MAX_DEPTH = 32  # the settings of a training job, the deepest argument, are nested four deep
 
 Handler = Callable[..., Awaitable[Any]]
 
 
 @dataclass(frozen=True, slots=True)
 class Audit:
-    """What the audit log keeps of a method's calls (`daemon.control.auditing`)."""
+    """What the audit log records about a method's calls (`daemon.control.auditing`)."""
 
-    # The parameters whose values are recorded. Others stay out: they may have records or secrets.
+    # The parameters whose values are recorded. The others are left out, because they may contain
+    # training data or secrets.
     shows: tuple[str, ...] = ()
-    # Whether the call goes on if its entry fails, because it stops something or frees the disk.
+    # Whether the call goes on even if its entry cannot be written. That is for methods that stop
+    # something or free disk space.
     is_always_possible: bool = False
-    # Whether clients repeat it while they wait, train or type. Equal calls then share an entry.
+    # Whether clients repeat the call while they wait, train or type. Equal calls then share an
+    # entry.
     is_repeated: bool = False
-    # For a read-only method that gives results: whether a reply has some. Only those are recorded.
+    # For a read-only method that can return results of a training: a function that tells whether a
+    # reply has such results. Only those replies are recorded.
     has_results: Callable[[Any], object] | None = None
 
 
 class WithoutDaemon(Enum):
-    """What a method does with a data directory whose daemon does not run (`daemon.reader`)."""
+    """What a method does when it is called on a data directory whose daemon is not running
+    (`daemon.reader`).
+    """
 
     REFUSED = auto()
     READS = auto()
-    EVALUATES = auto()  # it also loads the data set of its `run`
+    EVALUATES = auto()  # it reads, and also loads the data set of its `run`
     EXPORTS = auto()  # it loads that data set only if the checkpoint does not describe the inputs
     WRITES = auto()  # it changes the directory
 
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """One callable method: its documented name, what it does, and whether it changes nothing."""
+    """One method of the API. `declaring.method` creates it, and explains its fields."""
 
     name: str
     summary: str
     handler: Handler
     read_only: bool
     on_page: bool | tuple[str, ...] = False
-    errors: tuple[Code, ...] = ()  # besides those that any method can have
+    errors: tuple[Code, ...] = ()  # besides those that any method can raise
     audit: Audit = field(default_factory=Audit)
     without_daemon: WithoutDaemon = WithoutDaemon.REFUSED
 
@@ -81,7 +90,7 @@ class Method:
 
     @property
     def parameters(self) -> dict[str, inspect.Parameter]:
-        """The parameters a caller may give, with their types resolved."""
+        """The parameters that a client may give, with their plain types (without `Annotated`)."""
         parameters = self._annotated_parameters()
         for name, parameter in parameters.items():
             if typing.get_origin(parameter.annotation) is Annotated:
@@ -91,7 +100,7 @@ class Method:
 
     @property
     def meanings(self) -> dict[str, str]:
-        """What the parameters mean, by name."""
+        """The description of each parameter, from its `Annotated`, by the parameter's name."""
         return {
             name: typing.get_args(parameter.annotation)[1]
             for name, parameter in self._annotated_parameters().items()
@@ -124,9 +133,11 @@ async def answer(
     read_only: bool = False,
     on_refused: Callable[[], None] = lambda: None,
 ) -> str:
-    """The JSON response to `body`, '' if there is none (notifications).
+    """Call the methods that `body` requests, and return the JSON response. It is '' if `body` has
+    only notifications.
 
-    `on_refused` is called for each call that a `read_only` caller is not allowed to make."""
+    `on_refused` is called for each call that a `read_only` caller is not allowed to make.
+    """
     try:
         request = json.loads(body, parse_constant=_refuse_constant)
     except ValueError:
@@ -158,31 +169,32 @@ class _Caller:
 
 
 async def _answer_one(item: Any, caller: _Caller) -> dict[str, Any] | None:
-    identity = _id_of(item)
+    request_id = _id_of(item)
     try:
         method, arguments = _resolve_call(item, caller)
         if method.wants_connection:
             arguments["connection"] = caller.connection
         result = await method.handler(**arguments)
-        response = {"jsonrpc": "2.0", "result": result, "id": identity}
+        response = {"jsonrpc": "2.0", "result": result, "id": request_id}
     except (RpcError, StoreFailed) as failure:
         error = store_failed(failure) if isinstance(failure, StoreFailed) else failure
-        response = _error_response(identity, error)
+        response = _error_response(request_id, error)
         if error.code == Code.NOT_ALLOWED and caller.read_only:
             caller.on_refused()
         if error.code == Code.INVALID_REQUEST:
-            return response  # it is not known whether the client wants an answer
+            # Answer even without an id, because an invalid request may not be a notification.
+            return response
     except Upgraded as error:
-        response = _error_response(identity, RpcError(Code.INTERNAL_ERROR, str(error)))
+        response = _error_response(request_id, RpcError(Code.INTERNAL_ERROR, str(error)))
     except Exception:
         log.exception("%s failed: a bug of ours", item["method"])
         message = "internal error; the daemon's log has the details"
-        response = _error_response(identity, RpcError(Code.INTERNAL_ERROR, message))
+        response = _error_response(request_id, RpcError(Code.INTERNAL_ERROR, message))
     return response if "id" in item else None
 
 
 def _resolve_call(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
-    """The method that a request calls, and its arguments by name. Raises RpcError."""
+    """Return the method that a request calls, and its arguments by name. Raises RpcError."""
     name = item.get("method") if isinstance(item, dict) else None
     method = caller.methods.get(name) if isinstance(name, str) else None
     arguments, error = _bind_arguments(item, method)
@@ -202,10 +214,12 @@ def _resolve_call(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
 
 
 def _bind_arguments(item: Any, method: Method | None) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The arguments of a request by name, and jsonrpcserver's error object if it refuses them.
+    """Let jsonrpcserver validate a request. Return the arguments by name, and its error object
+    (empty if the request is valid).
 
-    It is given a function with the method's signature that only notes how it is called, and always
-    an id, because it is silent about a notification's errors.
+    jsonrpcserver does not get the real method, but a stand-in with the same signature that only
+    stores its arguments. The request always gets an id, because jsonrpcserver does not report the
+    errors of a notification.
     """
     arguments: dict[str, Any] = {}
 
@@ -257,7 +271,7 @@ def _with_integers(value: Any, hint: Any) -> Any:
 
 
 def describe(hint: Any) -> str:
-    """A JSON type name for a parameter's annotation."""
+    """Return the name of the JSON type for a parameter's annotation."""
     if isinstance(hint, types.UnionType):
         return " or ".join(describe(arg) for arg in typing.get_args(hint))
     origin = _class_of(hint)
@@ -269,7 +283,9 @@ def describe(hint: Any) -> str:
 
 
 def _class_of(hint: Any) -> Any:
-    """Return the class of a type's values. Handlers check what is inside an object."""
+    """Return the class that a type's values have. For a TypedDict that is `dict`; the handlers
+    check its content themselves.
+    """
     return dict if typing.is_typeddict(hint) else typing.get_origin(hint) or hint
 
 
@@ -286,7 +302,9 @@ def _fits(value: Any, hint: Any) -> bool:
 
 
 def _is_too_deep(value: Any) -> bool:
-    """Whether a value is nested deeper than MAX_DEPTH, without recursion."""
+    """Whether a value is nested deeper than MAX_DEPTH. It goes level by level, to avoid
+    recursion.
+    """
     level = [value]
     for _ in range(MAX_DEPTH + 1):
         level = [
@@ -310,7 +328,9 @@ def _refuse_constant(word: str) -> None:
 
 
 def _to_json(response: Any) -> str:
-    """Replace NaN and infinity (a loss may be either), which JSON does not have, by null."""
+    """Serialize a response. JSON has no NaN and no infinity, but a loss may be either, so they
+    become null.
+    """
     try:
         return json.dumps(response, allow_nan=False)
     except ValueError:
@@ -326,11 +346,11 @@ def _finite(value: Any) -> Any:
 
 
 def _id_of(item: Any) -> Any:
-    """A request's id, null where it cannot be told (specification, section 5)."""
-    identity = item.get("id") if isinstance(item, dict) else None
+    """Return a request's id, or None if it has no valid one (JSON-RPC specification, section 5)."""
+    request_id = item.get("id") if isinstance(item, dict) else None
     return (
-        identity
-        if isinstance(identity, (str, int, float)) and not isinstance(identity, bool)
+        request_id
+        if isinstance(request_id, (str, int, float)) and not isinstance(request_id, bool)
         else None
     )
 

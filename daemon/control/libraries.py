@@ -1,8 +1,10 @@
-"""Imports jsonrpcserver and Hypercorn without the parts that a daemon never uses. That saves 4 MB.
+"""Imports the libraries jsonrpcserver and Hypercorn without the parts that a daemon never uses.
+That saves 4 MB of memory.
 
-Other modules take these libraries from here. During the import, empty modules stand in for the
-unused ones; afterwards, other code gets the real ones. This relies on imports that the libraries do
-not document, and tests/test_architecture.py fails if one of them is loaded after all.
+Other modules import these libraries from here. During the import, the unused modules are replaced
+by empty ones in `sys.modules`. Afterwards the replacements are removed, so other code gets the real
+modules. This relies on how the libraries import their parts, which they do not document.
+tests/test_architecture.py fails if an unused module is loaded after all.
 """
 
 from __future__ import annotations
@@ -12,8 +14,9 @@ from types import ModuleType
 
 __all__ = ["Result", "Success", "dispatch_to_serializable", "hypercorn"]
 
-# jsonschema loads every checker of formats that is installed. These two come with Jupyter and
-# cyclonedx-bom, and cost each start seconds. No request has a format.
+# jsonschema (which jsonrpcserver uses) loads every installed package that can check a string
+# format. These two come with Jupyter and cyclonedx-bom, and would delay each start by seconds. No
+# request has a format to check.
 FORMAT_CHECKERS = ("rfc3987_syntax", "isoduration")
 UNUSED_MODULES = (
     "jsonrpcserver.async_main",  # a dispatcher for asyncio
@@ -24,14 +27,14 @@ UNUSED_MODULES = (
 
 
 class _EmptyModule(ModuleType):
-    """Gives None for each name that is imported from it."""
+    """A module in which every imported name is None."""
 
     def __getattr__(self, name: str) -> None:
         return None
 
 
 _stand_ins: dict[str, ModuleType | None] = {
-    **dict.fromkeys(FORMAT_CHECKERS),  # None fails an import
+    **dict.fromkeys(FORMAT_CHECKERS),  # None in `sys.modules` makes an import fail
     **{name: _EmptyModule(name) for name in UNUSED_MODULES},
 }
 _replaced = _stand_ins.keys() - sys.modules.keys()

@@ -1,18 +1,21 @@
-"""The control API's listeners: they accept connections, run Hypercorn on each, and set limits.
+"""Listens for clients of the daemon's control API, on a Unix socket or a TCP port. It accepts each
+connection, lets the HTTP server Hypercorn serve it, and enforces limits.
 
-Hypercorn speaks HTTP/1.1 and websocket on one connection at a time. Which connections there are,
-and how long each may last, is decided here, because Hypercorn's own server has no limit on their
-number, waits for ever for a client that does not read, and ends when one connection fails.
+Hypercorn speaks HTTP/1.1 and websocket on each connection. But this module decides which
+connections are accepted, and how long each may last. Hypercorn's own server is not used, because it
+does not limit the number of connections, waits forever for a client that does not read, and ends
+when one connection fails.
 
 Rules kept here:
-- a listener has at most MAX_CONNECTIONS connections; MAX_REFUSED further ones are told so (503),
-  and the rest are closed;
-- a connection on which no admitted request is being served lasts HEAD_LIMIT_S: TLS handshake,
-  request line and headers, the pause between two requests (slow loris). The application stops
-  this clock while it serves a request;
+- a listener serves at most MAX_CONNECTIONS connections. MAX_REFUSED further ones get the status
+  503, and the rest are closed at once;
+- against slow-loris attacks, a connection is closed after HEAD_LIMIT_S without an admitted request.
+  That limits the TLS handshake, the request line and headers, and the pause between two requests.
+  The ASGI application stops this `Clock` while it serves a request;
 - a client that reads nothing for SEND_LIMIT_S is disconnected;
 - an error on a connection ends only that connection;
-- a connection's first bytes may bring one descriptor of memory, which is closed with it.
+- on a Unix socket, a client may pass one file descriptor of shared memory with its first bytes (for
+  the tensors of `average`). The descriptor is closed with the connection.
 """
 
 from __future__ import annotations
@@ -46,9 +49,11 @@ MAX_CONNECTIONS = 64
 MAX_REFUSED = 16
 HEAD_LIMIT_S = 5.0
 SEND_LIMIT_S = 30.0
-# Small, because a compressed websocket frame grows a thousandfold before its size is known.
+# The usual size of a read. It is small, because a compressed websocket frame can grow a
+# thousandfold before its size is checked.
 RECEIVE_BYTES = 8192
-# For the tensors of an admitted request: each read costs Hypercorn several task switches.
+# The size of a read for the tensors of an admitted request. It is large, because each read costs
+# Hypercorn several task switches.
 LARGE_READ_BYTES = 1 << 20
 
 
@@ -60,13 +65,16 @@ class Tls:
     key: Path
 
     def context(self) -> ssl.SSLContext:
-        """A server's context, TLS 1.2 at least. Raises OSError that names the file."""
-        self.certificate.stat()  # the standard library's error names no file
+        """Create the server's TLS context, for TLS 1.2 or later. Raises an OSError that names the
+        file.
+        """
+        # Fail here if the file is missing, because the error of `ssl` would not name it.
+        self.certificate.stat()
         check_private(self.key)
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         context.set_alpn_protocols(["http/1.1"])
         try:
-            # An encrypted key fails instead of asking for its password on the terminal.
+            # With an empty password, an encrypted key fails instead of prompting on the terminal.
             context.load_cert_chain(self.certificate, self.key, password="")
         except ssl.SSLError as error:
             reason = error.reason or error
@@ -103,8 +111,9 @@ async def serve(
 ) -> None:
     """Serve an ASGI application at `bind` ('host:port', or 'unix:PATH' also on Windows).
 
-    The task's status is the address chosen. The application finds its connection's Clock in
-    scope["state"]["clock"]. Raises OSError with `bind` as its filename when it cannot be bound.
+    The address that was bound is reported through `task_status`. The application finds its
+    connection's Clock in scope["state"]["clock"]. If binding fails, this raises an OSError whose
+    filename is `bind`.
     """
     config = hypercorn.Config()
     config.errorlog = log
@@ -127,7 +136,7 @@ async def serve(
             scheme = "http" if tls is None else "https"
             address = f"{scheme}://{joined_address(*sock.getsockname()[:2])}"
     except OSError as error:
-        error.filename = bind  # the system names no address
+        error.filename = bind  # the system's error does not name the address
         raise
     async with trio.open_nursery() as nursery:
         task_status.started(address)
@@ -138,7 +147,7 @@ async def serve(
 
 
 async def _too_many(scope: dict[str, Any], receive: Receive, send: Send) -> None:
-    """The ASGI application of the connections beyond MAX_CONNECTIONS."""
+    """The ASGI application that refuses the connections beyond MAX_CONNECTIONS."""
     reason = (
         f"the daemon has too many connections ({MAX_CONNECTIONS} is the limit); end other clients"
         " of its control API, and try again\n"
@@ -169,8 +178,8 @@ class _Connections:
         if not is_served and len(self._refused) >= MAX_REFUSED:
             await trio.aclose_forcefully(stream)
             return
-        counted = self._open if is_served else self._refused
-        counted.add(stream)
+        stream_set = self._open if is_served else self._refused
+        stream_set.add(stream)
         try:
             with trio.CancelScope() as scope:
                 clock = Clock(scope)
@@ -196,13 +205,16 @@ class _Connections:
             log.debug("its traceback", exc_info=errors)
             self._has_warned = True
         finally:
-            counted.discard(stream)
-            if stream.memory is not None:  # all requests have ended, and with them their threads
+            stream_set.discard(stream)
+            # This is safe, because all requests and their threads have ended.
+            if stream.memory is not None:
                 stream.memory.close()
             await trio.aclose_forcefully(stream)
 
     def abort(self) -> None:
-        """Cancel all sends that block, which Hypercorn shields from cancellation."""
+        """Cancel all blocked sends. That must be done here, because Hypercorn shields them from
+        Trio's cancellation.
+        """
         for stream in self._open | self._refused:
             stream.abort()
 
@@ -213,10 +225,11 @@ class _Connections:
 
 
 def _user_at(stream: trio.SocketStream) -> str:
-    """The user at the other end of a Unix socket. Where the system does not say, it is the
-    socket's owner or root."""
-    number = users.user_at(stream) if _is_unix(stream) else None
-    return "the socket's owner" if number is None else audit.user(number)
+    """Return the name of the user at the other end of a Unix socket, for the audit log. If the
+    system does not tell it, the user can only be the socket's owner or root.
+    """
+    user_id = users.user_at(stream) if _is_unix(stream) else None
+    return "the socket's owner" if user_id is None else audit.user(user_id)
 
 
 def _is_unix(stream: trio.SocketStream) -> bool:
@@ -225,8 +238,12 @@ def _is_unix(stream: trio.SocketStream) -> bool:
 
 @functools.cache
 def _reuse_large_blocks() -> None:
-    """Hypercorn copies each piece several times. Once glibc has freed a block of this size, it
-    reuses the memory of such copies (mallopt(3)). New pages took a fifth of the CPU time."""
+    """Allocate and free one large block, once, so that large reads become faster.
+
+    Hypercorn copies each piece several times. After glibc has freed a block of this size, it reuses
+    the memory of such copies instead of mapping new pages (see mallopt(3)). New pages took a fifth
+    of the CPU time.
+    """
     bytes(8 * LARGE_READ_BYTES)
 
 
@@ -244,10 +261,12 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
 
     @contextmanager
     def large_reads(self) -> Iterator[None]:
-        """Move large pieces during this block. Hypercorn takes more than it asks for."""
+        """Read in large pieces during this block. A read may then return more than Hypercorn asks
+        for, which Hypercorn accepts.
+        """
         self._has_large_reads = True
         _reuse_large_blocks()
-        if _is_unix(self._stream):  # TCP widens its own
+        if _is_unix(self._stream):  # TCP enlarges its buffers by itself
             local_connections.widen(self._stream)
         try:
             yield
@@ -277,7 +296,8 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
             return await self._stream.receive_some(LARGE_READ_BYTES)
         size = min(max_bytes or RECEIVE_BYTES, RECEIVE_BYTES)
         if not self._may_get_memory:
-            return await self._stream.receive_some(size)  # the kernel closes any descriptors
+            # The kernel closes descriptors that come later.
+            return await self._stream.receive_some(size)
         self._may_get_memory = False
         try:
             data, self.memory = await passed_memory.receive(self.socket, size)

@@ -1,4 +1,8 @@
-"""The control socket (`gossipd.system.local_connections`) as a listener for Trio."""
+"""Adapts the daemon's *control socket* to Trio's listener interface.
+
+The control socket is where programs of the same user reach the control API. It is a Unix socket, or
+a local TCP port on Windows (`gossipd.system.local_connections`).
+"""
 
 from __future__ import annotations
 
@@ -11,15 +15,16 @@ import trio
 
 from gossipd.system import local_connections
 
-LINGER_S = 30.0  # enough for the rest of a refused upload of some gigabytes
-DISCARD_BYTES = 1 << 18  # read at once, so that such a rest needs few task switches
+LINGER_S = 30.0  # enough to receive the rest of a refused upload of some gigabytes
+# The size of a read while that rest is discarded. It is large, to need few task switches.
+DISCARD_BYTES = 1 << 18
 
 
 class LocalListener(trio.abc.Listener[trio.SocketStream]):
     """Accepts the connections of this user's programs."""
 
     def __init__(self, path: Path) -> None:
-        """Raises OSError."""
+        """Listen at `path`. Raises OSError."""
         self._listener = local_connections.listen(path)
 
     async def accept(self) -> trio.SocketStream:
@@ -39,17 +44,19 @@ class LocalListener(trio.abc.Listener[trio.SocketStream]):
 
 @asynccontextmanager
 async def lingering(stream: trio.SocketStream) -> AsyncIterator[None]:
-    """Keep a local TCP connection after this block, until its client has closed it.
+    """After the block, keep a local TCP connection open until its client closes it, for at most
+    LINGER_S. Does nothing for a Unix socket.
 
-    Closing with unread data resets it. Windows then drops the answer that says why a request was
-    refused (RFC 9112, section 9.6)."""
+    Closing a connection with unread data resets it. Windows then drops the answer that tells the
+    client why its request was refused (RFC 9112, section 9.6).
+    """
     if stream.socket.family != AF_INET:
         yield
         return
-    with stream.socket.dup() as kept:
+    with stream.socket.dup() as duplicate:
         yield
-        with suppress(OSError):  # Hypercorn may have done it
-            kept.shutdown(SHUT_WR)
+        with suppress(OSError):  # hypercorn may have shut it down already
+            duplicate.shutdown(SHUT_WR)
         with suppress(OSError), trio.move_on_after(LINGER_S):
-            while await kept.recv(DISCARD_BYTES):
+            while await duplicate.recv(DISCARD_BYTES):
                 pass

@@ -1,5 +1,7 @@
-"""Stores the *named* tokens of the control API's TCP port. Each belongs to one person, and can be
-revoked on its own. Only their hashes are stored."""
+"""Stores the *named* tokens: bearer tokens for the TCP port of the daemon's control API. Unlike the
+two shared tokens, each belongs to one person, and can be revoked on its own. The file has only
+their SHA-256 hashes.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,7 @@ class NamedTokens:
             raise OSError(f"{file} is damaged; delete it, and issue the tokens again") from None
 
     def find(self, secret: bytes) -> NamedToken | None:
-        """The token with this secret."""
+        """Return the token with this secret, or None."""
         digest = hashlib.sha256(secret).hexdigest()
         return next((token for token in self.every() if token.sha256 == digest), None)
 
@@ -56,7 +58,7 @@ class NamedTokens:
         return secret
 
     def revoke(self, name: str) -> None:
-        """End a token."""
+        """Delete the token with this name."""
         self._write([token for token in self.every() if token.name != name])
 
     def _write(self, tokens: list[NamedToken]) -> None:

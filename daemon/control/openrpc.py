@@ -1,7 +1,9 @@
-"""The OpenRPC document of the control API, made from the declarations of its methods and events.
+"""Builds the OpenRPC document that describes the daemon's control API, from the declarations of its
+methods and events. The method `rpc.discover` returns it.
 
-OpenRPC has no place for notifications from a server, so the events are under `x-events`. Nor has it
-one for the type of an error's data, so an error's `data` is the schema of that data.
+OpenRPC lacks two things that are needed here. It cannot describe notifications from a server, so
+the events are under the extension `x-events`. And it cannot describe the type of an error's data,
+so each error's `data` holds the schema of that data.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from gossipd.api.events import EVENTS
 from gossipd.api.node import OpenRpcDocument
 from gossipd.api.schema import Schemas
 
-# Any method can end with these, so no declaration names them.
+# Any method can fail with these errors, so the methods' declarations do not list them.
 COMMON_ERRORS = (Code.INVALID_PARAMS, Code.INTERNAL_ERROR, Code.STORE_FAILED)
 
 

@@ -1,10 +1,12 @@
-"""Count refused tokens, and put them into the audit log.
+"""Counts the requests to the control API that were refused because of their token, and writes the
+counts into the audit log (the file in which the daemon records who did what).
 
 Rules kept here:
 - an entry has counts, reasons and addresses, and nothing that the client has sent;
-- the first refusal is written at once. Further ones share an entry after a pause that doubles, so a
-  stranger cannot fill the disk;
-- the rest is written when the daemon stops. A crash loses the count since the last entry.
+- the first refusal is written at once. Later refusals are collected during a pause, and share one
+  entry. The pause doubles each time, so a stranger cannot fill the disk;
+- the remaining counts are written when the daemon stops. A crash loses the count since the last
+  entry.
 """
 
 from __future__ import annotations
@@ -19,9 +21,10 @@ import trio
 from daemon.control.auditing import note
 
 REFUSED = "token.refused"
-MIN_PAUSE_S = 1.0  # a person's first few attempts get an entry each
-MAX_PAUSE_S = 3600.0  # an attack that lasts adds 24 entries a day
-MAX_ADDRESSES = 8  # in one entry. Overflow rule: further ones are counted together
+MIN_PAUSE_S = 1.0  # short, so that a person's first few attempts get an entry each
+MAX_PAUSE_S = 3600.0  # so a lasting attack adds only 24 entries a day
+# The most addresses in one entry. Overflow rule: further addresses are counted together as OTHERS.
+MAX_ADDRESSES = 8
 OTHERS = "others"
 
 
@@ -34,7 +37,9 @@ class Refusals:
         self._has_any = trio.Event()
 
     def add(self, scope: Mapping[str, Any], reason: str) -> None:
-        """Count the refusal of the request with this ASGI `scope`. `reason` is a fixed text."""
+        """Count the refusal of the request with this ASGI `scope`. `reason` must be a fixed text,
+        and not come from the client.
+        """
         address = str(scope["client"][0]) if scope.get("client") else OTHERS
         if address not in self._addresses and len(self._addresses) >= MAX_ADDRESSES:
             address = OTHERS
@@ -56,7 +61,8 @@ class Refusals:
                 pause_s = min(2 * pause_s, MAX_PAUSE_S)
         finally:
             if self._reasons:
-                await self._write(data_dir)  # `note` is shielded
+                # This works while cancelled, because `note` is shielded.
+                await self._write(data_dir)
 
     async def _write(self, data_dir: Path) -> None:
         details = {

@@ -1,4 +1,8 @@
-"""Read the body of an HTTP request, and answer or refuse it, as an ASGI application.
+"""Helpers for the HTTP requests of the daemon's control API: read a request's body, send a
+response, or refuse the request.
+
+`scope`, `receive` and `send` are the three arguments of an ASGI application. Hypercorn is the HTTP
+server that calls it.
 
 Rules kept here:
 - a body has at most MAX_BODY_BYTES and must arrive within BODY_LIMIT_S;
@@ -14,8 +18,11 @@ import trio
 
 from daemon.control.access import NotAdmitted
 
-MAX_BODY_BYTES = 1 << 22  # a job with 20,000 columns
+# 4 MiB. The largest expected body is the settings of a training job for a table with 20,000
+# columns, and it fits.
+MAX_BODY_BYTES = 1 << 22
 BODY_LIMIT_S = 10.0
+# How long a refused client may go on sending before its connection is closed.
 LINGER_S = 1.0
 TEXT = "text/plain; charset=utf-8"
 
@@ -25,8 +32,9 @@ Header = tuple[bytes, bytes]
 
 
 async def read_body(receive: Receive) -> bytes | None:
-    """The request's body, None if the client disconnected. Raises NotAdmitted if it is too large or
-    too slow."""
+    """Return the request's body, or None if the client has disconnected. Raises NotAdmitted if the
+    body is too large or arrives too slowly.
+    """
     body = bytearray()
     with trio.move_on_after(BODY_LIMIT_S):
         while (message := await receive())["type"] == "http.request":
@@ -48,35 +56,45 @@ async def reply(
 ) -> None:
     """Send a response."""
     body = content.encode() if isinstance(content, str) else content
-    every = [*_headers(body, content_type), *headers] if status != 204 else []
-    await send({"type": "http.response.start", "status": status, "headers": every})
+    # The status 204 (No Content) is sent without headers that describe a body.
+    all_headers = [*_headers(body, content_type), *headers] if status != 204 else []
+    await send({"type": "http.response.start", "status": status, "headers": all_headers})
     await send({"type": "http.response.body", "body": body})
 
 
 async def refuse(scope: dict[str, Any], receive: Receive, send: Send, refusal: NotAdmitted) -> None:
-    """Send the reason, and close the connection."""
-    kind = "http.response" if scope["type"] == "http" else "websocket.http.response"
+    """Answer an HTTP request or a websocket handshake with the refusal's status and reason, and
+    close the connection.
+    """
+    message_prefix = "http.response" if scope["type"] == "http" else "websocket.http.response"
     body = str(refusal).encode()
     content_type = "application/json" if refusal.is_json else TEXT
     headers = [*_headers(body, content_type), (b"connection", b"close")]
-    await send({"type": f"{kind}.start", "status": refusal.status, "headers": headers})
-    await send({"type": f"{kind}.body", "body": body, "more_body": True})
+    await send({"type": f"{message_prefix}.start", "status": refusal.status, "headers": headers})
+    await send({"type": f"{message_prefix}.body", "body": body, "more_body": True})
     if scope["type"] == "http" and not await _discard_body(receive):
-        scope["state"]["clock"].cut()  # Hypercorn would wait, and so would a client that sends
-    await send({"type": f"{kind}.body", "body": b""})
+        # The client is still sending. End the connection now by cancelling it (`listener.Clock`).
+        # Otherwise Hypercorn would wait for the rest of the body, and the client would wait to send
+        # it.
+        scope["state"]["clock"].cut()
+    await send({"type": f"{message_prefix}.body", "body": b""})
 
 
 async def _discard_body(receive: Receive) -> bool:
-    """Read the rest of the body for a short time: a client that is still sending when the
-    connection closes would lose the response. Returns whether the body has ended."""
-    left = MAX_BODY_BYTES
+    """Read and drop the rest of the request's body, for at most LINGER_S. Return whether the body
+    has ended.
+
+    Without this, a client that is still sending when the connection closes would lose the response.
+    """
+    bytes_left = MAX_BODY_BYTES
     with trio.move_on_after(LINGER_S):
-        while left > 0:
+        while bytes_left > 0:
             message = await receive()
-            left -= len(message.get("body", b""))
+            bytes_left -= len(message.get("body", b""))
             if not message.get("more_body"):
                 return True
-        await trio.sleep_forever()  # the client gets the rest of the time to read
+        # Read no more, but leave the client the remaining time to read the response.
+        await trio.sleep_forever()
     return False
 
 

@@ -1,14 +1,19 @@
-"""Models as the bodies of HTTP messages, for clients that do not share the daemon's files.
+"""Moves model files between the daemon and a client of its control API, as the bodies of HTTP
+messages. This is for clients that cannot use paths on the daemon's machine.
 
-`GET /model` is `model.export`, `PUT /model` is `model.import`; `GET /models` is `model.gather` and
-`GET /folder` is `model.export_folder`, as tar archives. Each calls its method with a temporary path
-in the data directory. Inside JSON, a whole model would have to be held in memory.
+Each HTTP path calls a JSON-RPC method with a temporary path in the daemon's data directory:
+- `GET /model` calls `model.export`, and `PUT /model` calls `model.import`;
+- `GET /models` calls `model.gather`, and `GET /folder` calls `model.export_folder`. Both send the
+  resulting folder as a tar archive.
+
+The files do not travel inside JSON, because a whole model would then have to be held in memory.
 
 Rules kept here:
-- the caller needs the admin token, because a model tells about the records that trained it;
-- a file passes in pieces (`bodies`), and at most MAX_TRANSFERS at a time; others wait;
+- the caller needs the admin token, because a model reveals something about its training data;
+- a file is moved in pieces (`control.bodies`). At most MAX_TRANSFERS run at a time, and others
+  wait;
 - an upload that cannot be stored is refused at once, and its connection is closed;
-- temporary files end with their request. After a crash, the next start deletes them;
+- temporary files are deleted when their request ends. After a crash, the next start deletes them;
 - a method's error is answered with its JSON-RPC error object and the status REFUSED.
 """
 
@@ -34,17 +39,20 @@ from daemon.control.responses import Receive, Send, reply
 from gossipd.system.files import remove_tree
 from gossipd.system.private import make_private_folder
 
+# The HTTP paths that send a tar archive, and the method that each calls.
 ARCHIVES = {"/models": "model.gather", "/folder": "model.export_folder"}
 PATHS = ("/model", *ARCHIVES)
 MAX_TRANSFERS = 4
-# An upload must leave this much of the disk to the database and the next checkpoint.
+# An upload must leave this much disk space free, for the database and the next checkpoint.
 RESERVE_BYTES = 100_000_000
+# The HTTP status (Unprocessable Content) for an error of the method.
 REFUSED = 422
-RESULT = "result.json"  # in the archive: the method's result
-# Temporary names end in .part, which a backup leaves out.
+RESULT = "result.json"  # the file in an archive that has the method's result
+# Temporary names end in .part, so that backups leave them out.
 FOLDER = "transfers"
 NAME = "transfer-{}.part"
-# Confined code reads and writes beside its checkpoints only, so there are copies.
+# Glob patterns for copies of temporary files. Code that a job brings along runs in a sandbox, and
+# can read and write only in its checkpoint folder. So transfers are copied through that folder.
 COPIES = tuple(f"{job}checkpoints/*/*{NAME.format('*')}*" for job in ("", "jobs/*/"))
 
 Methods = Mapping[str, Method]
@@ -69,7 +77,7 @@ class Transfers:
         """Delete the temporary files of a daemon that was killed."""
         for folder in self._folder.glob(NAME.format("*")):
             remove_tree(folder, ignore_errors=True)
-        with contextlib.suppress(OSError):  # the owner may have files there
+        with contextlib.suppress(OSError):  # this fails if the user keeps other files there
             self._folder.rmdir()
         for pattern in COPIES:
             for path in self._data_dir.glob(pattern):
@@ -94,7 +102,9 @@ class Transfers:
         query = dict(parse_qsl(scope["query_string"].decode("latin-1")))
         try:
             match scope["method"], path:
-                case "OPTIONS", _:  # a client asks before it sends much
+                # A client asks this before a large upload, to learn whether the path exists and
+                # admits it.
+                case "OPTIONS", _:
                     await reply(send, 204, "")
                 case "GET", "/model":
                     await self._export(methods, query, receive, send)
@@ -120,8 +130,8 @@ class Transfers:
             async with self.received(body, content_length(scope)) as file:
                 if file is None:
                     return
-                named = {"name": "the uploaded file", **_typed(query), "path": str(file)}
-                result = await _call(methods, "model.import", named)
+                params = {"name": "the uploaded file", **_typed(query), "path": str(file)}
+                result = await _call(methods, "model.import", params)
         except TransferFailed as failure:
             if body.has_ended:
                 raise
@@ -149,17 +159,20 @@ class Transfers:
     def check_room(self, size_bytes: int) -> None:
         """Raise TransferFailed unless the disk has room for an upload."""
         with disk_errors():
-            folder = self._folder if self._folder.exists() else self._data_dir  # it may be a link
+            # The folder may be a link to another disk.
+            folder = self._folder if self._folder.exists() else self._data_dir
             if size_bytes > shutil.disk_usage(folder).free - RESERVE_BYTES:
                 raise OSError(errno.ENOSPC, f"its disk has no room for {size_bytes:,} bytes")
 
     @contextlib.asynccontextmanager
     async def received(self, body: Upload, size_bytes: int) -> AsyncIterator[Path | None]:
-        """A request's body as a temporary file; None if the client has gone. Raises TransferFailed,
-        NotAdmitted."""
+        """Write a request's body to a temporary file, and yield its path. Yields None if the client
+        has disconnected. Raises TransferFailed, NotAdmitted.
+        """
         self.check_room(size_bytes)
         async with self.temporary() as file:
-            self.check_room(size_bytes)  # other uploads may have ended while this one waited
+            # Check again, because other uploads may have used space while this one waited.
+            self.check_room(size_bytes)
             with disk_errors():
                 async with await trio.open_file(file, "xb") as opened:
                     while piece := await body.piece():
@@ -168,7 +181,9 @@ class Transfers:
 
     @contextlib.asynccontextmanager
     async def temporary(self) -> AsyncIterator[Path]:
-        """The path for a file in a new folder, which ends with the block. Raises TransferFailed."""
+        """Yield the path for a file in a new folder, and delete that folder after the block. Waits
+        while MAX_TRANSFERS are running. Raises TransferFailed.
+        """
         name = NAME.format(secrets.token_hex(8))
         folder = self._folder / name
         async with self._places:
@@ -177,12 +192,15 @@ class Transfers:
             try:
                 yield folder / name
             finally:
-                with trio.CancelScope(shield=True):  # in a thread: large files take long
+                # Delete in a thread, because that takes long for large files.
+                with trio.CancelScope(shield=True):
                     await trio.to_thread.run_sync(lambda: remove_tree(folder, ignore_errors=True))
 
 
 def _typed(query: dict[str, str]) -> dict[str, Any]:
-    """A method's parameters. What is not valid stays text, and the method's check reports it."""
+    """Convert a URL's query to a method's parameters: all values but `run` and `name` are parsed as
+    JSON. An invalid value stays text, and the method's type check then reports it.
+    """
     typed: dict[str, Any] = dict(query)
     for name in query.keys() - {"run", "name"}:
         with contextlib.suppress(ValueError, RecursionError):
@@ -191,7 +209,7 @@ def _typed(query: dict[str, str]) -> dict[str, Any]:
 
 
 async def _call(methods: Methods, method: str, params: dict[str, Any]) -> Any:
-    """The result of a method. Raises TransferFailed."""
+    """Call a JSON-RPC method, and return its result. Raises TransferFailed."""
     request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
     response = json.loads(await answer(json.dumps(request), methods))
     if "error" in response:
@@ -201,7 +219,7 @@ async def _call(methods: Methods, method: str, params: dict[str, Any]) -> Any:
 
 @contextlib.contextmanager
 def disk_errors() -> Iterator[None]:
-    """Convert what goes wrong with a temporary file to TransferFailed."""
+    """Convert an OSError of the block, which handles a temporary file, to TransferFailed."""
     try:
         yield
     except OSError as error:
@@ -218,8 +236,10 @@ def disk_errors() -> Iterator[None]:
 
 
 def _archive(folder: Path) -> list[bytes | Path]:
-    """The parts of a tar archive of a folder's files."""
-    import tarfile  # imported here: an idle daemon should not hold it
+    """Return a tar archive of a folder's files as a list of parts for `send_parts`: headers and
+    padding as bytes, and the files as paths.
+    """
+    import tarfile  # imported here, so that an idle daemon saves its memory
 
     parts: list[bytes | Path] = []
     for file in sorted(folder.iterdir()):

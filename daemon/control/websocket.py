@@ -1,4 +1,5 @@
-"""One websocket of the control API: its calls, its subscriptions, and why it ends.
+"""Serves one websocket of the daemon's control API. It answers the client's JSON-RPC calls, sends
+the events to which the client has subscribed, and closes the websocket with a reason.
 
 Rules kept here:
 - access is checked again for each message in either direction, and every CHECK_S;
@@ -21,7 +22,9 @@ from daemon.control.responses import Receive, Send
 from daemon.events import EventLog
 
 MAX_SUBSCRIPTIONS = 8
-CHECK_S = 1.0  # so long an idle websocket, or a call of `average`, outlasts its token
+# The time between two checks of the token. An idle websocket, or a call of `average`, goes on at
+# most this long after its token is revoked.
+CHECK_S = 1.0
 CLOSE_S = 1.0  # how long a client may take to read the close frame
 
 
@@ -43,11 +46,12 @@ class OpenWebsockets:
 
     def __init__(self) -> None:
         self.stopping = trio.Event()
-        self._closed: set[trio.Event] = set()  # one for each open websocket
+        # One event for each open websocket, which is set when that websocket has closed.
+        self._closed: set[trio.Event] = set()
 
     @contextmanager
     def holding(self) -> Iterator[None]:
-        """Let `close` wait for the end of this block."""
+        """Count a websocket as open during this block, so that `close` waits for it."""
         closed = trio.Event()
         self._closed.add(closed)
         try:
@@ -76,8 +80,10 @@ class Connection:
         admit: Callable[[], object],
         answer: Callable[[str | bytes, Connection], Awaitable[str]],
     ) -> None:
-        """`admit` raises NotAdmitted once the token is revoked. `answer` returns the response to a
-        message, or ''. It raises NotAdmitted like `admit`, and RpcError if its job is gone."""
+        """`receive` and `send` are those of ASGI. `admit` raises NotAdmitted once the token is
+        revoked. `answer` returns the response to a message, or '' if there is none. It raises
+        NotAdmitted like `admit`, and RpcError if the websocket's job no longer exists.
+        """
         self._events = events
         self._receive = receive
         self._send = send
@@ -100,20 +106,26 @@ class Connection:
             await self._send(
                 {"type": "websocket.close", "code": closing.code, "reason": closing.reason}
             )
-        # A socket that is closed with unread data is reset, and the client may lose the frame.
+        # Read until the client closes too. A socket that is closed with unread data is reset, and
+        # the client might then lose the close frame.
         with trio.move_on_after(CLOSE_S):
             while (await self._receive())["type"] == "websocket.receive":
                 pass
 
     def follow(self, prefix: str, since: int | None) -> int:
-        """Send the events with this prefix, as in `EventLog.subscribe`. Returns the `since` with
-        which the client goes on if it gets none. Raises RpcError beyond MAX_SUBSCRIPTIONS."""
+        """Start sending the events whose kind has this prefix, and whose number is above `since`
+        (None: only new events), as in `EventLog.subscribe`.
+
+        Returns the `since` with which the client should subscribe again if it loses the connection
+        before any event. Raises RpcError beyond MAX_SUBSCRIPTIONS.
+        """
         if self._subscriptions >= MAX_SUBSCRIPTIONS:
             message = f"a connection can have at most {MAX_SUBSCRIPTIONS} subscriptions"
             raise RpcError(Code.TOO_MANY_SUBSCRIPTIONS, message)
         self._subscriptions += 1
         if since is None:
-            since = self._events.newest_seq  # now, because the task starts later
+            # Read it now, because the task starts later and would miss events.
+            since = self._events.newest_seq
         self._nursery.start_soon(self._follow, prefix, since)
         return since if since > 0 else self._events.start_seq
 

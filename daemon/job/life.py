@@ -125,7 +125,7 @@ class State(enum.StrEnum):
 class Status:
     """A job's state, with its reasons.
 
-    | `reason`: why the job is in this state, for the owner.
+    - `reason`: why the job is in this state, for the owner.
     - `reason_code`: a short code for the other members (`learner.job.reasons`); '' for none.
     - `gives_way`: true if the job waits for an action of people, and lets another job of this peer
       train meanwhile.

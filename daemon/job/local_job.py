@@ -113,7 +113,7 @@ class LocalJob:
     ) -> None:
         """Build the parts of the job.
 
-        | `config`: this job's settings and its id.
+        - `config`: this job's settings and its id.
         - `start_learner`: opens a learner process.
         - `places`, `bases`: the right to run a learner, and the directory of bases. All jobs of
           this peer share them.
@@ -312,7 +312,7 @@ class LocalJob:
 
         If the job leaves its wire format or its algorithm to gossipd, they are chosen here.
 
-        | `is_repeat`: the owner repeats the job on purpose.
+        - `is_repeat`: the owner repeats the job on purpose.
         - `script`: given if this peer's training script submits its plan. If the plan changes
           nothing in the current run, or comes too late, the current run stays.
         - `copy_of`: the run of which `job` is a copy. The copy is rejected if another run has

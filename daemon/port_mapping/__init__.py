@@ -1,1 +1,1 @@
-"""Ports on home routers that lead to this daemon."""
+"""Asks a home router to forward a port to this daemon, so that other peers can connect to it."""

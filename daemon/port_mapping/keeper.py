@@ -1,13 +1,17 @@
-"""Open a port on the home router if others cannot dial this peer otherwise.
+"""Keeps a port forwarding (a *mapping*) open on the home router, if other peers cannot connect to
+this peer without one. `protocols` talks to the router.
+
+This peer's *observers* are the members that watch whether it is alive. The peer is *hidden* if most
+of them cannot dial it. The *owner* is the person who runs this peer.
 
 Rules kept here:
-- the router is asked only if the owner allows it (`overlay.map_port`), and only when this peer's
-  observers could not dial it, or when it invites others and has no public address;
-- the router's address is announced, and others try it. If they still cannot come through, the port
-  is closed again;
-- a router that starts again has forgotten the port (RFC 6886, section 3.7; RFC 6887, section 14.1)
-  and may have another address. So it is asked again every minute, which costs no more than asking
-  for its uptime. A port that has worked and is lost is opened again soon;
+- the router is asked only if the owner allows it (`overlay.map_port`), and only when this peer is
+  hidden, or when it invites others and has no public address;
+- the router's public address is announced to the other members, and they try it. If they still
+  cannot connect, the port is closed again;
+- a router that restarts has forgotten the mapping (RFC 6886, section 3.7; RFC 6887, section 14.1)
+  and may have another address. So the mapping is renewed every minute, which costs no more than
+  asking for its uptime. If a mapping has worked and is then lost, it is soon opened again;
 - the port is closed when the daemon ends; a router forgets it after an hour at the latest.
 """
 
@@ -27,26 +31,34 @@ from overlay.runtime import Overlay
 
 log = logging.getLogger("gossipd")
 
+# The time between two checks of the conditions.
 CHECK_S = 1.0
-AGAIN_S = 1800.0  # after a router has refused
-SOON_S = 5.0  # after a port is lost; others notice meanwhile that its address is gone. Then doubled
-TRIED_S = 30.0  # after this time, others have tried the address
+AGAIN_S = 1800.0  # the pause before the next request after a router has refused
+# The first pause after a mapping is lost; it doubles with each failure. Meanwhile the other members
+# notice that the mapping's address is gone.
+SOON_S = 5.0
+TRIED_S = 30.0  # if this peer stays hidden so long with a mapping, the mapping does not work
+# The time limit for closing a mapping.
 CLOSE_S = 3.0
+# A mapping is renewed every RENEW_S, with up to RENEWALS tries that are PAUSE_S apart.
 RENEW_S = 60.0
 RENEWALS = 3
 PAUSE_S = 5.0
+# How long `PortMapping.ask` waits for the router.
 ASK_S = 8.0
 
 
 class PortLost(NotMapped):
-    """The router has forwarded a port, and does so no longer."""
+    """The router has forwarded a port, but has stopped doing so."""
 
 
 class PortMapping:
-    """The port of this peer's router, and why there is none."""
+    """Keeps this peer's mapping. `mapping` is None while there is none, and `problem` says why the
+    last try has failed.
+    """
 
     def __init__(self, overlay: Overlay, is_allowed: Callable[[], bool]) -> None:
-        """`is_allowed`: the owner's setting."""
+        """`is_allowed` returns the owner's current setting `overlay.map_port`."""
         self.mapping: Mapping | None = None
         self.problem = ""
         self._overlay = overlay
@@ -56,21 +68,26 @@ class PortMapping:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where others reach this peer through its router, if anywhere."""
+        """The address at which others reach this peer through its router; empty without a
+        mapping.
+        """
         mapping = self.mapping
         return (f"wss://{mapping.external_host}:{mapping.external_port}",) if mapping else ()
 
     async def ask(self) -> None:
-        """Open a port, because this peer is inviting others. Returns when the router has
-        answered."""
+        """Request a mapping, because this peer is inviting others. Returns when the router has
+        answered, or after ASK_S.
+        """
         if self._is_allowed():
             self._wanted.set()
             with trio.move_on_after(ASK_S):
                 await self._tried.wait()
 
     async def keep_open(self, port: int, announce: Callable[[], None]) -> None:
-        """Open `port` while others cannot dial this peer otherwise; `announce` tells them that
-        `addresses` may have changed. Runs forever."""
+        """Keep `port` mapped while others cannot dial this peer otherwise. Runs forever.
+
+        `announce` is called whenever `addresses` may have changed, and tells the other members.
+        """
         wait_s = AGAIN_S
         external_port = 0
         while True:
@@ -80,11 +97,12 @@ class PortMapping:
                 self._wanted = trio.Event()
                 continue
             router = default_router()
-            if self._tried.is_set():  # perhaps another router
+            # Let `ask` wait for this new try, which may be at another router.
+            if self._tried.is_set():
                 self._tried = trio.Event()
             try:
-                # Ask for the same port after a restart of the router: tickets and other members
-                # know it.
+                # After a restart of the router, ask for the same external port, because other
+                # members and invitations that were sent already have that port.
                 mapping = await map_port(port, external_port=external_port)
                 external_port = mapping.external_port
                 await self._hold(mapping, announce)
@@ -98,7 +116,9 @@ class PortMapping:
             await _wait_while(partial(_is_current_router, router), wait_s)
 
     async def _hold(self, mapping: Mapping, announce: Callable[[], None]) -> None:
-        """Announce a port, and renew it as long as others come through. Raises NotMapped."""
+        """Announce a mapping, renew it as long as others can connect through it, and then close it.
+        Raises NotMapped.
+        """
         try:
             log.info("the router forwards a port to this peer (%s)", mapping.protocol)
             self._use(mapping, announce)
@@ -139,7 +159,9 @@ def _renewal_at(mapping: Mapping) -> float:
 
 
 async def _renew(mapping: Mapping) -> Mapping:
-    """Renew a mapping, also if a few datagrams are lost. Raises NotMapped, or OSError."""
+    """Renew a mapping, with several tries because datagrams may be lost. Raises
+    NotMapped, OSError.
+    """
     for _ in range(RENEWALS - 1):
         with suppress(NotMapped, OSError):
             return await map_port(mapping.port, mapping)
@@ -160,7 +182,7 @@ def _is_current_router(address: str) -> bool:
 
 
 async def _wait_while(holds: Callable[[], bool], limit_s: float) -> None:
-    """Wait while a condition holds, until the limit at the latest."""
+    """Wait while `holds` returns true, but for at most `limit_s`."""
     for _ in range(int(limit_s / CHECK_S)):
         if not holds():
             return

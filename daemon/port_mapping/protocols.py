@@ -1,8 +1,9 @@
 """Ask a home router to forward a TCP port to this machine.
 
-Three protocols do this: PCP (RFC 6887) and its predecessor NAT-PMP (RFC 6886), which are a datagram
-each way, and UPnP (by `miniupnpc`, where it is installed). A router knows one or more of them, or
-its owner has switched them off.
+There are three protocols for this. PCP (RFC 6887) and its predecessor NAT-PMP (RFC 6886) need one
+UDP datagram each way. UPnP is spoken by the library `miniupnpc`, if that is installed. A router
+offers one or more of them, unless its owner has switched them off. A forwarded port is called a
+*mapping*.
 """
 
 from __future__ import annotations
@@ -22,18 +23,18 @@ from gossipd.system.routes import default_router
 
 log = logging.getLogger("gossipd")
 
-PORT = 5351  # of the router, for PCP and NAT-PMP
+PORT = 5351  # the router's UDP port for PCP and NAT-PMP
 LIFETIME_S = 3600
-TRIES_S = (0.25, 0.5, 1.0)  # how long to wait for an answer, again and again
+TRIES_S = (0.25, 0.5, 1.0)  # how long each try waits for an answer
 TCP = 6  # IANA protocol number
 NAME = "gossipd"
 
-# What miniupnpc says for the error codes of UPnP's WANIPConnection service: 725; and 718, 729 and,
-# from routers that do not know these, 501.
+# miniupnpc's texts for the error codes of UPnP's WANIPConnection service. PERMANENT is code 725.
+# CONFLICTS mean that the port is taken: 718, 729, and 501 from routers that do not know these two.
 PERMANENT = "OnlyPermanentLeasesSupported"
 CONFLICTS = ("ConflictInMappingEntry", "ConflictWithOtherMechanisms", "Action Failed")
-FREE_PORTS = range(49152, 65536)  # RFC 6335, section 6
-OTHER_PORTS = 4  # how many of them to try
+FREE_PORTS = range(49152, 65536)  # the dynamic ports of RFC 6335, section 6
+OTHER_PORTS = 4  # how many of those are tried if the wanted port is taken
 
 Protocol = Literal["PCP", "NAT-PMP", "UPnP"]
 
@@ -47,12 +48,16 @@ class NotOffered(NotMapped):
 
 
 class NoAnswer(NotOffered):
-    """Nothing came back."""
+    """The router has not answered."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mapping:
-    """A port of a router that leads to `port` of this machine."""
+    """A router forwards `external_host`:`external_port` to `port` of this machine, for
+    `lifetime_s`.
+
+    `nonce` identifies the mapping in PCP. As a request, a lifetime of 0 deletes the mapping.
+    """
 
     protocol: Protocol
     port: int
@@ -60,18 +65,21 @@ class Mapping:
     external_port: int
     lifetime_s: int
     nonce: bytes = b""
-    client: Any = field(default=None, compare=False)  # for UPnP
+    client: Any = field(default=None, compare=False)  # miniupnpc's client, only for UPnP
 
 
 async def map_port(port: int, earlier: Mapping | None = None, *, external_port: int = 0) -> Mapping:
-    """Forward a port, if possible from this `external_port` (0: the same), or keep an `earlier`
-    mapping alive. Raises NotMapped."""
+    """Ask the router to forward a port to `port`, or renew an `earlier` mapping. Raises NotMapped.
+
+    `external_port` is the preferred port at the router; 0 means the same number as `port`.
+    """
     wanted = earlier or Mapping("PCP", port, "0.0.0.0", external_port or port, LIFETIME_S)
     protocols = {"PCP": _map_by_pcp, "NAT-PMP": _map_by_natpmp, "UPnP": _map_by_upnp}
     is_silent = False
     reason = "the router offers none of PCP, NAT-PMP and UPnP, or its owner has switched them off"
     for name, ask in protocols.items():
-        if is_silent and name == "NAT-PMP":  # the same port as for PCP
+        # It uses the same UDP port as PCP, so it would get no answer either.
+        if is_silent and name == "NAT-PMP":
             continue
         if earlier is None or earlier.protocol == name:
             try:
@@ -85,7 +93,7 @@ async def map_port(port: int, earlier: Mapping | None = None, *, external_port: 
 
 
 async def unmap_port(mapping: Mapping) -> None:
-    """Forward the port no longer. Routers that do not answer forget it after an hour."""
+    """Delete a mapping. A router that does not answer forgets the mapping after an hour."""
     try:
         await map_port(mapping.port, replace(mapping, lifetime_s=0))
     except NotMapped:
@@ -150,25 +158,28 @@ async def _map_by_upnp(wanted: Mapping) -> Mapping:
             except NotMapped:
                 if not wanted.lifetime_s:
                     raise
-        # A router that has started again may listen elsewhere.
+        # Search for the router again, because it may listen elsewhere after a restart.
         return _forward(_find_upnp_router(miniupnpc.UPnP()), wanted)
 
     return await trio.to_thread.run_sync(ask, abandon_on_cancel=True)
 
 
 def _forward(client: Any, wanted: Mapping) -> Mapping:
-    """Forward a port, or stop that if the wanted lifetime is 0. Raises NotMapped."""
+    """Forward a port by UPnP, or delete the mapping if the wanted lifetime is 0. Raises
+    NotMapped.
+    """
     port = wanted.external_port
     try:
-        held = client.getspecificportmapping(port, "TCP") or ("", 0, "", False, 0)
-        held_host, held_port, *_ = held
-        is_held = held_host == client.lanaddr and held_port == wanted.port
+        existing = client.getspecificportmapping(port, "TCP") or ("", 0, "", False, 0)
+        existing_host, existing_port, *_ = existing
+        is_ours = existing_host == client.lanaddr and existing_port == wanted.port
         if not wanted.lifetime_s:
-            if is_held:
+            if is_ours:
                 client.deleteportmapping(port, "TCP")
             return wanted
         host = client.externalipaddress()
-        if not is_held or 0 < held[4] < wanted.lifetime_s / 2:  # its lease; 0 lasts for ever
+        # The index 4 is the remaining lease in seconds, where 0 means forever.
+        if not is_ours or 0 < existing[4] < wanted.lifetime_s / 2:
             port = _add_port(client, wanted)
     except Exception as error:  # miniupnpc raises plain exceptions
         raise NotMapped(f"the router refuses: {error}") from None
@@ -176,7 +187,9 @@ def _forward(client: Any, wanted: Mapping) -> Mapping:
 
 
 def _add_port(client: Any, wanted: Mapping) -> int:
-    """The external port that leads to this machine from now on. Raises what miniupnpc raises."""
+    """Add a UPnP mapping, and return its external port. Tries other ports if the wanted one is
+    taken. Raises what miniupnpc raises.
+    """
     ports = [wanted.external_port, *random.sample(FREE_PORTS, OTHER_PORTS)]
     lifetime_s = wanted.lifetime_s
     here = (client.lanaddr, wanted.port, NAME, "")
@@ -204,7 +217,9 @@ def _find_upnp_router(client: Any) -> Any:
 
 
 async def _ask(router: Any, request: bytes, is_answer: Any) -> bytes:
-    """Send a request until the router answers. Raises OSError."""
+    """Send a request, and repeat it until a datagram arrives for which `is_answer` is true. Raises
+    NoAnswer, OSError.
+    """
     for timeout_s in TRIES_S:
         await router.send(request)
         with trio.move_on_after(timeout_s):
@@ -222,5 +237,5 @@ def _router() -> str:
 
 
 def _mapped(host: str) -> bytes:
-    """An IPv4 address as an IPv6 address."""
+    """Encode an IPv4 address as an IPv4-mapped IPv6 address, as PCP requires."""
     return ipaddress.IPv6Address(f"::ffff:{host}").packed

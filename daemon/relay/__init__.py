@@ -1,1 +1,3 @@
-"""`gossipd relay`: a member that only passes on connections, without jobs or a control API."""
+"""Implements `gossipd relay`. A *relay* is a member of a network that only forwards the connections
+of members that cannot reach each other. It trains nothing, and has no control API.
+"""

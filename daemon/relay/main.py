@@ -1,15 +1,18 @@
-"""Runs a relay: a member that trains nothing, and only joins the connections of members that cannot
-reach each other. This is its composition root.
+"""Runs the command `gossipd relay`, and creates all its parts. A *relay* is a member of a network
+that trains nothing. It only forwards the connections of members that cannot reach each other
+directly.
 
-A relay alternates between two states. First it shows a one-time *code*, with which an issuer can
-add it to a network. Then it serves that network.
+A relay alternates between two states. First it shows a one-time *code*. With that code, an *issuer*
+(a member that may sign certificates) adds the relay to its network. Then the relay serves that
+network. The *store* is the relay's database.
 
 Rules kept here:
 - a relay without a valid certificate shows a code (`overlay.links.adoption`): at its first start,
   after its removal, and when its certificate has expired;
-- each code has a new key, in the folder `candidate`. The secret follows from that key, so a restart
-  shows the same code, and the code ends with the folder;
-- the former network is forgotten only when a code is used, because the clock may be wrong;
+- each code has a new key, in the folder `candidate`. The code's secret is derived from that key. So
+  a restart shows the same code, and the code becomes invalid when the folder is deleted;
+- the former network is forgotten only when a code is used. A certificate may merely seem expired,
+  because the clock is wrong;
 - the data directory holds keys, certificates, the member table and revocations, and nothing else.
 """
 
@@ -65,12 +68,21 @@ from overlay.wire.records import Record
 
 log = logging.getLogger("gossipd")
 
-SAVE_MEMBERS_S = 1.0  # as at other members; nothing is written unless the table has changed
+# How often the member table is saved, as at other members. Nothing is written unless it has
+# changed.
+SAVE_MEMBERS_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class RelayOptions:
-    """The flags of `gossipd relay`. An empty `profile` is that of the member that adds it."""
+    """The flags of `gossipd relay`.
+
+    - `listen`: the host:port at which the relay listens.
+    - `advertise`: the addresses that others are told; empty for this machine's own.
+    - `profile`: the name of the failure detector's time constants; '' for the profile of the member
+      that adds the relay.
+    - `connections`: the most connections that it forwards at a time.
+    """
 
     data_dir: Path
     name: str
@@ -82,7 +94,9 @@ class RelayOptions:
 
 @dataclass(frozen=True, slots=True)
 class Listening:
-    """A relay that accepts connections. It has either a `network` or a `code`."""
+    """Tells the user that a relay accepts connections. `peer` is its id. It has either the id of
+    its `network`, or a `code` with which a network can add it.
+    """
 
     peer: str
     listen: str
@@ -105,15 +119,16 @@ async def run_relay(options: RelayOptions, ready: Callable[[Listening], None]) -
 async def serve_networks(options: RelayOptions, ready: Callable[[Listening], None]) -> None:
     """Run a relay until cancelled; `ready` is called whenever it gets a code or a network."""
     folder = options.data_dir
-    of_a_peer = StartFailed(f"{folder} belongs to a peer that is no relay: {ANOTHER}")
+    not_a_relay = StartFailed(f"{folder} belongs to a peer that is no relay: {ANOTHER}")
     with own_directory(folder), ExitStack() as stack:
         try:
             credentials = Credentials(folder)
             if credentials.chain and not credentials.certified.is_relay:
-                raise of_a_peer  # before the store is opened, which may convert it
+                # Check this before the store is opened, because opening may convert its format.
+                raise not_a_relay
             store = stack.enter_context(closing(open_own_store(folder)))
             if not credentials.chain and store.get("network"):
-                raise of_a_peer  # of an insecure network
+                raise not_a_relay  # a peer of an insecure network has a network, but no certificate
             while True:
                 if _needs_code(store, credentials):
                     await _wait_for_network(options, store, credentials, ready)
@@ -152,10 +167,11 @@ async def _wait_for_network(
     make_private_folder(folder)
     fresh = Credentials(folder)
     if not fresh.chain:
-        fresh.found()  # TLS needs some certificate
+        fresh.found()  # make a self-signed certificate, because TLS needs some certificate
     secret = hashlib.sha256(b"gossipd relay code" + to_pem(fresh.key)).digest()[:SECRET_BYTES]
 
     def keep(offer: Adopt) -> None:
+        """Store the certificate that an issuer offers, in place of the former network."""
         try:
             store.forget_network()
             store.put({"network": "", "profile": offer.profile})
@@ -184,6 +200,7 @@ async def _serve_network(
     signer = credentials.signer()
     keeper = MemberKeeper(store)
     transport = Tls(Tcp(), credentials.contexts())
+    # SWIM's incarnation number must rise with each start.
     incarnation = int(store.get("incarnation", "0")) + 1 + secrets.randbelow(MAX_INCARNATION_STEP)
     given_name = options.name or store.get("name")
     store.put({"incarnation": str(incarnation), "name": given_name})
@@ -219,7 +236,9 @@ async def _serve_network(
 
 
 def _listen_address(options: RelayOptions, store: Store) -> str:
-    """Return the address to listen at. Port 0 is the last port, which members know, if free."""
+    """Return the address to listen at. If the configured port is 0, the last start's port is used
+    if it is free, because the members know that port.
+    """
     host, port = split_address(options.listen)
     last_port = int(store.get("port", "0"))
     if not port and is_free(host, last_port):

@@ -1,7 +1,9 @@
-"""Defines the node of a relay while it is a member. A relay has no jobs, so most methods do
-nothing.
+"""Defines `RelayNode`, which handles the callbacks of the overlay (the peer-to-peer network) while
+a relay is a member of it.
 
-Members of this release send a relay nothing about jobs. Older ones do, and it drops that unread.
+A *relay* only forwards the connections of members that cannot reach each other directly. It has no
+training jobs, so most callbacks do nothing. Members of this release send a relay nothing about
+jobs. Members of older releases do, and the relay drops those messages unread.
 """
 
 from __future__ import annotations
@@ -22,17 +24,20 @@ from overlay.wire.messages import Want
 
 log = logging.getLogger("gossipd")
 
+# The kinds of events that are logged as warnings.
 WARNINGS = ("certificate.not_renewed", "peer.incompatible")
 
 
 class NoRegistrar:
-    """Shows the network's authority, and refuses all else (`overlay.enrolment.Registrar`)."""
+    """A relay's stand-in for `overlay.enrolment.Registrar`, which admits new members. It gives the
+    certificate of the network's `authority`, and refuses all other requests.
+    """
 
     def __init__(self, authority: bytes) -> None:
         self.authority = authority
 
     async def _refuse(self, *arguments: object, **options: object) -> NoReturn:
-        # After this kind, the caller tries the other addresses of its ticket.
+        # The kind "older" makes the caller try the other addresses of its invitation ticket.
         raise Denied("older", "that member is a relay: joining through it needs gossipd 0.4.0")
 
     admit = _refuse
@@ -73,7 +78,9 @@ class RelayNode:
         log.log(level, "%s %s", kind, " ".join(f"{key}={value}" for key, value in data.items()))
 
     def note(self, peer: str, body: bytes) -> None:
-        """Drop the note of an older member."""
+        """Drop a small message from a neighbour. Only members of older releases send one to a
+        relay.
+        """
 
     def linked(self, peer: str) -> None:
         """Do nothing: a relay has nothing to tell a new neighbour."""
@@ -82,13 +89,13 @@ class RelayNode:
         return False
 
     def network_adopted(self, network_id: str) -> None:
-        """Do nothing: a relay has its network from its certificate."""
+        """Do nothing, because a relay's certificate determines its network."""
 
     async def provide(self, peer: str, want: Want) -> NoReturn:
         raise FetchFailed("this member only relays")
 
     def use_certificate(self) -> None:
-        """Show a renewed certificate on new links, and tell all members."""
+        """Use the renewed certificate for new links, and announce it to all members."""
         assert self.signer is not None
         self.signer.renew(self.credentials.chain)
         self._transport.contexts = self.credentials.contexts()

@@ -1,1 +1,3 @@
-"""What training has brought, for the control API: earlier runs, comparisons and reports."""
+"""Gives the control API the results of training: earlier runs, comparisons of models, and
+reports.
+"""

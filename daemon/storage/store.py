@@ -107,7 +107,7 @@ class Round:
 class Sent:
     """What one peer was sent in one hour.
 
-    | `hour`: the hour, counted since 1970 in UTC.
+    - `hour`: the hour, counted since 1970 in UTC.
     - `peer`: the receiver's id.
     - `run`: the run that the data belong to.
     - `what`: the kind of data, such as "model".
@@ -143,7 +143,7 @@ class Sent:
 class PrivateSteps:
     """A number of training steps with differential privacy, in one run.
 
-    | `noise`: the standard deviation of the noise, relative to the clipping norm.
+    - `noise`: the standard deviation of the noise, relative to the clipping norm.
     - `rate`: the probability that a training example is in a step.
     - `steps`: the number of steps.
     """
@@ -162,7 +162,7 @@ class PrivateSteps:
 class Invitation:
     """A ticket that this peer has made.
 
-    | `hash`: the hash of its secret.
+    - `hash`: the hash of its secret.
     - `role`: the role that a new member gets with it.
     - `uses`: how many peers may use it.
     - `expires_at`: when it expires, in Unix seconds; 0 if it was cancelled.

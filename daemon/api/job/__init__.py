@@ -1,1 +1,3 @@
-"""The control API's methods about one job: the one that a client names, or the usual one."""
+"""The control API's methods that are about one training job. That is the job that the client names,
+or else the default job (`Catalogue.usual`).
+"""

@@ -1,12 +1,22 @@
-"""Finds and deletes gossipd's copies of an owner's data, for an owner who withdraws from a job.
+"""Finds and deletes the copies that gossipd has made of a user's data. This is offered when that
+user (the peer's *owner*) withdraws from a training job.
+
+Terms:
+- a *record* is one example in the data, such as a table's row;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- an *upload* is a data file that the owner has chosen on the daemon's web page;
+- *features* are the cached outputs of a pretrained model for the owner's records;
+- a *draft* is a job that is still being planned, and has not been submitted;
+- the *store* is the daemon's database.
 
 Rules kept here:
-- whatever gives records' values back is a copy: uploads, features, and hashes of records;
-- only what gossipd has named is deleted, so never a file of the owner;
+- everything from which the values of records can be recovered counts as a copy: uploads, features,
+  and hashes of records;
+- only files that gossipd has named itself are deleted, so the owner's own files never are;
 - a copy stays while another job in which this peer takes part uses it, or the owner has chosen it
   for a job that is a draft or not joined;
-- later totals cannot be compared with deleted hashes. If any totals were sent, the store says so
-  before the hashes go.
+- the hashes are used to compare the records of later totals with those of earlier totals. So if any
+  totals were sent, the deletion is noted in the store before the hashes are deleted.
 """
 
 from __future__ import annotations
@@ -43,9 +53,12 @@ HASHES = "the hashes of your records, from which their values can be read back"
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A folder with records, or with what is as sensitive. `action` is for the audit log.
+    """A folder with records, or with something equally sensitive.
 
-    `needed_by` and `chosen_for` are as in `daemon.application.Upload`."""
+    - `description`: what the folder is, in words for the owner.
+    - `action`: what the audit log calls its deletion.
+    - `needed_by`, `chosen_for`: ids of jobs, as in `daemon.application.Upload`.
+    """
 
     folder: Path
     description: str
@@ -56,7 +69,9 @@ class Copy:
 
 @dataclass(frozen=True, slots=True)
 class Copies:
-    """The folders and the files of hashes that no other job uses, and sentences on what `stays`."""
+    """The result of `find_copies`. `folders` and `hashes` (files) can be deleted, because no other
+    job uses them. `stays` has sentences that tell the owner what is not deleted.
+    """
 
     folders: list[Copy]
     hashes: list[Path]
@@ -64,7 +79,7 @@ class Copies:
 
     @property
     def descriptions(self) -> list[str]:
-        """Name what can be deleted."""
+        """Describe each thing that can be deleted, for the owner."""
         descriptions = [copy.description for copy in self.folders]
         if self.hashes:
             descriptions.append(HASHES)
@@ -74,32 +89,35 @@ class Copies:
 def find_copies(node: Node, job: LocalJob) -> Copies:
     """Sort the copies into those that can be deleted and those that stay."""
     drafts = [other for other in node.catalogue.jobs() if other.posted is None]
-    others = [
+    other_jobs = [
         other
         for other in (*node.catalogue.shown(), *drafts)
         if other is not job and not other.board.withdrawal
     ]
     stays = list(ALWAYS_STAYS)
-    # They cannot be rewritten, and the owner may still need what the rescue could not read.
+    # A damaged database is not cleaned or deleted. It cannot be rewritten, and the owner may still
+    # need the data that could not be rescued from it.
     if damaged := damaged_files(node.config.data_dir):
         stays.append(
             "Here: a damaged database, which may have digests from which a record can be guessed."
             f" Delete it yourself: {', '.join(map(str, damaged))}"
         )
     hashes = record_hashes.files_by_job(node.config.data_dir)
-    users = []
-    for other in others:  # whose records may be the same people's
+    using_jobs = []
+    for (
+        other
+    ) in other_jobs:  # their hashes stay, although their records may be about the same people
         if hashes.pop(other.id, None):
-            users.append(_name_of(other))
-    if users:
-        stays.append(f"For {', '.join(users)}: {HASHES}.")
+            using_jobs.append(_name_of(other))
+    if using_jobs:
+        stays.append(f"For {', '.join(using_jobs)}: {HASHES}.")
     deletable = []
     for copy in _all_copies(node):
-        users = [_name_of(other) for other in others if _needs(node, other, copy)]
-        if not users:
+        using_jobs = [_name_of(other) for other in other_jobs if _needs(node, other, copy)]
+        if not using_jobs:
             deletable.append(copy)
         elif _uses(job, copy):
-            stays.append(f"For {', '.join(users)}: {copy.description}.")
+            stays.append(f"For {', '.join(using_jobs)}: {copy.description}.")
     return Copies(deletable, [path for paths in hashes.values() for path in paths], stays)
 
 
@@ -128,15 +146,17 @@ async def delete_copies(node: Node, job: LocalJob) -> list[str]:
 
 
 def _delete_hashes(node: Node, files: list[Path]) -> None:
-    """Delete the hashes. The files go last, so that a further attempt still finds something to
-    do."""
+    """Delete the hashes from the databases, and then their files. The files go last, so that after
+    a failure the next attempt still finds them and tries again.
+    """
     if any(path.parent.name == record_hashes.APPROVED_RECORDS for path in files):
         data_dir = node.config.data_dir
         has_sent_totals = any(job.extension.last_group() for job in node.catalogue.jobs())
         change = record_hashes.note_deletion if has_sent_totals else record_hashes.delete_digests
         node.store.change(change)
         node.store.rewrite()
-        # Without a daemon, the node's store is only a copy of the directory's (`daemon.reader`).
+        # Also clean the other databases: the kept copies, and the data directory's own if no daemon
+        # runs. In that case `node.store` is only a temporary copy (`daemon.reader`).
         for folder in (data_dir, *(copy.folder for copy in kept_copies(data_dir))):
             if folder / DATABASE != node.store.path:
                 record_hashes.rewrite(folder / DATABASE, change)
@@ -161,7 +181,9 @@ def _all_copies(node: Node) -> list[Copy]:
 
 
 def _needs(node: Node, job: LocalJob, copy: Copy) -> bool:
-    """Whether a copy must stay for a job. One that is not trained needs only what was chosen."""
+    """Whether a copy must stay because of this job. A job that this peer does not train needs only
+    the uploads that the owner has chosen for it.
+    """
     if job in node.catalogue.trained():
         return _uses(job, copy)
     return job.id in copy.needed_by

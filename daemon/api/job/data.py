@@ -1,7 +1,12 @@
-"""The control API's methods with which all owners agree on one scale for each numeric column.
+"""The control API's methods with which the peers agree on how to standardize the numeric columns of
+a table.
 
-A column's *scale* is its typical value and its spread, by which the job standardizes it. Each owner
-may share rounded *figures* of its own data, and the job's author submits the combined scale.
+A column's *scale* is its typical value and its spread. Each *owner* (the person who runs a peer)
+may share rounded *figures*, the means and spreads of its own data. The job's author then submits
+the job again with the combined scale.
+
+A *job* is the settings with which all peers train, and `posted` is its current, submitted version.
+A *run* is one training of it. The figures travel as *notices*, signed messages to all members.
 """
 
 from __future__ import annotations
@@ -39,26 +44,32 @@ PRIVATE = "the job is private: nothing is sent that was computed from records"
 async def figures(job: LocalJob, /) -> OwnScales:
     """This owner's rounded means and spreads, beside the job's scale; nothing is sent."""
     posted = _job_with_scales(job)
-    whole = await _job_with_columns(job, posted)
+    complete_job = await _job_with_columns(job, posted)
     config = job.config
-    source = config.data.source or whole.data.source
-    least = config.share.least_records
+    source = config.data.source or complete_job.data.source
+    min_records = config.share.least_records
     try:
         own_figures: Figures = await ask(
-            ColumnFigures(source, whole.to_json(), config.own_table(whole.name), least)
+            ColumnFigures(
+                source, complete_job.to_json(), config.own_table(complete_job.name), min_records
+            )
         )
     except ProgramFailed as error:
         raise job_invalid(str(error)[-1000:]) from None
-    wanted = await _columns_of(whole)
-    job_scales = {name: [wanted[name].typical, wanted[name].spread] for name in own_figures}
-    scaled = [name for name, column in wanted.items() if column.kind in ("number", "date")]
+    job_columns = await _columns_of(complete_job)
+    job_scales = {
+        name: [job_columns[name].typical, job_columns[name].spread] for name in own_figures
+    }
+    scaled_names = [
+        name for name, column in job_columns.items() if column.kind in ("number", "date")
+    ]
     return {
         "run": posted.run,
         "figures": own_figures,
         "in_job": job_scales,
-        "logarithms": [name for name in own_figures if wanted[name].log_around],
-        "withheld": [name for name in scaled if name not in own_figures],
-        "least": max(MIN_ROWS, least),
+        "logarithms": [name for name in own_figures if job_columns[name].log_around],
+        "withheld": [name for name in scaled_names if name not in own_figures],
+        "least": max(MIN_ROWS, min_records),
     }
 
 
@@ -89,12 +100,12 @@ async def scales(job: LocalJob, /) -> AgreedScales:
     """The scale that the owners' figures give, beside the job's."""
     try:
         posted = _job_with_scales(job)
-    except RpcError:  # nothing to agree on
+    except RpcError:  # the job has no scale to agree on
         return {"run": job.local.progress.run, "owners": [], "changed": {}, "logarithms": []}
-    whole = await _job_with_columns(job, posted)
-    owners = _figures_by_owner(job, run := posted.run)
-    before = await _columns_of(whole)
-    after = agreed(before, owners.values())
+    complete_job = await _job_with_columns(job, posted)
+    owner_figures = _figures_by_owner(job, run := posted.run)
+    before = await _columns_of(complete_job)
+    after = agreed(before, owner_figures.values())
     changed: dict[str, ScaleChange] = {
         name: {
             "job": [before[name].typical, before[name].spread],
@@ -104,7 +115,12 @@ async def scales(job: LocalJob, /) -> AgreedScales:
         if column != before[name]
     }
     logarithms = [name for name in changed if before[name].log_around]
-    return {"run": run, "owners": sorted(owners), "changed": changed, "logarithms": logarithms}
+    return {
+        "run": run,
+        "owners": sorted(owner_figures),
+        "changed": changed,
+        "logarithms": logarithms,
+    }
 
 
 @method("data.agree", errors=[Code.JOB_INVALID, Code.NETWORK_REFUSED], audit=Audit(shows=("run",)))
@@ -113,15 +129,19 @@ async def agree(job: LocalJob, /, run: Annotated[str, "the `run` of data.scales"
     posted = _job_with_scales(job)
     if posted.run != run:
         raise job_invalid("the network has another job now; look at the scale again")
-    whole = await _job_with_columns(job, posted)
-    owners = _figures_by_owner(job, run)
-    table = as_table(agreed(await _columns_of(whole), owners.values()))
-    new = dataclasses.replace(whole, data=dataclasses.replace(whole.data, columns=table))
+    complete_job = await _job_with_columns(job, posted)
+    owner_figures = _figures_by_owner(job, run)
+    table = as_table(agreed(await _columns_of(complete_job), owner_figures.values()))
+    new = dataclasses.replace(
+        complete_job, data=dataclasses.replace(complete_job.data, columns=table)
+    )
     return await post(job, new)
 
 
 async def _job_with_columns(job: LocalJob, posted: PostedJob) -> Job:
-    """The job with its columns. Raises RpcError."""
+    """Return the complete job. A long list of columns is not inside the posted job, but attached to
+    it, and is added here. Raises RpcError.
+    """
     try:
         return await job.attachments.whole(posted.job, lambda reason: None)
     except SchemaError as error:
@@ -134,7 +154,7 @@ def _figures_by_owner(job: LocalJob, run: str) -> dict[str, Figures]:
 
 
 def _job_with_scales(job: LocalJob) -> PostedJob:
-    """The current job. Raises RpcError if it has no scale to agree on."""
+    """Return the current job. Raises RpcError if it has no scale to agree on."""
     posted = job.posted
     if posted is None or not (posted.job.data.columns or posted.job.data.attached):
         raise job_invalid(NO_COLUMNS)

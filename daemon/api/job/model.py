@@ -1,4 +1,16 @@
-"""The control API's methods for models: the one in training, and those of runs with checkpoints."""
+"""The control API's methods that evaluate, export, gather and import models. They work on the model
+that is being trained, and on the checkpoints of earlier runs.
+
+Terms:
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- `job` is a training job at this peer, and `job.run` names its current run;
+- a *saved run* is a run with a checkpoint on disk;
+- besides its last model, a run can keep its *best* model, and its *last complete* model, the last
+  one that all participants have trained.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +64,8 @@ from overlay.identity.ids import short
 if TYPE_CHECKING:
     from daemon.job.training.run import Run
 
-LEARNER_START_S = 20.0  # less than a client waits for an answer
+# The longest wait for a learner that is starting. It is shorter than a client's timeout.
+LEARNER_START_S = 20.0
 NEXT_ROUND_S = 60.0  # the longest wait for this peer's next round, in `model.gather`
 NO_LAST_COMPLETE = (
     "this run has kept no such model: no owner has stopped in its course, or one has never begun."
@@ -74,7 +87,8 @@ async def evaluate(job: LocalJob, /, run: RunName = "") -> ModelEvaluation:
     if (saved := await _saved_run_to_read(job, run)) is not None:
         return await StoredRuns(job).evaluate(saved)
     reply: Evaluated = await _ask(job, Evaluate(), Evaluated)
-    # `counted` only decides what is shared; beside `records` it would read as a second size.
+    # Leave out `counted`. It only decides what is shared with other peers, and beside `records` it
+    # would look like a second size of the data.
     evaluation = asdict(reply)
     del evaluation["counted"]
     return cast("ModelEvaluation", evaluation)
@@ -110,6 +124,7 @@ async def export(
     elif best:
         exported = await _export_kept(job, target, run, BEST_FILE)
     exported = exported or await _export_last(job, target, run)
+    # Add the run's provenance (its *record*) and this member's signature to the file.
     record = await record_for_export(job, run)
     with _file_errors():
         signer = job.local.overlay.signer
@@ -157,6 +172,9 @@ async def export_folder(
 
 
 async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
+    """Write a run's last model to `target`: from the running learner if that has it, and otherwise
+    from the run's checkpoint.
+    """
     has_final_learner = run == job.run and job.local.progress.is_ready
     if not (has_final_learner and job.local.progress.state.is_finished):
         await make_final(job, run)
@@ -164,14 +182,14 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
     if job.local.contribution.tally is None and job.local.progress.state.is_halted:
-        others = [
+        other_runs = [
             saved_run.run
             for saved_run in await StoredRuns(job).all()
             if saved_run.newest is not None
         ]
-        if others:
+        if other_runs:
             remedy = Remedy(
-                f"Name one of its runs ({', '.join(others)}): gossipctl model export FILE RUN",
+                f"Name one of its runs ({', '.join(other_runs)}): gossipctl model export FILE RUN",
                 page="Wait until it has trained",
             )
             message = Message(f"this site has no model of the current run {run}.", remedy)
@@ -182,8 +200,9 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
 
 
 async def _saved_run_to_read(job: LocalJob, run: str) -> SavedRun | None:
-    """Return the saved run whose checkpoint is to be read; None if a running learner has the model.
-    Raises RpcError (unknown_run)."""
+    """Return the saved run whose checkpoint has the wanted model. Return None if the learner is to
+    be asked instead. Raises RpcError (unknown_run).
+    """
     if run and run != job.run:
         return await StoredRuns(job).named(run)
     try:
@@ -196,7 +215,9 @@ async def _saved_run_to_read(job: LocalJob, run: str) -> SavedRun | None:
 
 
 async def _export_kept(job: LocalJob, target: Path, run: str, name: str) -> ExportedModel | None:
-    """Copy the model in the file `name` of a run's folder. None if there is no such file."""
+    """Copy the file `name` from a run's checkpoint folder to `target`. Returns None if there is no
+    such file.
+    """
     if run and run != job.run:
         await StoredRuns(job).named(run)
     kept = checkpoint_dir(job.config.data_dir, run or job.run) / name
@@ -232,26 +253,31 @@ async def gather(
 async def _gather(
     job: LocalJob, run: Run, folder: Path, moments: int, *, neighbours: bool
 ) -> GatheredModels:
-    """Write this peer's models after the next `moments` rounds (fewer if it does not train),
-    and its neighbours' newest ones. Each is a file of raw float32 values, so that another
-    process can evaluate them beside the training."""
+    """Write models into a folder, so that another process can evaluate them while the training goes
+    on.
+
+    These are this peer's models of `moments` successive rounds (fewer if it does not train), and
+    with `neighbours` the newest model of each neighbour. Each model is a file of raw float32
+    values. about.json has what is needed to load the same data.
+    """
     local = job.local
     posted = job.posted
     assert posted is not None
-    if posted.run != run.run:  # its code may not be approved yet
+    # A new job has arrived, whose code the user may not have approved yet.
+    if posted.run != run.run:
         message = "the network has another job now; try again when it trains"
         raise RpcError(Code.NOT_TRAINING, message)
     began = time.monotonic()
-    own: list[int] = []  # the rounds
+    own_rounds: list[int] = []  # the rounds whose models were written
     for number in range(moments):
-        taken, model = await run.ask(Snapshot(), SnapshotTaken)
-        if taken.round in own:
+        snapshot, model = await run.ask(Snapshot(), SnapshotTaken)
+        if snapshot.round in own_rounds:
             break
-        own.append(taken.round)
+        own_rounds.append(snapshot.round)
         await _write(folder / f"own.{number:03}", model)
         with trio.move_on_after(NEXT_ROUND_S if number + 1 < moments else 0):
             while (
-                local.progress.position.round <= taken.round
+                local.progress.position.round <= snapshot.round
                 and local.progress.state is State.TRAINING
             ):
                 await local.changed()
@@ -261,18 +287,19 @@ async def _gather(
         name = local.name_of(peer)
         names[peer] = name if name not in names.values() else f"{name} {short(peer)}"
         await _write(folder / f"peer.{peer}", donation.model)
-    # With them, the other process holds out the same records. Built-in data sets need none.
+    # These files let the other process choose the same records for evaluation. Built-in data sets
+    # do not have them.
     for name in (RECORDS, SPLIT):
         with contextlib.suppress(FileNotFoundError):
             original = checkpoint_dir(job.config.data_dir, run.run) / name
             await trio.to_thread.run_sync(shutil.copy, original, folder / name)
-    whole = await job.attachments.whole(posted.job, lambda reason: None)
-    whole = whole.prepared_by(local.progress.data.preparation).frozen_by(
+    complete_job = await job.attachments.whole(posted.job, lambda reason: None)
+    complete_job = complete_job.prepared_by(local.progress.data.preparation).frozen_by(
         local.progress.model.freezing
     )
-    reach = reach_of(job.config, whole, folder)
+    reach = reach_of(job.config, complete_job, folder)
     about = {
-        "job": await trio.to_thread.run_sync(whole.to_json),
+        "job": await trio.to_thread.run_sync(complete_job.to_json),
         "source": job.config.data.source,
         "data_dir": str(job.config.datasets),
         "names": names,
@@ -282,7 +309,7 @@ async def _gather(
         "partners": local.progress.position.was_joint,
         "fingerprint": local.progress.data.fingerprint,
         "least_records": local.min_records,
-        "own": job.config.own_table(whole.name),
+        "own": job.config.own_table(complete_job.name),
         "bases": str(job.config.bases_dir),
         "device": job.config.learner.device,
         "reach": None if reach is None else asdict(reach),
@@ -290,7 +317,7 @@ async def _gather(
     }
     await _write(folder / "about.json", json.dumps(about).encode())
     return {
-        "own": own,
+        "own": own_rounds,
         "neighbours": sorted(names.values()),
         "fetched_bytes": sum(len(donation.model) for donation in fetched.values()),
         "seconds": time.monotonic() - began,
@@ -316,7 +343,9 @@ async def import_file(
         with _learner_errors(), _file_errors():
             imported = await (await _current_run(job)).import_model(str(target), name)
     except RpcError as error:
-        if name:  # confined code reads another copy, whose name ends like this one's
+        # Replace temporary paths in the message by `name`. Sandboxed code reads a further copy of
+        # the file, whose name ends like the name of `target`.
+        if name:
             data_dir = re.escape(str(job.config.data_dir))
             copies = rf"{re.escape(str(target))}|{data_dir}[/\\]\S*{re.escape(target.name)}"
             error.args = (re.sub(copies, lambda _: name, str(error)),)
@@ -337,11 +366,13 @@ async def _ask(job: LocalJob, command: Any, answer: Any) -> Any:
 
 
 async def _current_run(job: LocalJob, patience_s: float = LEARNER_START_S) -> Run:
-    """Return the current run, and wait for it if the daemon has just started. Raises
-    NotTraining."""
+    """Return the current run. If its learner is about to start, wait for it for at most
+    `patience_s`. Raises NotTraining.
+    """
     progress = job.local.progress
     with trio.move_on_after(patience_s):
-        # A job that has just arrived is idle until the supervisor has read its checkpoints.
+        # A job that has just arrived is IDLE until its checkpoints have been read, so wait in that
+        # state too.
         will_start = job.posted and not job.local.is_outside
         while (
             will_start and progress.state in (State.IDLE, State.STARTING) and not progress.is_ready
@@ -364,7 +395,7 @@ def _learner_errors() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _file_errors() -> Iterator[None]:
-    """Convert what goes wrong with the owner's file to an RpcError."""
+    """Convert an OSError of the block, which handles the user's model file, to an RpcError."""
     try:
         yield
     except OSError as error:
@@ -377,7 +408,7 @@ async def _write(path: Path, data: Any) -> None:
 
 
 def _absolute(path: str) -> Path:
-    """An absolute path on this machine. Raises RpcError (bad_path)."""
+    """Return `path` as a Path. Raises RpcError (bad_path) unless it is absolute and printable."""
     target = Path(path)
     if not target.is_absolute() or not path.isprintable():
         message = f"{path!r} must be an absolute path in a folder that exists"

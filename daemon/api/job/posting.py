@@ -1,9 +1,19 @@
-"""The control API's methods for the job itself: show, approve and submit it, and orders for all
-peers.
+"""The control API's methods for the job itself: show, approve and submit it, and pause, stop or
+resume it at all peers (an *order*).
 
-A job is *posted* when it has been submitted to the network. A job may *bring code*, which the owner
-has to read before approving it. The *template* of a job for scripts is the job as its owner wrote
-it; later runs are made from it.
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- a job is *posted* when it has been submitted to the network. The *board* holds the posted job, and
+  the owner's approval of it;
+- a job may *bring code*, which the owner has to read before approving it;
+- the *template* of a job for training scripts is the job as its author wrote it; later runs are
+  made from it;
+- a *record* is one example in the data. Before some runs, the *learner* (the PyTorch process)
+  compares the records with those of earlier runs. If only a few differ, the results could reveal
+  them, so the owner is asked;
+- a *secure sum* adds the updates of a group of members, so that nobody sees a single update.
 """
 
 from __future__ import annotations
@@ -74,9 +84,10 @@ NO_TEMPLATE = (
     "for_later_runs is for the file of a job for scripts that this peer has submitted with an"
     " earlier release; leave it out"
 )
-COMPARISON_S = 20.0  # less than gossipctl waits
-MIN_HASH = 16  # digits
-CHECK_S = 20.0  # less than gossipctl waits
+# The longest wait for the comparison of records. It is shorter than gossipctl's timeout.
+COMPARISON_S = 20.0
+MIN_HASH = 16  # the fewest digits of the code's hash that an approval must give
+CHECK_S = 20.0  # The longest check of a job's code. It is shorter than gossipctl's timeout.
 
 
 @method("job.show", read_only=True, errors=[Code.UNKNOWN_RUN])
@@ -92,7 +103,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
     study = job.extension.approval_details(node.store)
     author = posted.brief()["author"]
     changes = board.changes
-    choice = job.defaults.current()
+    default_choice = job.defaults.current()
     template = job.templates.current() if posted.job.trains_script else None
     own_template = template if posted.run == board.own_run else None
     return {
@@ -117,9 +128,9 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
         "sums": secure_sums.described(job),
         "budget": str(of_new_run(job)),
         "totals": revealed(posted.job),
-        "chosen_keys": list(choice.keys) if choice else [],
+        "chosen_keys": list(default_choice.keys) if default_choice else [],
         "has_plan": has_plan(job.notices, posted),
-        "fallback": in_words(posted.job, choice),
+        "fallback": in_words(posted.job, default_choice),
         "template": None if own_template is None else as_submitted(own_template),
         "written_length": None if template is None else _written_length(job, template),
         "job": as_table(posted.job),
@@ -127,6 +138,7 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
 
 
 def _written_length(job: LocalJob, template: Job) -> WrittenLength:
+    """Return the number of rounds and steps as the job's author wrote them in the template."""
     length = written_length(template)
     return {
         "rounds": length.get("rounds"),
@@ -136,8 +148,9 @@ def _written_length(job: LocalJob, template: Job) -> WrittenLength:
 
 
 def _job_with_run(node: Node, run: str) -> LocalJob | None:
-    """Return the job whose current run has this name. So a run's name tells which job a client
-    means."""
+    """Return the job whose current run has this name, or None. So a client that names a run need
+    not name its job.
+    """
     return next((job for job in node.catalogue.shown() if job.run == run), None)
 
 
@@ -154,7 +167,9 @@ async def _show_earlier_run(job: LocalJob, run: str) -> ShownJob:
 
 
 def unposted(settings: Job, config: Config) -> ShownJob:
-    """Show settings as a first version, without an author, code, sums or anything to approve."""
+    """Describe settings in the form of `job.show`, as if they were a first version that has no
+    author, no code, no secure sums and nothing to approve.
+    """
     return {
         "name": settings.name,
         "version": 1,
@@ -192,7 +207,9 @@ def unposted(settings: Job, config: Config) -> ShownJob:
 
 
 async def _describe_code(job: LocalJob, settings: Job, before: Job | None) -> BroughtCode | None:
-    """What `show` says of the code that a job brings; None if it brings none."""
+    """Describe the code that a job brings, for `show`; None if it brings none. `before` is the job
+    that the owner has approved earlier, so that the two codes can be compared.
+    """
     if not settings.brings_code:
         return None
     attachments = job.attachments
@@ -251,23 +268,27 @@ async def approve(
         )
         raise job_invalid(message)
     await node.application.check_approval(job, least_records)
-    named = None if unseen else _members_to_approve(job, members)
+    approved_members = None if unseen else _members_to_approve(job, members)
+    # The job itself is approved already, so only the members for secure sums change.
     if posted.job.privacy.secure_aggregation and not (
         job.board.unapproved or later or least_records
     ):
-        await job.spreader.approve_members(posted, named)
+        await job.spreader.approve_members(posted, approved_members)
         return {"run": run, "approved": True}
     if (brought := await _describe_code(job, posted.job, None)) is not None:
         if brought["text"] is None:
             raise refused("no neighbour has given the job's code yet; try again in a minute")
         if len(code) < MIN_HASH or not brought["hash"].startswith(code):
             raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
+    # A *standing* approval also covers later jobs. It is kept if the owner was asked only because
+    # the records have changed.
     asks_only_for_data = run in job.board.changed_records and job.board.is_standing(posted)
     stays_standing = asks_only_for_data and bool(job.board.approval.kind)
+    # Likewise, keep a lower `least_records` that the owner has approved for this run.
     stays_lowered = job.board.approval.lowered_for == run and not job.board.unapproved
     lowers = bool(least_records) or stays_lowered
     await job.spreader.approve(
-        posted, later=later, stays_standing=stays_standing, members=named, lowers=lowers
+        posted, later=later, stays_standing=stays_standing, members=approved_members, lowers=lowers
     )
     if job.run == run:
         job.extension.approve_change(data_digest)
@@ -282,11 +303,14 @@ async def approve(
 
 
 def _members_to_approve(job: LocalJob, members: list[str] | None) -> frozenset[str]:
-    """The members that an approval names. Raises RpcError."""
+    """Return the members that an approval names; for None, all that are shown to the owner now.
+    Raises RpcError for an unknown id.
+    """
     shown = job.approval_keeper.shown()
     if members is None:
         return shown
-    for peer in members:  # one that has gone away since it was shown may return
+    # Accept a member that has gone offline since it was shown, because it may return.
+    for peer in members:
         if peer not in shown and job.local.overlay.members.get(peer) is None:
             raise job_invalid(
                 Message(
@@ -335,8 +359,11 @@ async def submit(
 
 
 def _correct_template(job: LocalJob, template: Job) -> SubmittedJob:
-    """Replace the template of the current job. Raises RpcError unless this peer has submitted that
-    job with an earlier release."""
+    """Replace the template of the current job.
+
+    This is only for a job that this peer has submitted with an earlier release, so that its
+    template had to be guessed. Raises RpcError otherwise.
+    """
     posted = job.posted
     if posted is None or posted.run != job.board.own_run or not job.templates.is_assumed():
         raise job_invalid(NO_TEMPLATE)
@@ -355,10 +382,12 @@ async def post(
     copy_of: str = "",
     awaits_comparison: bool = False,
 ) -> SubmittedJob:
-    """Make a job the network's job; the options as in `LocalJob.submit`. Raises RpcError.
+    """Submit `settings` as the network's job, and return the answer with all hints for the user.
+    The options are those of `LocalJob.submit`. Raises RpcError.
 
-    If it `awaits_comparison`, as a repeat does, the answer says whether the records need an
-    approval."""
+    With `awaits_comparison` or `is_repeat`, it first waits for the comparison of the records, so
+    that the answer can say whether the owner must approve them.
+    """
     if reason := freezing.refusal(job.local, settings.model):
         raise job_invalid(reason)
     check_company(job, settings)
@@ -389,9 +418,11 @@ async def post(
 
 
 async def _own_approval(job: LocalJob, *, waits: bool) -> str:
-    """Say whether the run that the owner has just posted asks that owner, and why; else ''.
+    """If the run that the owner has just submitted waits for that owner's own approval, return a
+    text that says why. Otherwise return ''.
 
-    If it `waits`, the learner has a limited time to compare the records."""
+    With `waits`, the learner first gets up to COMPARISON_S to compare the records.
+    """
     run = job.run
 
     def is_comparing() -> bool:
@@ -412,8 +443,12 @@ async def _own_approval(job: LocalJob, *, waits: bool) -> str:
 
 
 def check_company(job: LocalJob, settings: Job) -> None:
-    """Raise RpcError if a job with secure aggregation sets no `min_peers`, and too few members can
-    train it. Members of older releases count here; they are named when the job is posted."""
+    """Raise RpcError if a job with secure aggregation has too few members that can train it, and
+    sets no `min_peers` to wait for more.
+
+    Members that run an older release are counted here. The user is told about them when the job is
+    posted.
+    """
     if not settings.privacy.secure_aggregation or settings.training.min_peers > 1:
         return
     keeper = job.approval_keeper
@@ -431,9 +466,10 @@ def check_company(job: LocalJob, settings: Job) -> None:
 
 
 async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | None) -> Job:
-    """The job that a client gives as an object or as TOML text. Raises RpcError."""
-    # With thousands of columns it takes seconds, in which heartbeats must go on. Pinning a base
-    # may take minutes, for which a daemon that stops does not wait.
+    """Parse and check the job that a client gives as an object or as TOML text. Raises RpcError."""
+    # Parse in a thread, because thousands of columns take seconds, and heartbeats must go on
+    # meanwhile. Pinning a pretrained model (listing the hashes of its files) may even take minutes,
+    # so a daemon that stops abandons the thread.
     parsed = await trio.to_thread.run_sync(
         _parse_job, job, toml, config.bases_dir, abandon_on_cancel=True
     )
@@ -455,8 +491,9 @@ def _parse_job(table: dict[str, Any] | None, toml: str | None, bases_dir: Path) 
 
 
 async def _check_code(config: Config, job: Job) -> None:
-    """Raises RpcError if the code that the job names or brings does not work: it would stop all
-    peers."""
+    """Raise RpcError if the code that the job names or brings cannot be imported. Such a job would
+    stop all peers.
+    """
     names = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
     if names:
         await _check_import(CheckCode(names))
@@ -467,7 +504,9 @@ async def _check_code(config: Config, job: Job) -> None:
 
 
 async def _check_import(question: CheckCode, reach: Reach | None = None) -> None:
-    """Raises RpcError if the code cannot be imported. Code that takes too long passes."""
+    """Import code in another process, and raise RpcError if that fails. Code that takes longer than
+    CHECK_S passes. `reach` is what the sandbox lets the code access.
+    """
     with trio.move_on_after(CHECK_S):
         try:
             await ask(question, reach=reach)

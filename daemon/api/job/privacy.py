@@ -1,4 +1,18 @@
-"""The control API's methods for privacy: what left this machine, what it tells, and the limits."""
+"""The control API's methods for privacy. They show what this peer has sent and what others can
+learn from it, and they correct the count of the spent privacy budget.
+
+Terms:
+- a *record* is one example in the data, such as a table's row;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- the *store* is the daemon's database on disk;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- ε is the privacy budget of differential privacy. The daemon counts the private training steps, and
+  computes the spent ε from them;
+- *declared* ε is what the owner says was spent besides the counted steps, for example between a
+  backup and its restore;
+- the *meter* measures how much this peer's messages reveal about single records.
+"""
 
 from __future__ import annotations
 
@@ -75,6 +89,7 @@ async def sent(
     store = node.store
     bounded = max(0, min(limit, MAX_ENTRIES))
     now = time.time()
+    # The entries are stored by the hour, so `since` counts hours from the Unix epoch.
     since = int((now - min(max(days, 0.0), now / 86400) * 86400) // HOUR_S)
     await node.catalogue.sent.write()
     entries = await store.in_thread(store.sent, since, bounded)
@@ -86,6 +101,7 @@ async def sent(
         jobs |= {saved.run: saved.job.name for saved in await StoredRuns(job).all() if saved.job}
     for entry in entries:
         record = members.get(entry.peer)
+        # An invited person who was shown the job before joining is listed by the invitation ticket.
         stranger = entry.peer if entry.peer.startswith(TICKET) else ""
         name = sites.ever_of(entry.peer) or (stranger if record is None else sites.name_in(record))
         rows.append({**entry.to_json(name), "job": jobs.get(entry.run, "")})
@@ -119,7 +135,9 @@ async def confirm(
     run = "" if posted is None else posted.run
     by_run = await store.in_thread(declared, store)
     by_run[run] = by_run.get(run, 0.0) + epsilon
-    if epsilon:  # any approval's budget may be used up
+    # It is not known which run has spent this ε. So list each approved run, because its budget may
+    # be used up.
+    if epsilon:
         for known_job in node.catalogue.jobs():
             if known_job.board.approval.run:
                 by_run.setdefault(known_job.board.approval.run, 0.0)
@@ -140,7 +158,8 @@ async def reset(node: Node, /) -> PrivacyReset:
             " data, reset, and gossipctl train start"
         )
         raise refused(message)
-    await store.in_thread(failed_runs, store, node.config.data_dir)  # they stay known
+    # This call stores the runs whose ε did not hold, so that they stay known after the reset.
+    await store.in_thread(failed_runs, store, node.config.data_dir)
     await store.in_thread(store.forget_private_steps, {DECLARED: "{}", EPSILON_UNKNOWN: ""})
     node.report("privacy.reset", {})
     return {"taken": []}

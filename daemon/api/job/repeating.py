@@ -1,18 +1,33 @@
-"""The control API's methods that post the current job again: to begin a study without some of its
-sites, and to train it anew.
+"""The control API's methods that submit the current job again with changes: `job.begin` lets a
+study begin without some of its sites, and `job.repeat` trains it anew.
+
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *owner* is the person or organization that runs a peer;
+- the *author* of a job is the member that submitted it;
+- a *record* is one example in the data, such as a table's row;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- a *study* is a job that lists the institutions that take part, its *sites*. That list is its
+  *roster*;
+- a job is *posted* when it has been submitted to the network;
+- a *secure sum* adds the updates of a group of members, so that nobody sees a single update.
 
 Rules kept here:
-- a repeat has another seed. That makes it a new training, also if it continues the last model, and
-  owners are asked once. With the same seed, a secure sum of other members would begin with the same
-  weights and nearly the same updates, which each learner refuses (`learner.sums.repeats`);
-- `training.min_peers` is lowered to the sites that are left, but a job for several sites is never
-  left to one;
-- an author's own job needs no approval, so only a job that may run here can be posted again. An
-  author who has withdrawn can still do so for the others, and stays withdrawn;
-- a repeat is its author's approval of today's records (`gossipd_study.totals.approved_records`). It
-  stays one if it begins without some sites;
-- a repeat need not wait for a question about changed records. Its run reads them again, and asks
-  again if only a few differ.
+- a repeat gets another seed. So it is a new training, even if it continues from the last model, and
+  the owners are asked once for approval. With the same seed, a secure sum in another group would
+  begin with the same weights and nearly the same updates, and each peer refuses that
+  (`learner.sums.repeats`);
+- `training.min_peers` is lowered to the number of remaining sites, but a job for several sites is
+  never reduced to one site;
+- only a job that may run at this peer can be posted again, because posting makes this peer its
+  author, and an author's job needs no approval. An author who has withdrawn from the job can still
+  post it for the others, and stays withdrawn;
+- a repeat counts as its author's approval of the author's present records
+  (`gossipd_study.totals.approved_records`). That still holds if the repeat then begins without some
+  sites;
+- a repeat is possible while the owner has not answered a question about changed records. The new
+  run reads the records again, and asks again if only a few differ.
 """
 
 from __future__ import annotations
@@ -39,7 +54,8 @@ from learner.job.settings import Job
 from learner.metadata.totals import has_plain_totals
 from learner.schema import suggestion
 
-EXCLUDED_KEY = "excluded_sites"  # in the store: those that this owner has dropped by name
+# The database's key for the sites that this owner has dropped by name.
+EXCLUDED_KEY = "excluded_sites"
 NO_ROSTER = Message(
     "the job has no roster (study.sites), so it waits for no site",
     page="the study names no sites, so it waits for none",
@@ -52,6 +68,7 @@ NO_MODEL = (
     "the current version starts from fresh weights and has not begun, so it has no model to"
     " continue: leave --continue out"
 )
+# The states of a site that has decided not to take part.
 GONE = (Standing.WITHDRAWN, Standing.DECLINED)
 HAS_BEGUN = Message(
     "the study has begun",
@@ -88,11 +105,13 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
         )
     left_out = tuple(site for site in study.sites if site in (*names, *study.without))
     changed = _for_sites(settings, replace(study, without=left_out))
+    # With too few sites, the totals are sent without the random masks that hide each site's part.
     loses_masks = has_plain_totals(changed) and not has_plain_totals(settings)
     asks_again = (
         changed.training != settings.training or loses_masks or job.board.changes_group(changed)
     )
-    if changed.experiment.number:  # as a copy, so it keeps the algorithm that the script has got
+    # Submit a script's run as a copy, so that it keeps the algorithm that the script has got.
+    if changed.experiment.number:
         changed = replace(changed, algorithm_keys=None)
     is_repeat = job.board.approval.repeat_of_owner == job.run
     result = await _post(job, changed, is_repeat=is_repeat)
@@ -119,7 +138,8 @@ async def repeat(
     local = job.local
     settings = posted.job
     study = posted.job.study
-    if settings.experiment.number:  # all its runs begin anew, when the script is started again
+    # This is a job for scripts. All its runs begin anew when the script is started again.
+    if settings.experiment.number:
         if continues:
             raise refused(NO_LAST_MODEL)
         settings = replace(job.templates.current(), study=study)
@@ -132,30 +152,32 @@ async def repeat(
     live = local.closed_group.whole.members.live()
     learners = [record.peer_id for record in live if record.learner]
     learners = [peer for peer in learners if peer not in local.progress.withdrawals]
-    named = {*map(site_name, add or ())}
+    named_sites = {*map(site_name, add or ())}
     joined = {*map(local.sites.of, learners)} - {""}
-    excluded = excluded_sites(job) - named
+    excluded = excluded_sites(job) - named_sites
     if study.closed:
         joined -= excluded - {*map(site_name, without or ())}
-    new = sorted((joined | named) - {*study.sites}) if study.sites else []
-    dropped = {site.name for site in roster if site.state in GONE} - named
-    dropped.update(_on_roster(without or [], replace(study, sites=(*study.sites, *new))))
-    sites = tuple(site for site in (*study.sites, *new) if site not in dropped)
+    new_sites = sorted((joined | named_sites) - {*study.sites}) if study.sites else []
+    dropped = {site.name for site in roster if site.state in GONE} - named_sites
+    dropped.update(_on_roster(without or [], replace(study, sites=(*study.sites, *new_sites))))
+    sites = tuple(site for site in (*study.sites, *new_sites) if site not in dropped)
     if study.sites:
         settings = _for_sites(settings, replace(study, sites=sites, without=()))
-        if settings.model.site_intercepts and not continues:  # a continued model keeps its shape
+        # A continued model must keep its shape, so only a fresh model gets one intercept for each
+        # present site.
+        if settings.model.site_intercepts and not continues:
             settings = replace(settings, model=replace(settings.model, site_intercepts=sites))
     else:
         settings = _for_peers(settings, len(learners))
     training = replace(settings.training, start="continue" if continues else "fresh")
     settings = replace(settings, seed=next_seed(posted.run), training=training)
     result = await _post(job, settings, is_repeat=True)
-    exclude_sites(job, map(site_name, without or ()), but=named)
+    exclude_sites(job, map(site_name, without or ()), but=named_sites)
     return {
         **result,
         "continues": continues,
         "closed": study.closed,
-        "added": [site for site in new if site in sites],
+        "added": [site for site in new_sites if site in sites],
         "dropped": [site for site in study.sites if site in dropped],
         "still_members": sorted(dropped & {*map(local.sites.of, learners)}),
         "away": [one.name for one in roster if one.name in sites and one.state is Standing.AWAY],
@@ -163,7 +185,7 @@ async def repeat(
 
 
 def next_seed(run: str) -> int:
-    """Return the seed of the version that follows a run."""
+    """Return the seed for the version that follows a run: 31 bits of the hash of the run's name."""
     return int.from_bytes(hashlib.sha256(run.encode()).digest()[:4]) >> 1
 
 
@@ -173,16 +195,20 @@ def excluded_sites(job: LocalJob) -> set[str]:
 
 
 def exclude_sites(job: LocalJob, dropped: Iterable[str], *, but: Iterable[str]) -> None:
-    """Remember further dropped sites, and forget the earlier ones in `but`."""
+    """Add `dropped` to the stored excluded sites. Sites in `but` that were excluded earlier are no
+    longer excluded.
+    """
     excluded = (excluded_sites(job) - set(but)) | set(dropped)
     job.local.remember({EXCLUDED_KEY: json.dumps(sorted(excluded))})
 
 
 def with_site(job: LocalJob, site: str) -> Job:
-    """Return a study that has not begun with a further site, and without those that have declined
-    or withdrawn. It starts fresh, because an earlier model was not meant for that site.
+    """Return the settings of the current study, which has not begun, with one more site. Sites that
+    have declined or withdrawn are removed. The study starts from fresh weights, because an earlier
+    model was not meant for the new site.
 
-    Raises RpcError."""
+    Raises RpcError.
+    """
     settings = _posted(job).job
     gone = {entry.name for entry in job.local.progress.start.roster if entry.state in GONE}
     sites = (*(name for name in settings.study.sites if name not in gone), site)
@@ -200,9 +226,12 @@ def may_post_again(job: LocalJob) -> bool:
 
 
 def _posted(job: LocalJob, *, compares_anew: bool = False) -> PostedJob:
-    """The current job. Raises RpcError unless this peer's owner may post it as its own.
+    """Return the current job. Raises RpcError unless this peer's owner may post it again as its
+    author.
 
-    With `compares_anew`, a question about changed records is left to the new run."""
+    With `compares_anew`, an open question about changed records is no obstacle, because the new run
+    compares the records again.
+    """
     if (posted := job.posted) is None:
         submit = Remedy("submit one with: gossipctl job submit job.toml", page="begin a study")
         raise job_invalid(Message("there is no job yet", submit))
@@ -218,7 +247,9 @@ def _posted(job: LocalJob, *, compares_anew: bool = False) -> PostedJob:
 
 
 def _on_roster(typed: list[str], study: Study) -> list[str]:
-    """The names of these sites. Raises RpcError."""
+    """Normalize the site names that the user has typed. Raises RpcError if one is not on the
+    roster.
+    """
     names = [*map(site_name, typed)]
     for name in names:
         if name not in study.sites:
@@ -232,7 +263,9 @@ def _on_roster(typed: list[str], study: Study) -> list[str]:
 
 
 def _for_sites(job: Job, study: Study) -> Job:
-    """The job with another roster. Raises RpcError if that is too short, or too long."""
+    """Return the job with the roster of `study`, and with a `min_peers` that fits it. Raises
+    RpcError if the roster is too short or too long.
+    """
     count = len(study.expected)
     before = len(job.study.expected)
     if count < (least := min_sites(job) if before > 1 else 1):
@@ -245,18 +278,21 @@ def _for_sites(job: Job, study: Study) -> Job:
         raise refused(Message(f"the job {too_few}", remedy, page=f"the study {too_few}"))
     if problems := check_study(study, "job"):
         raise job_invalid(str(problems[0]))
-    wanted = job.training.min_peers
-    needs_all = job.privacy.secure_aggregation and wanted >= before
-    peers = min(count, MAX_MEMBERS) if needs_all else min(wanted, count)
-    return replace(job, study=study, training=replace(job.training, min_peers=peers))
+    old_min_peers = job.training.min_peers
+    # A job with secure sums that needed all its sites goes on needing all of them.
+    needs_all = job.privacy.secure_aggregation and old_min_peers >= before
+    min_peers = min(count, MAX_MEMBERS) if needs_all else min(old_min_peers, count)
+    return replace(job, study=study, training=replace(job.training, min_peers=min_peers))
 
 
 def _for_peers(job: Job, count: int) -> Job:
-    """The same for a job without a roster, which `count` peers can train now."""
-    peers = min(job.training.min_peers, max(count, min_sites(job)))
+    """Return a job that has no roster with a `min_peers` that fits the `count` peers that can train
+    now.
+    """
+    min_peers = min(job.training.min_peers, max(count, min_sites(job)))
     if job.privacy.secure_aggregation and whole_rounds(job, count):
-        peers = max(peers, min(count, MAX_MEMBERS))
-    return replace(job, training=replace(job.training, min_peers=peers))
+        min_peers = max(min_peers, min(count, MAX_MEMBERS))
+    return replace(job, training=replace(job.training, min_peers=min_peers))
 
 
 async def _post(job: LocalJob, settings: Job, *, is_repeat: bool) -> ResubmittedJob:

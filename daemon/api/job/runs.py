@@ -1,7 +1,18 @@
-"""The control API's methods that list a job's runs, complete their records, and delete models.
+"""The control API's methods that list a job's runs, add final metrics to a run, and list or delete
+checkpoints.
 
-They use only what this peer has stored, so they need neither an approval nor another peer. The core
-describes the runs of training scripts, and the study all others.
+These methods use only what this peer has stored, so they need neither the user's approval of the
+job nor another peer. This package describes the runs of training scripts, and `gossipd_study`
+describes all other runs.
+
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
+  folds of a cross-validation;
+- a *saved* run has a checkpoint on disk;
+- a script's run is a *row* in the table of runs, and may span several versions of the job.
 """
 
 from __future__ import annotations
@@ -31,6 +42,7 @@ from gossipd.api.scripts import ReportedMetrics
 
 
 def _has_results(reply: DescribedRuns) -> bool:
+    """Whether a reply reveals results, so that the audit log must record the call."""
     return any(run["answer"] or run.get("metrics") for run in reply["runs"])
 
 
@@ -45,14 +57,16 @@ async def list_runs(node: Node, job: LocalJob, /) -> DescribedRuns:
 
     Those of training scripts also have a row's number, a name, a config and final metrics."""
     await job.local.rounds.write()
-    of_scripts: list[DescribedRun] = []
+    script_runs: list[DescribedRun] = []
     if job.posted is not None and has_table(job):
-        of_scripts = await job.local.store.in_thread(describe_runs, job, job.posted)
-    described = {version for run in of_scripts for version in run["versions"]}
+        script_runs = await job.local.store.in_thread(describe_runs, job, job.posted)
+    described = {version for run in script_runs for version in run["versions"]}
     saved = await StoredRuns(job).all_but(described)
     trained = [run for run in saved if run.metadata and run.metadata.round]
-    others = await node.application.describe_runs(job, trained, with_current=not of_scripts)
-    ordered = sorted([*others, *of_scripts], key=lambda run: (run["is_current"], run["number"]))
+    other_runs = await node.application.describe_runs(job, trained, with_current=not script_runs)
+    ordered = sorted(
+        [*other_runs, *script_runs], key=lambda run: (run["is_current"], run["number"])
+    )
     return {"runs": ordered[::-1]}
 
 
@@ -82,7 +96,7 @@ async def list_checkpoints(job: LocalJob, /) -> RunList:
     """The runs with checkpoints at this peer, newest first, and their size on disk."""
     runs = await StoredRuns(job).all()
     names = await _names(job)
-    shown = []
+    listed_runs = []
     for saved in runs:
         listed: ListedRun = {
             "run": saved.run,
@@ -94,8 +108,8 @@ async def list_checkpoints(job: LocalJob, /) -> RunList:
         }
         if saved.run in names:
             listed["row"], listed["run_name"] = names[saved.run]
-        shown.append(listed)
-    return {"runs": shown, "size_bytes": sum(saved.size_bytes for saved in runs)}
+        listed_runs.append(listed)
+    return {"runs": listed_runs, "size_bytes": sum(saved.size_bytes for saved in runs)}
 
 
 @method(
@@ -133,7 +147,9 @@ async def delete(
 
 
 async def _names(job: LocalJob) -> dict[str, tuple[int, str]]:
-    """Return the row number and the name that job.runs shows for each version of the job."""
+    """Return the row number and the name that job.runs shows for each version of the job. It is
+    empty if the job's runs have no table.
+    """
     store = job.local.store
     return await store.in_thread(names_by_version, store) if has_table(job) else {}
 
@@ -149,7 +165,8 @@ async def _old_runs(job: LocalJob) -> list[SavedRun]:
     experiments = {posted.job.experiment.number}
     readable = [saved for saved in runs if saved.newest is not None]
     if readable and all(saved.run != posted.run for saved in readable):
-        # The current run may yet start from the last model, or wait for its script's experiment.
+        # The current run has no checkpoint yet, so keep the newest one. The run may still start
+        # from that model, or may be waiting for a script that continues that experiment.
         needed.add(readable[0].run)
         experiments.add((readable[0].job or posted.job).experiment.number)
     for number in experiments:
@@ -161,5 +178,6 @@ def _delete(runs: list[SavedRun]) -> int:
     """Delete the runs' checkpoints, and return the bytes that were freed. Raises OSError."""
     files = [path.lstat() for saved in runs for path in saved.folder.glob("*")]
     delete_runs(runs)
-    # The copy for `gossipd downgrade` has further links to the files of an earlier release.
+    # Count only files without further hard links. The copy that is kept for `gossipd downgrade`
+    # links to the files of an earlier release, so those are not freed.
     return sum(status.st_size for status in files if status.st_nlink == 1)

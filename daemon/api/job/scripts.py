@@ -1,7 +1,16 @@
-"""The control API's methods by which a training script finds its run (`daemon.job.scripts`).
+"""The control API's methods by which a training script finds out which run it should train
+(`daemon.job.scripts` has the logic).
 
-An *experiment* is all runs with one *config*, the values of `gossipd.config`. The script at the
-job's submitter *leads*, and chooses these values. A *missed* run has ended without this peer.
+Terms:
+- a *script* is a user's own PyTorch training program, which connects to the daemon;
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- an *experiment* is all runs with one *config*, which is the hyperparameters that the script gets
+  from `gossipd.config`;
+- the script at the peer that submitted the job *leads*: it chooses the config, and submits each
+  run. The other scripts follow;
+- a script *attaches* to a run in order to train it, or to get its final model if the run has ended;
+- a *missed* run has ended without this peer.
 """
 
 from __future__ import annotations
@@ -91,7 +100,7 @@ async def find_run(
         answer = _with_missed_run(job, request, answer)
     elif answer.is_finished and answer.version != job.run:
         answer = await _require_final_model(job, answer)
-    # Scripts of 0.5.0 expect all keys of the length.
+    # Scripts of release 0.5.0 expect all settings of the run's length, so none may be left out.
     complete = None if answer.job is None else replace(answer.job, length_keys=None)
     return {
         "action": answer.action.value,
@@ -106,8 +115,12 @@ async def find_run(
 
 
 async def _require_final_model(job: LocalJob, finished: Answer) -> Answer:
-    """Keep a script from an earlier run's model that is not final. While it waits, it fetches the
-    model; partners give only those of the current experiment."""
+    """Check that an earlier run's stored model is its final model, before a script attaches to that
+    run.
+
+    If it is not, the script is told to wait, and fetches the model from other peers meanwhile. They
+    give only models of the current experiment, so for an older experiment the script is refused.
+    """
     if await is_final(job, finished.version):
         return finished
     if job.posted is None or job.posted.job.experiment.number != finished.experiment:
@@ -116,7 +129,9 @@ async def _require_final_model(job: LocalJob, finished: Answer) -> Answer:
 
 
 def _with_missed_run(job: LocalJob, request: Request, waiting: Answer) -> Answer:
-    """Let a script that waits attach, if a neighbour has given the model of its run."""
+    """Change the answer for a script that waits for a missed run. It may attach if a neighbour has
+    sent that run's model. If the model cannot be shared, the answer says why.
+    """
     wanted = Experiment(waiting.experiment, request.config, request.name)
     if received := job.missed_runs.received(wanted):
         return replace(waiting, action=Action.ATTACH, version=received, is_finished=True)

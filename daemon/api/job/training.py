@@ -1,4 +1,18 @@
-"""The control API's methods for the training of a job at this peer, and for its metrics."""
+"""The control API's methods that show, start, stop and pause the training of a job at this peer,
+and return its metrics.
+
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- a *run* is one training of a job, and each submission of a job starts a new run;
+- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
+  some other peers, its *partners*;
+- the *learner* is the daemon's child process that holds the model and runs PyTorch;
+- `local` (`LocalPeer`) is the state that all tasks of one job share at this peer;
+- a *record* is one example in the data, such as a table's row;
+- a *site* is an institution that takes part with its peer;
+- the *preparation* is how raw data are turned into the model's inputs. It has versions, because
+  releases differ in it.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +84,9 @@ async def status(job: LocalJob, /) -> TrainStatus:
 
 
 def progress_of(job: LocalJob) -> TrainProgress:
-    """Return this peer's progress, with its waits and the comparison of the final models."""
+    """Return this peer's progress, including what it waits for, and whether the other peers' final
+    models equal its own.
+    """
     local = job.local
     answer: TrainProgress = {
         **local.progress.to_json(),
@@ -96,26 +112,32 @@ def progress_of(job: LocalJob) -> TrainProgress:
 
 
 def shares(job: LocalJob) -> dict[str, SiteShare]:
-    """Return each site's weight in the model, the largest first."""
+    """Return each site's weight in the model, the largest first.
+
+    `records` is the number that the site claims to have. `counted` is the number that is used for
+    its weight, which may be capped as a defence against Byzantine peers.
+    """
     sizes = job.local.sizes
     posted = job.posted
     record = job.record.current()
     claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, record, peer)}
-    weighs = posted is not None and weighs_records(posted.job)
+    weighs_by_records = posted is not None and weighs_records(posted.job)
     counts = counted(posted.job, claims) if posted is not None else {}
     return {
         peer: {
             "name": job.local.name_of(peer),
             "records": claims[peer],
             "counted": counts[peer],
-            "share": counts[peer] / sum(counts.values()) if weighs else 1 / len(claims),
+            "share": counts[peer] / sum(counts.values()) if weighs_by_records else 1 / len(claims),
         }
         for peer in sorted(claims, key=lambda peer: (-claims[peer], peer))
     }
 
 
 def influence(judged: Judged | None) -> Influence | None:
-    """What a neighbour's model does to this peer's loss on its own held-out samples."""
+    """Describe how a neighbour's model changes this peer's loss on its own held-out samples; None
+    if that is not known.
+    """
     if judged is None:
         return None
     return {
@@ -191,7 +213,8 @@ async def prepare(
         named = f"the job names its own (data.preparation = {settings.data.preparation})"
         raise refused(f"{named}; to change that, submit it with another one")
     await job.local.store.in_thread(preparation.remember, job.local.store, run, version)
-    # The current run may wait for the answer about the one that it goes on with.
+    # Load the data again also if the current run is waiting for this choice, because it continues
+    # from the chosen run.
     if (
         run == job.local.progress.run
         or job.local.progress.status.reason_code == reasons.PREPARATION

@@ -1,4 +1,13 @@
-"""The control API's methods with which an owner declines a job, or withdraws from it."""
+"""The control API's methods with which a peer's owner declines a job, or withdraws from it. The
+owner can also have gossipd's copies of the data deleted (`copies`).
+
+Terms:
+- a *job* is the settings with which all peers train: model, data format and algorithm;
+- the *owner* is the person or organization that runs a peer;
+- a *record* is one example in the data, such as a table's row;
+- *totals* are sums over the records of all sites, from which a study computes its statistics;
+- a *site* is an institution that takes part, and a *study* is a job among such sites.
+"""
 
 from __future__ import annotations
 
@@ -61,8 +70,13 @@ async def copies(node: Node, job: LocalJob, /) -> DataCopies:
 
 
 async def _end_participation(node: Node, job: LocalJob, kind: str, *, delete: bool) -> Withdrawal:
+    """Store the owner's decision (`kind` is DECLINED or WITHDRAWN), and optionally `delete` the
+    copies of the data. The answer warns if later results could reveal this site's part.
+    """
     if job.posted is None:
         raise job_invalid(NO_JOB)
+    # If this peer was in a secure sum, the difference to later sums without it could reveal its
+    # update.
     is_exposed = bool(job.approval_keeper.summed())
     try:
         await job.withdraw(kind)

@@ -1,1 +1,3 @@
-"""A job's pretrained model (its base): how it gets to this peer, and from here to neighbours."""
+"""Gets the pretrained model that a training job builds on (its *base*) to this peer, and serves it
+to neighbours.
+"""

@@ -44,7 +44,7 @@ class Arrival:
     """The download of one base. All jobs with this base share it, and hold `lock` during an
     attempt.
 
-    | `is_whole`: whether the base is complete on this peer's disk.
+    - `is_whole`: whether the base is complete on this peer's disk.
     - `source`: where bytes come from now, or where the complete base came from; '' if unknown.
     - `received`: the number of bytes so far.
     - `problem`: why no bytes arrive; empty if there is no problem.

@@ -38,7 +38,7 @@ class _Range:
 class Checked:
     """The result of a file's check.
 
-    | `is_right`: whether the file has the expected hash.
+    - `is_right`: whether the file has the expected hash.
     - `wrong`: the neighbours that have certainly sent wrong bytes.
     - `doubted`: the neighbours that have sent parts of a wrong file, and so may have sent wrong
       bytes.

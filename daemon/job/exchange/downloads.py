@@ -41,7 +41,7 @@ STRAGGLER_S = 5.0
 class Donation:
     """One neighbour's model.
 
-    | `round`: the number of rounds that the neighbour has completed.
+    - `round`: the number of rounds that the neighbour has completed.
     - `samples`: the number of its training records.
     - `model`: the weights as bytes, float32 [dimension].
     """
@@ -76,7 +76,7 @@ class ModelDownloads:
     ) -> None:
         """Prepare the downloads.
 
-        | `layout`, `size_bytes`: what an offered model must have.
+        - `layout`, `size_bytes`: what an offered model must have.
         - `rounds`: the job's number of rounds. A model that claims more rounds is refused.
         - `max_byzantine`: how many donors may be Byzantine, and delay on purpose.
         - `refuse`: counts a refused model against its sender.

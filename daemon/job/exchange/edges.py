@@ -67,7 +67,7 @@ NO_PEERS: Mapping[str, float] = MappingProxyType({})
 class Edge:
     """An exchange that is not complete.
 
-    | `own_message`: this peer's message when the exchange was opened.
+    - `own_message`: this peer's message when the exchange was opened.
     - `sent`: what the neighbour gets. It differs from `own_message` only at a peer that forges its
       messages, for tests of robustness.
     - `share`: the largest weight that this peer gives to the difference of the messages.
@@ -94,7 +94,7 @@ class Edge:
 class Exchanged:
     """A completed exchange.
 
-    | `own_message`, `peer_message`: both messages as bytes, float32 [values].
+    - `own_message`, `peer_message`: both messages as bytes, float32 [values].
     - `weight`: the agreed weight of their difference.
     - `duration_s`: how long the download of the neighbour's message took.
     - `offer`: the description of the neighbour's message.

@@ -46,7 +46,7 @@ OF_COPY = "copy "
 class Decision:
     """The result of planning one exchange.
 
-    | `form`: the form of this exchange's messages.
+    - `form`: the form of this exchange's messages.
     - `bits`: the bits per weight in this peer's message; 0 if it is not compressed.
     - `next_turn`: the turn that follows this exchange.
     - `slowest`: the member whose line is clearly the slowest, or ''.

@@ -66,7 +66,7 @@ class Unfit(FetchFailed):
 class Received:
     """One neighbour's message.
 
-    | `version`: its round.
+    - `version`: its round.
     - `vectors`: its values as bytes, float32 [values].
     - `layout`: the layout with which it was offered.
     """

@@ -107,7 +107,7 @@ def mixing_row(
 ) -> tuple[float, dict[str, float]]:
     """Return this peer's own weight, and the weights of the peers whose models arrived.
 
-    | `rule`: a key of ROWS.
+    - `rule`: a key of ROWS.
     - `own_degree`, `degrees`: the number of partners of this peer, and of each sender.
     - `stated_weights`: the weights that the graph itself states. The rule computes the others.
 

@@ -1,1 +1,3 @@
-"""The merge at the end of a job, after which all peers have one model."""
+"""Implements the *merge*: the averaging after a job's last training round, which gives all peers
+the same model.
+"""

@@ -62,7 +62,7 @@ class Partner:
 class Step:
     """The result of one step.
 
-    | `models`: the partners' models that differed from this peer's model.
+    - `models`: the partners' models that differed from this peer's model.
     - `agrees`: true if an active partner has the same model as this peer.
     - `differs`: true if an active partner has a different model. A partner that is ahead may differ
       and send nothing.
@@ -181,7 +181,7 @@ class MergeExchange:
         """Run one step: offer this peer's model, and fetch the partners' models that differ from
         it.
 
-        | `outgoing`, `model`: the bytes of this peer's model, and its sketch and digest.
+        - `outgoing`, `model`: the bytes of this peer's model, and its sketch and digest.
         - `row`: returns the partners, according to the current member table.
         - `limit_s`: after this time, missing partners are left out.
         - `records`: this peer's weight, sent as `MergeStep.records`.

@@ -1,1 +1,3 @@
-"""Evaluate the model, and watch the rounds' results: warnings, the best model, when to stop."""
+"""Evaluates the model and watches the results of the training rounds, in order to warn about
+problems, keep the best model, and decide when to stop.
+"""

@@ -36,7 +36,7 @@ LOSSES = 5  # the number of recent rounds whose training losses are averaged
 class ConstantAnswer:
     """Watches the evaluations of one training run.
 
-    | `standing`: how the model compares with the constant answer; '' without held-out data.
+    - `standing`: how the model compares with the constant answer; '' without held-out data.
     - `shortfall`: the cause and a remedy if the model is not ahead in time; otherwise empty.
     - `is_harmed`: whether dead units, or the averaging with other peers, explain the shortfall.
     - `scores`: the results of the last evaluation.

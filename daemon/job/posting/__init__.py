@@ -1,1 +1,3 @@
-"""The network's job: the current one, who may submit it, and how it spreads."""
+"""Manages the network's *job* (the settings with which all peers train): which job is the current
+one, who may submit one, and how it spreads to all members.
+"""

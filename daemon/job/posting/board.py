@@ -78,7 +78,7 @@ class JobBoard:
     ) -> None:
         """Take the owner's settings.
 
-        | `approve`: the setting learner.approve, which says when the owner is asked (`why_asked`).
+        - `approve`: the setting learner.approve, which says when the owner is asked (`why_asked`).
         - `is_outside`: returns whether the job is a closed study in which this peer is not a site.
         - `last_group`: returns the sites of this peer's last totals, separated by commas.
 

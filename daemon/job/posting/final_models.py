@@ -53,8 +53,8 @@ class FinalModel(FinalHashes):
 class Rounds:
     """How much a member has trained in a run.
 
-    | `trained`: the number of rounds in which it took steps. This is a lower bound until
-    `has_ended` is true.
+    - `trained`: the number of rounds in which it took steps. This is a lower bound until
+      `has_ended` is true.
     - `alone`: in how many of these rounds no partner used its update; None if that is not known.
     - `has_ended`: false while the member's last statement is not final.
     """

@@ -31,7 +31,7 @@ Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
 class Part:
     """A member's entry for an added job that it trains.
 
-    | `number`: the index of its shard of a shared data set; −1 if it has no shard.
+    - `number`: the index of its shard of a shared data set; −1 if it has no shard.
     - `restarts`: how often the member has restarted in this job. It is counted so that sums over
       all peers restart too.
     """

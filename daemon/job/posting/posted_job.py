@@ -24,7 +24,7 @@ from overlay.identity.certificates import read_chain
 class PostedJob:
     """A job of the network.
 
-    | `version`: a counter that rises with each submission.
+    - `version`: a counter that rises with each submission.
     - `job`: the parsed settings.
     - `text`: the settings as JSON, exactly as the author signed them.
     - `proof`: the author's signature and certificates.

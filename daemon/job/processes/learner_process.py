@@ -225,7 +225,7 @@ async def open_learner(
 ) -> AsyncIterator[Learner]:
     """Start a learner that writes its output to `log_file`, and end it with the block.
 
-    | `pool`: the shared memory for the models that it receives.
+    - `pool`: the shared memory for the models that it receives.
     - `nice`: how far to lower its priority; 0 leaves it.
     - `reach`: if given, the learner is sandboxed. It can use only the system's files, the files
       that `reach` lists, and a folder for temporary files.

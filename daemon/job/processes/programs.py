@@ -32,7 +32,7 @@ async def ask(
 ) -> Answer:
     """Start the program that answers `question`, and return its answer.
 
-    | `reach`: the files that the child may use; None for no sandbox.
+    - `reach`: the files that the child may use; None for no sandbox.
     - `nice`: how far to lower the child's priority.
     - `variables`: further environment variables for the child.
 

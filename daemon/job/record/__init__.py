@@ -1,1 +1,3 @@
-"""The signed record of who made a run's model, and its copy in exported files. No Trio."""
+"""Builds the signed *record* of a training run, which says which peers made its model, and copies
+that record into exported model files. This package does not use Trio.
+"""

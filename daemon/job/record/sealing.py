@@ -92,8 +92,8 @@ class Enclosed(msgspec.Struct, frozen=True):
 class Verified:
     """The result of verifying a file.
 
-    | `model_sha256`: the hash of the file's tensors. It can differ from the hash of the run's final
-    model, which is in `record`.
+    - `model_sha256`: the hash of the file's tensors. It can differ from the hash of the run's final
+      model, which is in `record`.
     - `network`: the network's id.
     - `exporter`: the member that signed the file.
 

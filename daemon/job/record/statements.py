@@ -60,7 +60,7 @@ ShortText = Annotated[str, msgspec.Meta(max_length=128)]
 class Part(msgspec.Struct, frozen=True, kw_only=True):
     """One site's contribution to a model.
 
-    | `name`: the site's name.
+    - `name`: the site's name.
     - `peer`: the id of its member.
     - `is_certified`: true if `name` comes from the member's certificate.
     - `records`: the number of examples that it trained on; None if it does not tell.
@@ -103,7 +103,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
 class Statement(msgspec.Struct, frozen=True, kw_only=True):
     """What a member says of its part in a run; later releases may add fields.
 
-    | `name`: the member's name.
+    - `name`: the member's name.
     - `gossipd`: its release of gossipd.
     - `job_sha256`: the hash of the job's text.
     - `model_sha256`: the hash of the member's final model; '' before the run's end.

@@ -58,7 +58,7 @@ class RoundCounter:
     def restore(position: Position, *, round: int, trained: int, rounds: int) -> None:
         """Set `position` from a saved model, without a learner.
 
-        | `round`: the rounds that the model has completed in this run.
+        - `round`: the rounds that the model has completed in this run.
         - `trained`: the rounds that trained it in all runs together.
         - `rounds`: the total number of rounds of this run.
         """

@@ -207,8 +207,8 @@ class Rounds:
     ) -> Averaged:
         """Run the exchange, and measure the unmixed model meanwhile.
 
-        | `own`: this peer's message, if the neighbours' messages are to be compared with it
-        (`twins`); otherwise None.
+        - `own`: this peer's message, if the neighbours' messages are to be compared with it
+          (`twins`); otherwise None.
         - `measures_leaks`: whether to measure what the message reveals about the training data.
         - `runs_ahead`: whether to take the first steps of the next round meanwhile.
         """

@@ -84,7 +84,7 @@ class Action(enum.StrEnum):
 class Request:
     """What a script asks for.
 
-    | `name`: the name of the run, or ''.
+    - `name`: the name of the run, or ''.
     - `config`: its hyperparameters.
     - `experiment`: the number of the experiment to which the script has attached before; None if it
       has not attached yet.

@@ -1,1 +1,3 @@
-"""What all parts of a job share: this peer's progress, and what its neighbours have reported."""
+"""The state that all tasks of one training job share at this peer: its own progress, and what its
+neighbours have reported.
+"""

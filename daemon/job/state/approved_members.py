@@ -48,7 +48,7 @@ Stored = tuple[frozenset[str], str]
 class ApprovedMembers:
     """The members that count for a secure sum at this peer.
 
-    | `members`: the ids of the approved members, including this peer.
+    - `members`: the ids of the approved members, including this peer.
     - `smallest`: the minimum number of approved members in a sum.
     """
 

@@ -58,7 +58,7 @@ class AverageAgain(Packed, frozen=True, tag="average again"):
     If all these members make the offer, it replaces their `GroupTerms` and `SumState` messages. A
     later `SumState` withdraws the offer.
 
-    | `group`: a digest of the ids of these members.
+    - `group`: a digest of the ids of these members.
     - `session`, `smallest`: the same as in `GroupTerms`.
     - `ready`: the sender's public key, weight and value range for the sum.
     """
@@ -115,7 +115,7 @@ class AverageQuestion(Packed, frozen=True, tag="average?"):
 class AverageAnswer(Packed, frozen=True, tag="average!"):
     """The answer to an `AverageQuestion`.
 
-    | `number`: how many means of this key the sender knows of.
+    - `number`: how many means of this key the sender knows of.
     - `kept`: the number of the mean that the sender can give; 0 if it has no mean to give.
 
     A member that the sender does not admit gets the same answer as for an unknown key.

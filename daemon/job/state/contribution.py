@@ -166,7 +166,7 @@ class Contribution:
     def on_loaded(self, *, is_trained: bool, continues: str, held_out: int, digest: str) -> None:
         """Start or update the tally after a learner has loaded its model and data.
 
-        | `is_trained`: whether the model has been trained, in this run or in an earlier run.
+        - `is_trained`: whether the model has been trained, in this run or in an earlier run.
         - `continues`: the earlier run whose model was loaded, or ''.
         - `held_out`: the number of held-out records.
         - `digest`: the `data_digest` of the loaded data.

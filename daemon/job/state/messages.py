@@ -253,9 +253,9 @@ NOTHING = ""
 class Announce(Packed, frozen=True, tag="round"):
     """Announces that the sender's message (its model or update) of round `round` can be fetched.
 
-    | `pair`: MIX if the receiver is to mix the message. SLOW if their connection is too slow for a
-    round, so that they do not wait for each other. NOTHING if the receiver is not a partner in this
-    round.
+    - `pair`: MIX if the receiver is to mix the message. SLOW if their connection is too slow for a
+      round, so that they do not wait for each other. NOTHING if the receiver is not a partner in
+      this round.
     - `degree`: the sender's number of partners.
     - `epoch`: a digest of the set of participating peers.
     - `around`: in a job that weights peers by their training records, the records of the sender and
@@ -319,7 +319,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
 
     A *turn* is the local training between two exchanges.
 
-    | `span`: how many rounds the sender's turn covers.
+    - `span`: how many rounds the sender's turn covers.
     - `overlap`: how many steps the sender will take during the exchange.
     - `base`: the digest of the sender's joint model, or ''.
     - `group`: a digest of the sender and its partners.
@@ -393,8 +393,8 @@ class MergeStep(Packed, frozen=True, tag="merge"):
     """Announces that the sender's model for exchange number `step` of the merge
     (`daemon.job.merging`) can be fetched. Since MERGES_SINCE.
 
-    | `sketch`: a few numbers computed from the model, by which the receiver checks whether its own
-    model differs.
+    - `sketch`: a few numbers computed from the model, by which the receiver checks whether its own
+      model differs.
     - `records`: in a job that weights peers by their records, the sender's weight in this step.
       With a robust rule, it has the meaning of `Announce.around`.
     - `digest`: a hash of the model's exact bits, or ''.

@@ -35,7 +35,7 @@ START_ANEW = Remedy(
 class MetricDrop:
     """A sudden change for the worse in one metric.
 
-    | `name`: the metric's name, as it is shown to the owner.
+    - `name`: the metric's name, as it is shown to the owner.
     - `round`: the round by which the metric had dropped.
     - `before`, `after`: its values before and after the drop.
     - `limit`: the value at which the metric counts as recovered.

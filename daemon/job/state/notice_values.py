@@ -97,7 +97,7 @@ MetricName = Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
 class Scores(msgspec.Struct, frozen=True):
     """A member's evaluation of a model.
 
-    | `shared_sha256`: the hash of the model's tensors that peers exchange.
+    - `shared_sha256`: the hash of the model's tensors that peers exchange.
     - `records`: the number of held-out records in the evaluation; 0 if it is not known.
     - `metrics`: the values by the name of the metric.
     """

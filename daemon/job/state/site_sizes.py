@@ -19,7 +19,7 @@ from overlay.topology.mixing_graph import Row
 class SiteSizes:
     """The numbers of training records of all sites.
 
-    | `me`: this peer's id.
+    - `me`: this peer's id.
     - `claims`: the number that each site has announced, by peer id, including this peer.
     - `counted`: how many of these records count for the weights (`learner.job.sizes`).
 

@@ -32,7 +32,7 @@ class Joint(Packed, frozen=True, order=True):
     """Identifies a joint model. If members have different joint models, the one that compares
     greater wins.
 
-    | `round`: the number of rounds that it has completed in this run.
+    - `round`: the number of rounds that it has completed in this run.
     - `earlier`: the number of rounds in which earlier runs trained it.
     - `digest`: its hash; '' while that is not known.
     """
@@ -49,7 +49,7 @@ class Joint(Packed, frozen=True, order=True):
 class Ready(Packed, frozen=True):
     """What the other members must know about a member's update before they can mask their own.
 
-    | `key`: the member's new public key.
+    - `key`: the member's new public key.
     - `weight`: its weight in the mean.
     - `exponents`: the exponents of powers of two that bound its values.
     - `counts`: false if the update has only zeros.
@@ -74,7 +74,7 @@ class Ready(Packed, frozen=True):
 class GroupTerms(Packed, frozen=True, tag="terms"):
     """The sender's conditions for a group.
 
-    | `session`: a random number, which changes when the sender's training process restarts.
+    - `session`: a random number, which changes when the sender's training process restarts.
     - `hears`: the members that the sender hears from, including itself.
     - `approved`: the members in `hears` that the sender's owner has approved.
     - `sit_out`: the members in `hears` that the sender wants to leave out of the sum.
@@ -103,7 +103,7 @@ class GroupTerms(Packed, frozen=True, tag="terms"):
 class SumState(Packed, frozen=True, tag="standing"):
     """How far the sender has got in a round.
 
-    | `joint`: the model that the sender has.
+    - `joint`: the model that the sender has.
     - `takes_part`: false if the sender joins no sum, and only gives that model to others.
     - `ready`: None while the sender trains.
     - `members`: a digest of the ids of the group that it proposes; '' if it finds no group.

@@ -46,7 +46,7 @@ class Limit(enum.Enum):
 class Times:
     """Times and bytes, added up over some exchanges.
 
-    | `exchanges`, `rounds`: how many exchanges, and how many rounds they cover.
+    - `exchanges`, `rounds`: how many exchanges, and how many rounds they cover.
     - `total_s`: their whole duration.
     - `steps_s`: the time in training steps.
     - `partners_s`: the time spent waiting for other peers' training.

@@ -19,7 +19,7 @@ from daemon.job.state.messages import Notice
 class Timeline:
     """The callbacks, which all jobs of a peer share.
 
-    | `mark`: call it after a change that a snapshot must not undo unnoticed.
+    - `mark`: call it after a change that a snapshot must not undo unnoticed.
     - `on_unknown_word`: call it when a neighbour has something that this peer signed and the store
       does not know. Its argument is the Unix time of the signature.
     - `on_unknown_notice`: the same for a notice (a signed message to all members).

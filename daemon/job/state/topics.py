@@ -34,7 +34,7 @@ U = TypeVar("U")
 class Topic(Generic[T]):
     """A topic of notices.
 
-    | `codec`: converts the topic's values to and from text.
+    - `codec`: converts the topic's values to and from text.
     - `is_stored`: its notices survive a restart.
     - `reveals_metrics`: its notices have metrics of a peer's model or data, so they are entered
       into the owner's log of sent messages.

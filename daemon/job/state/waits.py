@@ -71,7 +71,7 @@ class Waits:
     ) -> float:
         """Record a completed round, and return the time lost to other peers' training.
 
-        | `round_s`: the round's duration.
+        - `round_s`: the round's duration.
         - `wait_s`: how long this peer waited in it.
         - `is_whole`: true if no partner was missing.
         - `overlap_s`: the part of the wait in which this peer took training steps; it is not lost.

@@ -180,7 +180,7 @@ class Send:
 class Mask:
     """Mask the offered update for a group, and exchange shares and slices with it.
 
-    | `group`: a digest of the group and its keys, which no other sum has.
+    - `group`: a digest of the group and its keys, which no other sum has.
     - `joint`: the model that the updates belong to.
     - `members`: each member's key and weight, sorted by id.
 
@@ -242,7 +242,7 @@ class Awaited(Enum):
 class Waiting:
     """For whom this peer waits.
 
-    | `awaited`: the members, each with the reason.
+    - `awaited`: the members, each with the reason.
     - `reason`: if this peer has no group, a text for the user that says why; otherwise ''.
     - `missing`: the members whose names replace {} in `reason`.
     - `is_in_vain`: true if training would be wasted until that changes, so it need not begin.

@@ -151,7 +151,7 @@ class Incoming:
     ) -> None:
         """Prepare the transfers.
 
-        | `number`: the round.
+        - `number`: the round.
         - `key`: the public key of this peer's update.
         - `sizes`: the size of a slice in bytes, for each possible number of members.
         - `on_event`: gets the events `Arrived` and `Failed`, once the group is known.

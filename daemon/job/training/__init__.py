@@ -1,1 +1,4 @@
-"""Train a job: the learner's supervisor, one run from its first model to its end, catching up."""
+"""Trains a job at this peer. It supervises the *learner* (the child process that runs PyTorch),
+leads each *run* (one training) from its first model to its end, and catches up with other peers
+after falling behind.
+"""

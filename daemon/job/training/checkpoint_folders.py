@@ -65,7 +65,7 @@ PERSONAL = (
 class SavedRun:
     """A run that has a checkpoint folder.
 
-    | `size_bytes`: the size of all its checkpoints.
+    - `size_bytes`: the size of all its checkpoints.
     - `newest`: its newest readable checkpoint; None if no checkpoint is readable.
     - `saved_at`: when that checkpoint was saved, in Unix seconds; 0 without it.
     - `metadata`: the metadata of that checkpoint; None without it.

@@ -81,7 +81,7 @@ MAX_REASON = 300  # characters
 class Choice:
     """What gossipd has chosen for a run.
 
-    | `keys`: the settings of [algorithm] that gossipd has chosen.
+    - `keys`: the settings of [algorithm] that gossipd has chosen.
     - `reason`: why the run does not use scaffold; '' if there is no such reason.
     - `script`: what the submitter's script has reported about itself.
     - `gives_way`: true if the run is about to be replaced by a run with dpsgd.
