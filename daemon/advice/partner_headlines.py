@@ -195,11 +195,11 @@ def waiting(job: LocalJob) -> Headline:
     if has_awaited_members:
         return Headline("quiet", waits)
     if others := left_out(job)[:NAMED]:
-        away_sentence = Remedy(
+        details = Remedy(
             "; ".join(other.message.text for other in others) + ".",
             page="; ".join(other.message.page for other in others) + ".",
         )
-        return Headline("attention", waits.with_remedies(away_sentence))
+        return Headline("attention", waits.with_remedies(details))
     for _, obstacle in secure_sums.obstacles(job):
         return Headline("attention", waits.with_remedies(as_sentence(as_sentences(obstacle))))
     if missing <= 0:

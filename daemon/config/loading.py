@@ -129,9 +129,9 @@ def read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[st
     such as GOSSIPD_DATA_DIR. Unknown variables are appended to `problems`.
     """
     known = {
-        f"GOSSIPD_{section_name.name}_{key.name}".upper(): (section_name.name, key)
-        for section_name in settable(Config)
-        for key in fields(section_name.default_factory)  # type: ignore[arg-type]
+        f"GOSSIPD_{section.name}_{key.name}".upper(): (section.name, key)
+        for section in settable(Config)
+        for key in fields(section.default_factory)  # type: ignore[arg-type]
     }
     short_forms = {
         "GOSSIPD_DATA_DIR": "GOSSIPD_NODE_DATA_DIR",
@@ -156,8 +156,8 @@ def read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[st
             hint = suggestion(name, [*known, *short_forms])
             problems.append(Problem("environment", name, "unknown variable", hint))
             continue
-        section_name, key = known[short_forms.get(name, name)]
-        table.setdefault(section_name, {})[key.name] = _from_text(text, str(key.type))
+        section, key = known[short_forms.get(name, name)]
+        table.setdefault(section, {})[key.name] = _from_text(text, str(key.type))
     return table
 
 
@@ -185,8 +185,8 @@ def nested(flags: Mapping[str, Any]) -> dict[str, Any]:
     """Convert dotted keys to a table: {'a.b': 1} becomes {'a': {'b': 1}}."""
     table: dict[str, Any] = {}
     for dotted, value in flags.items():
-        section_name, _, key = dotted.partition(".")
-        table.setdefault(section_name, {})[key] = value
+        section, _, key = dotted.partition(".")
+        table.setdefault(section, {})[key] = value
     return table
 
 
@@ -203,16 +203,16 @@ def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:
     other keys that have changed. Those need a restart.
     """
     for dotted in RELOADED:
-        section_name, key = dotted.split(".")
+        section, key = dotted.split(".")
         changed = dataclasses.replace(
-            getattr(old, section_name), **{key: getattr(getattr(new, section_name), key)}
+            getattr(old, section), **{key: getattr(getattr(new, section), key)}
         )
-        old = dataclasses.replace(old, **{section_name: changed})
+        old = dataclasses.replace(old, **{section: changed})
     before = dataclasses.asdict(old)
     after = dataclasses.asdict(new)
     return old, [
-        f"{section_name.name}.{key}"
-        for section_name in settable(Config)
-        for key, value in before[section_name.name].items()
-        if after[section_name.name][key] != value
+        f"{section.name}.{key}"
+        for section in settable(Config)
+        for key, value in before[section.name].items()
+        if after[section.name][key] != value
     ]

@@ -113,10 +113,10 @@ def _is_named(job: LocalJob, peer: str, parts: list[Part]) -> bool:
     """Whether one of these parts belongs to a member: by its id, by the id of its former key, or by
     its site.
     """
-    missing_members = job.local.overlay.members
-    site = site_of(known.chain) if (known := missing_members.get(peer)) is not None else ""
+    members = job.local.overlay.members
+    site = site_of(known.chain) if (known := members.get(peer)) is not None else ""
     for part in parts:
-        revocation = missing_members.revocations.get(part.peer)
+        revocation = members.revocations.get(part.peer)
         if peer in (part.peer, revocation and revocation.successor):
             return True
         if part.is_certified and part.name == site:

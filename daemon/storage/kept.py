@@ -158,10 +158,10 @@ def _link_tree(source: Path, target: Path) -> None:
     no links.
     """
     for path in source.rglob("*"):
-        relative_path = target / path.relative_to(source)
-        if path.is_file() and not relative_path.exists():
-            make_private_folder(relative_path.parent)
-            files.link_or_copy(path, relative_path)
+        destination = target / path.relative_to(source)
+        if path.is_file() and not destination.exists():
+            make_private_folder(destination.parent)
+            files.link_or_copy(path, destination)
 
 
 def _delete_others(folder: Path, wanted: Path) -> None:

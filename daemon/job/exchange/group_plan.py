@@ -90,17 +90,19 @@ def decide(
     """
     notes = conditions.values()
     bits, turn, slowest = _plan(job, workload, conditions, me=me, rounds_left=rounds_left)
-    own_values = conditions[me]
-    if bits and own_values.base and all(note.base == own_values.base for note in notes):
-        return Decision(own_values.base, bits if rounds_left else last_bits(bits), turn, slowest)
+    own_conditions = conditions[me]
+    if bits and own_conditions.base and all(note.base == own_conditions.base for note in notes):
+        return Decision(
+            own_conditions.base, bits if rounds_left else last_bits(bits), turn, slowest
+        )
     # Members that do not all average with each other, as after an owner has blocked a peer, cannot
     # share a joint model. The first such exchange is tolerated, because the notes may only have
     # been sent before a member joined.
-    is_clique = all(note.group == own_values.group for note in notes)
+    is_clique = all(note.group == own_conditions.group for note in notes)
     if is_clique or last.is_clique:
         return Decision(WHOLE if bits else GOSSIP, 0.0, turn, slowest, is_clique)
     # These members would also compute different spans, so use a turn without a plan.
-    turn = next_turn(job, Plan(), overlap=own_values.overlap, rounds_left=rounds_left)
+    turn = next_turn(job, Plan(), overlap=own_conditions.overlap, rounds_left=rounds_left)
     return Decision(GOSSIP, 0.0, turn, slowest, is_clique)
 
 
@@ -115,15 +117,20 @@ def decide_among_neighbours(
     """
     workload = replace(workload, can_span=False)
     bits, turn, slowest = _plan(job, workload, conditions, me=me, rounds_left=rounds_left)
-    other_values = [note for member, note in conditions.items() if member != me]
+    other_conditions = [note for member, note in conditions.items() if member != me]
     decision = Decision(
         next_turn=turn,
         slowest=slowest,
         wants_copies=bits > 0,
-        keeps_copies=bits > 0 or any(note.wants_copies for note in other_values),
+        keeps_copies=bits > 0 or any(note.wants_copies for note in other_conditions),
     )
     name = copy_name(conditions[me], me)
-    if bits and name and rounds_left and all(copy_name(note, me) == name for note in other_values):
+    if (
+        bits
+        and name
+        and rounds_left
+        and all(copy_name(note, me) == name for note in other_conditions)
+    ):
         return replace(decision, form=OF_COPY + name, bits=bits)
     return decision
 
@@ -190,11 +197,11 @@ def _slowest(conditions: Mapping[str, Conditions]) -> str:
         if short(sender) in note.rates
     }
     for member in conditions:
-        own_values = [rate for (sender, _), rate in rates.items() if sender == member]
-        other_values = [rate for pair, rate in rates.items() if member not in pair]
-        other_values = other_values or [
+        own_rates = [rate for (sender, _), rate in rates.items() if sender == member]
+        other_rates = [rate for pair, rate in rates.items() if member not in pair]
+        other_rates = other_rates or [
             rate for (sender, _), rate in rates.items() if sender != member
         ]
-        if own_values and other_values and 2 * max(own_values) < min(other_values):
+        if own_rates and other_rates and 2 * max(own_rates) < min(other_rates):
             return member
     return ""

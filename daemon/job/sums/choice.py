@@ -143,5 +143,5 @@ def _rank(group: frozenset[str], terms: Mapping[str, GroupTerms]) -> tuple[int, 
     """Return the key by which groups are ordered, by rules 2 to 4 of this module. Lower is
     better."""
     known_to_all = group.intersection(*(terms[peer].approved for peer in group))
-    wanted_members = sum(len(terms[peer].hears) - len(terms[peer].sit_out) for peer in group)
-    return -len(known_to_all), -len(group), wanted_members
+    wanted_count = sum(len(terms[peer].hears) - len(terms[peer].sit_out) for peer in group)
+    return -len(known_to_all), -len(group), wanted_count
