@@ -27,6 +27,7 @@ if sys.platform == "linux":
 
 # Tests run beside each other, and threads of PyTorch and numpy spin while they wait for a core.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
+LARGE_LIBRARY_MODULES = 100
 OUTSIDE = "TESTS_HUB_SETTINGS"  # how the hub was reached before it was hidden
 
 
@@ -170,6 +171,16 @@ def pytest_collection():
         gc.freeze()
         gc.set_threshold(20_000)  # most objects of a test are gone before a pass
         gc.enable()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def frozen_libraries():
+    """The same for the large libraries that tests import later."""
+    before = len(sys.modules)
+    yield
+    if len(sys.modules) > before + LARGE_LIBRARY_MODULES:
+        gc.collect()
+        gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)

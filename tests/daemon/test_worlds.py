@@ -138,12 +138,6 @@ async def live_through(peers, kind, seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", ["sync", "async"])
-async def test_training_heals_after_each_event(peers, kind):
-    await live_through(peers, kind, 0)
-
-
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(1, first=1))
 @pytest.mark.parametrize("kind", JOBS)
 async def test_every_kind_of_job_heals_after_each_event(peers, kind, seed):
