@@ -1,11 +1,12 @@
-"""Collects the properties of a script that must be equal at all peers, although they are not
-exchanged.
+"""Collects the properties of a training script that must be equal at all peers, although they are
+not exchanged. `gossipd.attach` sends them to the daemon, which compares them with those of other
+peers.
 
-These are its frozen weights, and what it passes as `attach(…, agree=…)`. Peers compare them when a
-script attaches. A property is a name with a list of strings. A long list is replaced by its digest.
+A *property* is a name with a list of strings. A long list is replaced by its digest. The properties
+describe the script's frozen weights, and the values that the script passes as `attach(…, agree=…)`.
 
-Frozen weights are described twice. One property has hashes of a sample of their values, because
-earlier releases compare that. `frozen_hashes_of` covers all values.
+Frozen weights are described twice. `frozen_hashes_of` hashes all their values. `properties_of`
+hashes only a sample of the values, because earlier releases compare that sample.
 """
 
 from __future__ import annotations
@@ -35,8 +36,12 @@ MAX_STRING_LENGTH = 80
 def properties_of(
     model: Any, agree: Mapping[str, Any] | None, ranks: Ranks, excluded: Container[int] = ()
 ) -> dict[str, list[str]]:
-    """Return the properties in `agree`, and the sample of the frozen weights. `excluded` has the
-    ids of frozen weights that may differ. Raises TypeError for what cannot be compared."""
+    """Return the values in `agree` as properties, and add the property with the sample of the
+    frozen weights.
+
+    `excluded` has the `id()` of each frozen weight that may differ between peers. Raises TypeError
+    if a value in `agree` cannot be compared.
+    """
     properties = {name: _to_strings(name, value) for name, value in (agree or {}).items()}
     samples = [
         f"{name} {_sample_hash(weight)}"
@@ -58,7 +63,9 @@ def frozen_hashes_of(model: Any, ranks: Ranks, excluded: Iterable[int] = ()) -> 
 
 
 def optional_properties_of(model: Any, tokenizer: Any) -> dict[str, list[str]]:
-    """Return the properties in the configuration of a model and its tokenizer (`meaning`)."""
+    """Return the labels, vocabulary and adapter settings of a Hugging Face model as properties (see
+    `gossipd.script.meaning`).
+    """
     return {name: _shortened(strings) for name, strings in meaning_of(model, tokenizer).items()}
 
 

@@ -1,7 +1,8 @@
-"""Lets `gossipd.config` read and set values in a script's argparse namespace.
+"""Lets `gossipd.config` read and set hyperparameters in a training script's argparse namespace, as
+in `gossipd.config(args, "lr", "epochs")`.
 
-Only the arguments that the script names are shared, because the others may be paths or differ
-between machines.
+All peers use the same values for the arguments that the call names. The other arguments are not
+shared, because they may be paths or differ between machines.
 """
 
 from __future__ import annotations
@@ -20,15 +21,21 @@ USAGE = 'gossipd.config(args, "lr", "epochs")'
 
 @dataclass(frozen=True)
 class Positional:
-    """The positional arguments of `gossipd.config`. `values` has the named ones of `namespace`."""
+    """The positional arguments of a call of `gossipd.config`.
+
+    - `data_dir`: the daemon's data directory, or None for the default;
+    - `namespace`: the script's argparse namespace, or None if the call has no namespace;
+    - `values`: the script's own value for each argument that the call names.
+    """
 
     data_dir: str | os.PathLike[str] | None
     namespace: object
     values: dict[str, Any]
 
     def set_values(self, chosen: Mapping[str, Value], *, source: str) -> None:
-        """Put the run's values into the namespace, and name those of the script that they replace.
-        `source` says where they come from."""
+        """Write the `chosen` values into the namespace, and print which of the script's values they
+        replace. `source` names the origin of the chosen values in that message; '' prints nothing.
+        """
         replaced = {key: value for key, value in self.values.items() if chosen[key] != value}
         for key in self.values:
             setattr(self.namespace, key, chosen[key])
@@ -56,8 +63,12 @@ def read_positional(arguments: Sequence[Any]) -> Positional:
     known = vars(namespace)
     for key in keys:
         if key not in known:
-            near = difflib.get_close_matches(key.lstrip("-"), known, n=1)
-            hint = f"did you mean {near[0]!r}?" if near else f"they have: {', '.join(known)}"
+            close_matches = difflib.get_close_matches(key.lstrip("-"), known, n=1)
+            hint = (
+                f"did you mean {close_matches[0]!r}?"
+                if close_matches
+                else f"they have: {', '.join(known)}"
+            )
             raise TypeError(f"gossipd.config: the script's arguments have no {key!r}; {hint}")
         if known[key] is None:
             raise TypeError(f"gossipd.config: the argument {key!r} is None; give it a default")

@@ -1,7 +1,9 @@
-"""Weights that are not torch tensors: a dictionary of arrays of numpy, JAX, MLX or others.
+"""Copies a script's weights to and from a flat float32 vector, if the weights are not torch tensors
+but a dictionary of arrays of numpy, JAX, MLX or another framework. The daemon averages that vector
+with the vectors of other peers.
 
-Arrays of some frameworks cannot be changed in place. Therefore the dictionary is what both sides
-use: `Peer.step` reads the current arrays from it and puts new ones into it.
+Arrays of some frameworks cannot be changed in place. Therefore the script and gossipd share the
+dictionary: `Peer.step` reads the current arrays from the dictionary, and puts new arrays into it.
 """
 
 from __future__ import annotations
@@ -19,7 +21,9 @@ Vector = np.ndarray[Any, np.dtype[np.float32]]
 
 
 class Arrays:
-    """A dictionary of arrays, by name."""
+    """A dictionary of arrays. It implements `gossipd.script.tensors.Weights`, which documents the
+    methods.
+    """
 
     def __init__(self, arrays: MutableMapping[str, Any]) -> None:
         for name, value in arrays.items():
@@ -29,7 +33,7 @@ class Arrays:
                     f"{name} is a {type(value).__name__}, not an array; attach takes a dictionary"
                     " of arrays without further levels"
                 )
-            # The kind V has bfloat16, which numpy does not know itself.
+            # numpy does not know bfloat16, and reports its kind as "V".
             if np.asarray(value).dtype.kind not in "fV":
                 raise Refused(f"{name} is {dtype}; only floating-point arrays can be averaged")
         self._arrays = arrays

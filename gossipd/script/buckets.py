@@ -1,9 +1,13 @@
-"""Work on many tensors at little cost: in flat buckets on a device, and in pieces on the CPU.
+"""Copies many tensors and computes their norms at little cost. The modules that move a training
+script's weights and gradients use these functions.
 
-On a device, each operation starts a kernel, and each copy to or from the CPU waits for all earlier
-ones. So tensors of one dtype are gathered in a flat *bucket*, which crosses in pinned memory. On
-the CPU, passes over memory cost most. There a large tensor is a bucket by itself, which is not
-copied, and all operations are done on one *piece* of it while that is in the cache.
+On a GPU or another device, each operation starts a kernel, and each copy to or from the CPU waits
+for all earlier kernels. So tensors of one dtype are gathered in one flat tensor, a *bucket*, which
+is copied through pinned memory.
+
+On the CPU (the *host*), passes over memory cost most. There a large tensor is a bucket by itself,
+and is not copied. It is cut into *pieces*, and all operations are done on one piece while that
+piece is in the cache.
 
 `torch._foreach_*` falls back to a kernel for each tensor unless dtypes and strides are equal. So on
 a device, a bucket keeps each tensor's order in memory, such as `channels_last`.
@@ -24,8 +28,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 PIECE_VALUES = 1 << 16  # four pieces of float32 fit into a cache of 1 MB
-# The most values in a bucket. One of 128 MB takes far longer to compute than its kernels take to
-# start.
+# The maximum number of values in a bucket. A bucket of 128 MB takes far longer to compute than its
+# kernels take to start.
 MAX_VALUES = 1 << 25
 
 
@@ -36,6 +40,7 @@ class Bucket:
         self.device = tensors[0].device
         self.dtype = tensors[0].dtype
         self.size = 0
+        # For each tensor: its shape, its strides, and its offset in the flat tensor.
         self._places = []
         for tensor in tensors:
             self._places.append((tensor.shape, _dense_strides(tensor), self.size))
@@ -47,12 +52,16 @@ class Bucket:
         return [flat.as_strided(shape, strides, first + at) for shape, strides, at in self._places]
 
     def gather(self, parts: Sequence[Tensor | None], dtype: Any) -> Tensor:
-        """Return a flat tensor on the bucket's device, with zeros for None. The parts are detached,
-        and may be on another device. If they already lie side by side, they are not copied."""
+        """Concatenate `parts` into a flat tensor on the bucket's device. A part that is None gives
+        zeros.
+
+        The parts must be detached, and may be on another device. If they are already adjacent in
+        memory, the result is a view and nothing is copied.
+        """
         import torch
 
-        if (only := self._as_flat(parts)) is not None and only.dtype == dtype:
-            return only
+        if (flat_view := self._as_flat(parts)) is not None and flat_view.dtype == dtype:
+            return flat_view
         sources = [plain(part) if is_wrapper(part) else part for part in parts if part is not None]
         if sources and sources[0].is_cpu:
             flat = self._host_memory(dtype)
@@ -65,8 +74,8 @@ class Bucket:
 
     def scatter(self, flat: Tensor, parts: Sequence[Tensor | None]) -> None:
         """Copy a flat tensor to the detached parts that are not None. Raises Refused."""
-        if (only := self._as_flat(parts)) is not None:
-            only.copy_(flat)  # torch skips a copy onto itself
+        if (flat_view := self._as_flat(parts)) is not None:
+            flat_view.copy_(flat)  # torch skips a copy onto itself
             return
         targets = [part for part in parts if part is not None]
         _copy_all(targets, self._views_for(flat.to(targets[0].dtype), parts))
@@ -97,8 +106,9 @@ class Bucket:
         return [view for view, part in pairs if part is not None]
 
     def _host_memory(self, dtype: Any) -> Tensor:
-        """Allocate CPU memory, pinned if possible. torch never frees pinned memory but keeps it for
-        its next use, so a huge tensor gets none."""
+        """Allocate CPU memory for this bucket, pinned if possible. torch never frees pinned memory
+        but keeps it for reuse, so the memory of a huge tensor is not pinned.
+        """
         import torch
 
         if self.device.type == "cuda" and self.size <= MAX_VALUES:
@@ -110,8 +120,12 @@ class Bucket:
 def batches(
     pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES, *, max_on_host: int = 0
 ) -> Iterator[tuple[list[Tensor], list[T]]]:
-    """Group tensors that can share a bucket, each with its companion. `pairs` is read only as far
-    as needed, so it may compute its tensors."""
+    """Group tensors that can share a bucket, because they have the same device and dtype.
+
+    Each pair is a tensor and its *companion*, which is any value that the caller wants back with
+    the tensor. A group has at most `max_values` values on a device, and `max_on_host` on the CPU; 0
+    gives each tensor its own group. `pairs` is read lazily, so it may compute its tensors.
+    """
     open_batches: dict[Any, tuple[list[Tensor], list[T]]] = {}
     sizes = Counter[Any]()
     for tensor, companion in pairs:
@@ -133,7 +147,9 @@ def batches(
 def on_host(
     pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES
 ) -> Iterator[tuple[Tensor, T]]:
-    """Yield each plain tensor's values on the CPU, to be read only, in any order."""
+    """Yield each tensor's values on the CPU with the tensor's companion (see `batches`), in any
+    order. The caller must not change the values.
+    """
     for tensors, companions in batches(pairs, max_values):
         if tensors[0].is_cpu:
             yield tensors[0], companions[0]
@@ -220,7 +236,9 @@ def _copy_all(targets: list[Tensor], sources: list[Tensor]) -> None:
 
 
 def _dense_strides(tensor: Tensor) -> tuple[int, ...]:
-    """Return strides without gaps. On the CPU they are those of the shared vectors."""
+    """Return the tensor's strides without gaps. On the CPU they are row-major, as in the memory
+    that the script shares with the daemon.
+    """
     axes = list(reversed(range(tensor.dim())))
     if not tensor.is_cpu and not tensor.is_contiguous():
         axes.sort(key=lambda axis: tensor.stride(axis))

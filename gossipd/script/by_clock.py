@@ -1,15 +1,17 @@
 """Ends a script's turns after a fixed time, and scales their learning rate. This is for jobs that
 set `training.round_s`.
 
-A *turn* is the script's local training in one round. By the clock, peers take different numbers of
-steps in it. So the daemon's learner process scales a turn's change to the common number of steps
-(`learner.job.pace`).
+A *turn* is the script's local training in one round. If turns end after a fixed time, fast peers
+take more steps than slow peers. So the daemon's *learner* process, which averages the models,
+scales each turn's change of the weights to a common number of steps (`learner.job.pace`). The
+learner also gives each turn a factor for the learning rate, which `RateScaler` or `StepScaler`
+applies.
 
 Rules kept here:
-- a turn has at least one step, and a further one if that is expected to end in time;
+- a turn has at least one step. It gets a further step if that step is expected to end in time;
 - the clock is read at most once a step, so no turn ends between accumulated batches;
-- of several processes, the first one reads the clock, and broadcasts the step of the next check.
-  A turn of n steps takes about 1.5·log₂ n such broadcasts;
+- if the script has several processes, the first process reads the clock, and broadcasts the step of
+  the next check. A turn of n steps takes about 1.5·log₂ n such broadcasts;
 - the learning rate is changed only within `optimizer.step`, so the script's schedulers, logs and
   checkpoints see the script's own rate. Without a known optimizer, each step is scaled afterwards.
 """
@@ -46,7 +48,9 @@ class Deadline:
         self._is_over = False
 
     def is_over(self, steps: int) -> bool:
-        """Check whether the turn ends after so many steps. All processes have to call this."""
+        """Check whether the turn ends now that it has `steps` steps. All processes must call
+        this.
+        """
         if not self._is_over and steps >= self._next_check:
             further: int = self._ranks.share(self._further_steps(steps))
             self._next_check = steps + further
@@ -54,18 +58,20 @@ class Deadline:
         return self._is_over
 
     def steps_beyond(self, steps: int) -> int:
-        """Count how many of these steps came after the end of a turn that is over."""
+        """Return how many of the turn's `steps` were taken after its deadline had passed."""
         return max(0, steps - self._next_check)
 
     def _further_steps(self, steps: int) -> int:
         """Return how many steps to take before the clock is read again, 0 to end the turn."""
         elapsed_s = monotonic() - self._began
+        # End the turn if one more step of average length would pass the deadline.
         if elapsed_s * (steps + 1) > self._seconds * steps:
             return 0
         if self._ranks.count == 1 or not elapsed_s:
             return 1
-        fitting = int((self._seconds - elapsed_s) * steps / elapsed_s)
-        return max(1, min(fitting // 2, MAX_EXTRAPOLATION * steps))
+        steps_that_fit = int((self._seconds - elapsed_s) * steps / elapsed_s)
+        # Check again after half of the steps that still fit, because each check is a broadcast.
+        return max(1, min(steps_that_fit // 2, MAX_EXTRAPOLATION * steps))
 
 
 class RateScaler:
@@ -78,7 +84,9 @@ class RateScaler:
         self._original_rates: list[tuple[dict[str, Any], Any]] = []  # by group, during a step
 
     def begin_turn(self, factor: float, parameters: Iterable[Any]) -> None:
-        """Use this factor from now on, if that scales the steps of all trained `parameters`."""
+        """Multiply the learning rate by `factor` from now on. The factor stays 1 unless all trained
+        `parameters` belong to optimizers whose step is proportional to the rate.
+        """
         optimizers = self._optimizers
         self._factor = 1.0
         if optimizers is None or not all(map(_is_proportional, optimizers.with_wrappers)):
@@ -114,7 +122,9 @@ class RateScaler:
 
 
 class StepScaler:
-    """Scales each step of a script whose optimizer is not known, as another learning rate would."""
+    """Scales the change of the weights after each step, which has the effect of another learning
+    rate. This is for scripts whose optimizer gossipd does not know.
+    """
 
     def __init__(self, values: Callable[[], list[Any]]) -> None:
         """`values` returns the trained tensors or arrays, which are changed in place."""

@@ -1,9 +1,11 @@
 """Evaluates a script's models for `gossipctl compare train.py`, which runs the script without a
 network.
 
-When the script ends, its `evaluate` is called for its own model. If that returns outputs, it is
-also called for the joint models that gossipctl has put beside the metrics file. So all models are
-evaluated on the same records, and only the script needs to know how to read them.
+When the script ends, its function `evaluate` is called for the model that the script has trained
+alone. If `evaluate` returns the model's outputs, it is also called for the *joint models*: the last
+and the best model that the peers have trained together. gossipctl has put these models beside the
+metrics file. So all models are evaluated on the same records, and only the script needs to know how
+to read the records.
 """
 
 from __future__ import annotations
@@ -52,8 +54,11 @@ def _evaluate_seeded(evaluate: Callable[[], dict[str, Any]]) -> dict[str, Any]:
 
 
 def _read_vector(file: Path, weights: Weights) -> bytearray | None:
-    """The float32 values of an exported model in the order of `weights`, None unless it has them
-    all. The script's environment may not have the library safetensors."""
+    """Read an exported model as one float32 vector, with the tensors in the order of `weights`.
+    Returns None if the file or a tensor is missing, or if a tensor has another dtype or shape.
+
+    The file is parsed by hand, because the script's environment may lack the library safetensors.
+    """
     if not file.exists():
         return None
     vector = bytearray()

@@ -1,12 +1,14 @@
 """Keep gossipd's code out of a script's compiled graphs and CUDA graphs.
 
-`torch.compile` traces every Python function that compiled code calls, hooks included, and compiles
-again when a value changes that it has read. So the ways from a step into gossipd are `uncompiled`.
+`torch.compile` traces every Python function that compiled code calls, hooks included. It compiles
+again whenever a value that it has read changes. So each gossipd function that a training step calls
+is wrapped in `uncompiled`. This module also offers `watching_calls`, which reports the inputs of a
+model without disturbing the compiler.
 
-This module alone uses undocumented parts of the compiler: `skip_code`, `_disable_dynamo` and
-`Module._compiled_call_impl`. The documented forward hooks cannot replace the last: the compiler
-notices a hook for all modules, and one for a single module gets into the copies and the TorchScript
-that a script saves.
+Only this module uses undocumented parts of the compiler: `skip_code`, `_disable_dynamo` and
+`Module._compiled_call_impl`. The documented forward hooks cannot replace `_compiled_call_impl`. The
+compiler notices a global forward hook, and a hook on a single module gets into the copies and the
+TorchScript that a script saves.
 """
 
 from __future__ import annotations
@@ -29,7 +31,9 @@ _watchers: dict[int, OnCall] = {}  # by the id of the module
 
 
 def _is_loaded() -> bool:
-    """Importing the compiler takes seconds. `torch.compile` and every torch optimizer do it."""
+    """Check whether the compiler is imported already. Importing it takes seconds, so gossipd leaves
+    that to `torch.compile` and to torch's optimizers.
+    """
     return "torch._dynamo" in sys.modules
 
 
@@ -82,6 +86,7 @@ def watching_calls(module: Any, on_call: OnCall) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _divert_instance(module: Any) -> Iterator[None]:
+    # Intercept the calls of one module that was compiled in place.
     compiled = vars(module)[CALL_ATTRIBUTE]
     vars(module)[CALL_ATTRIBUTE] = functools.partial(_report_and_call, module, _compiled=compiled)
     try:
@@ -92,8 +97,9 @@ def _divert_instance(module: Any) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _divert_class(module_class: type) -> Iterator[None]:
-    """Intercept the calls of all modules of a class. An attribute of the instance would not do: its
-    copies, such as DataParallel's, would then call the original."""
+    """Intercept the calls of all modules of a class. An attribute on the instance would not work:
+    copies of the instance, such as DataParallel's, would then call the original module.
+    """
     if vars(module_class).get(CALL_ATTRIBUTE, _report_and_call) is not _report_and_call:
         yield  # a bare `nn.Module`, which only contains others
         return

@@ -1,8 +1,9 @@
 """Implements `gossipd.config`, which gives a script the hyperparameters of its experiment. An
 *experiment* is all runs of a script with one set of such values.
 
-The script of the peer that has submitted the job *leads*: its defaults and `gossipd run --set` give
-the values. Every other script *follows*, and gets them from the job.
+The *leader* is the peer that has submitted the job, usually the network's founder. The defaults in
+the leader's script, and its flags `gossipd run --set`, give the values. The script of every other
+peer is a *follower*, and gets the values from the job.
 
 Rules kept here:
 - a script gets values only under the keys that it declares, and of its defaults' types;
@@ -42,9 +43,11 @@ from gossipd.script.terminal import Waiting
 if TYPE_CHECKING:
     from gossipd.api.scripts import ExperimentStanding, FoundConfig
 
+# The environment variable that passes the result of `config` on to child processes.
 INHERITED = "GOSSIPD_CONFIG_OF_PARENT"
-# If no other script trains the last experiment, a follower waits so long for the next one, because
-# owners who start their commands together do so in any order.
+# If no other script trains the last experiment, a follower waits this many seconds for the next
+# experiment. Owners who start their commands together do so in any order, so the leader may be
+# late.
 NEXT_EXPERIMENT_S = 30.0
 FOR_NEXT_EXPERIMENT = (
     f"no experiment is being trained. Unless the founder begins one within {NEXT_EXPERIMENT_S:g} s,"
@@ -59,8 +62,12 @@ TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str: 
 
 @dataclass
 class DeclaredConfig:
-    """What this process trains. `experiments` has, by a daemon's socket, the number of the
-    experiment to which it has attached with these `values`."""
+    """The hyperparameters with which this process trains.
+
+    - `values`: the hyperparameters, by name;
+    - `experiments`: for each daemon's socket path, the number of the experiment to which the
+      process has attached with these values.
+    """
 
     values: Config = field(default_factory=dict)
     followed: int = 0  # the experiment that the values are from; 0 if they are this script's own
@@ -68,7 +75,9 @@ class DeclaredConfig:
 
 
 _declared = DeclaredConfig()
-_gives_up_at: dict[int, float] = {}  # by an idle experiment: the end of the wait for the next
+# By the number of an experiment that no script trains: the time at which a follower stops waiting
+# for the next experiment.
+_gives_up_at: dict[int, float] = {}
 
 
 def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[str, Any]:
@@ -89,23 +98,25 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     global _declared
     positional = read_positional([data_dir, *arguments])
     data_dir = positional.data_dir
-    if twice := positional.values.keys() & defaults.keys():
-        raise TypeError(f"gossipd.config: {min(twice)} is both an argument's name and a keyword")
+    if duplicate_keys := positional.values.keys() & defaults.keys():
+        raise TypeError(
+            f"gossipd.config: {min(duplicate_keys)} is both an argument's name and a keyword"
+        )
     declared = {
         key: _as_builtin(key, value) for key, value in (positional.values | defaults).items()
     }
     if reason := why_no_config(declared):
         raise ValueError(f"gossipd.config: {reason}")
-    own = _values_from_flags(declared)
-    call_key = json.dumps([declared, own, fresh_after(), str(data_dir)])
+    flag_values = _values_from_flags(declared)
+    call_key = json.dumps([declared, flag_values, fresh_after(), str(data_dir)])
     inherited = _inherited_config(call_key)
     followed, values = inherited or in_first_process(
-        current_ranks(), lambda: _find_config(data_dir, declared, own)
+        current_ranks(), lambda: _find_config(data_dir, declared, flag_values)
     )
     os.environ[INHERITED] = json.dumps([os.getpid(), call_key, followed, values])
     if json.dumps([followed, values]) != json.dumps([_declared.followed, _declared.values]):
         _declared = DeclaredConfig(values, followed)
-    chosen = declared | own | {key: _widened(values[key], declared[key]) for key in values}
+    chosen = declared | flag_values | {key: _widened(values[key], declared[key]) for key in values}
     source = "the founder's experiment" if followed else "--set"
     positional.set_values(chosen, source="" if inherited else source)
     return chosen
@@ -139,8 +150,10 @@ def set_texts() -> dict[str, str]:
 
 
 def why_await_next_experiment(answer: ExperimentStanding) -> str:
-    """Say why a follower still waits for another experiment than the one in a daemon's answer; ''
-    if it does not. The founder's script may be starting, and loading its data."""
+    """Return the reason why a follower should wait for a newer experiment than the one in the
+    daemon's `answer`, or '' if it should not wait. The leader's script may still be starting and
+    loading its data.
+    """
     if not answer["experiment"]:
         return ""
     if answer["is_leader_starting"]:
@@ -178,8 +191,12 @@ def _values_from_flags(declared: Config) -> Config:
     values = {}
     for key, text in set_texts().items():
         if key not in declared:
-            near = difflib.get_close_matches(key, declared, n=1)
-            hint = f"did you mean {near[0]}?" if near else f"it has: {', '.join(declared)}"
+            close_matches = difflib.get_close_matches(key, declared, n=1)
+            hint = (
+                f"did you mean {close_matches[0]}?"
+                if close_matches
+                else f"it has: {', '.join(declared)}"
+            )
             raise wrong_flag(f"--set {key}: the script's gossipd.config has no such key; {hint}")
         kind = type(declared[key])
         try:
@@ -194,8 +211,9 @@ def _values_from_flags(declared: Config) -> Config:
 
 
 def _inherited_config(call_key: str | None = None) -> tuple[int, Config] | None:
-    """Return the result of the last call in the process that has started this one. With
-    `call_key`, it must be an equal call."""
+    """Return the result of the parent process's last call of `config`, as `_find_config` returns
+    it, or None. If `call_key` is given, the parent's call must have had the same arguments.
+    """
     try:
         pid, key, followed, values = json.loads(os.environ.get(INHERITED, ""))
     except (ValueError, TypeError):
@@ -206,7 +224,9 @@ def _inherited_config(call_key: str | None = None) -> tuple[int, Config] | None:
 def _find_config(
     data_dir: str | os.PathLike[str] | None, declared: Config, own: Config
 ) -> tuple[int, Config]:
-    """Return the number of the experiment that this script follows, or 0, and the run's values."""
+    """Return the number of the experiment that this script follows, and the run's values. The
+    number is 0 if the script uses its own values. `own` has the values of the flags --set.
+    """
     answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), own)
     if answer is None or answer["leads"]:
         return 0, declared | own
@@ -245,8 +265,8 @@ def _check_followed(values: Config, declared: Config) -> None:
                 " such key. Use the same script as the founder"
             )
         if type(_widened(value, declared[key])) is not type(declared[key]):
-            is_whole = type(value) is float and type(declared[key]) is int
-            remedy = f", with the default {declared[key]}.0" if is_whole else ""
+            needs_float_default = type(value) is float and type(declared[key]) is int
+            remedy = f", with the default {declared[key]}.0" if needs_float_default else ""
             raise Refused(
                 f"the founder's experiment has {shown}, but this script's gossipd.config takes"
                 f" {TYPE_NAMES[type(declared[key])]} there. Use the same script as the"

@@ -1,8 +1,9 @@
 """Checks and formats the *config* of a run: the hyperparameters that `gossipd.config` gives to a
 script. Scripts, daemons and the checks of a job share these rules.
 
-A config travels in the job, from the founder to every partner's script. So it holds only numbers,
-truth values and short texts, and never anything that could be run.
+A *run* is one training of a job. Its config is sent inside the job, from the leader (the peer that
+has submitted the job) to the script of every other peer. So a config holds only numbers, truth
+values and short texts, and never anything that could be executed.
 """
 
 from __future__ import annotations
@@ -38,8 +39,9 @@ def why_no_config(config: Mapping[str, object]) -> str:
 
 
 def config_key(name: str) -> str:
-    """Return the key for a setting that is named as in TOML, such as "model.learning-rate". Of a
-    name that is too long, the first tables are left out."""
+    """Return the config key for a setting with a dotted TOML name: "model.learning-rate" gives
+    "model_learning_rate". If the name is too long, its first components are dropped.
+    """
     while len(name) > MAX_KEY and "." in name:
         name = name.partition(".")[2]
     return name.replace("-", "_").replace(".", "_")

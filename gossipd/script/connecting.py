@@ -1,8 +1,12 @@
-"""Connects a script to its learner: waits until that listens, and performs the handshake.
+"""Connects a training script to its learner: waits until the learner listens, and performs the
+handshake. `gossipd.attach` calls this.
 
 The *learner* is the daemon's process that mixes the script's weights with those of other peers. The
 script sends a *hello*, and the learner answers with a *welcome* and shared memory
 (`gossipd.script.handshake`). An `Attachment` holds the result.
+
+A *run* is one training of a job, and a *turn* is the script's local training in one round. A
+`Target` is the address of the daemon's control API.
 """
 
 from __future__ import annotations
@@ -34,12 +38,16 @@ from gossipd.system import local_connections
 if TYPE_CHECKING:
     from gossipd.api.training import TrainStatus
 
-STATUS_S = 2.0  # a turn may arrive while the script asks why it waits
+# The timeout for asking the daemon why the script waits. It is short, because the learner may send
+# the next turn meanwhile.
+STATUS_S = 2.0
 SCRIPT = "script"  # the job's model.name for training scripts
 
 
 def connect_in_first_process(ranks: Ranks, connect: Callable[[], Attachment]) -> Attachment:
-    """Connect in the first process; the others get the welcome, or the same error."""
+    """Call `connect` in the first process of torch.distributed. The other processes get only the
+    welcome message, or the same error.
+    """
     attachment: Attachment | None = None
 
     def welcome_of_new_connection() -> Welcome:
@@ -68,7 +76,7 @@ def connect_to_learner(
 
 
 def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment | None:
-    """Return None if no learner takes the script now. Raises Refused."""
+    """Try the handshake once. Returns None if no learner accepts the script now. Raises Refused."""
     path = _script_socket(target)
     with contextlib.suppress(OSError):
         channel = JsonChannel(local_connections.connect(path))
@@ -132,7 +140,8 @@ def _why_waiting(target: Target) -> str:
             ' themselves. To train this script, submit a job with [model] name = "script"'
             " (gossipd manual scripts)"
         )
-    if status["state"] == "no script":  # its reason is advice to start one
+    # The daemon's reason would advise the user to start a script.
+    if status["state"] == "no script":
         return "the daemon is starting"
     return _wait_reason_of(status)
 

@@ -5,10 +5,13 @@ The *learner* is the daemon's process that mixes the script's weights with those
 message.
 
 Rules kept here:
-- of several processes (`gossipd.script.ranks`), only the first is connected. When all of them
-  wait for a message, it broadcasts that message;
+- if the script has several processes (`gossipd.script.ranks`), only the first process is connected.
+  When all processes wait for a message, the first process broadcasts that message;
 - sending never fails: a closed connection is noticed by `receive`;
 - a script that its daemon has started ends with that daemon.
+
+A *turn* is the script's local training in one round. A *private* script trains with differential
+privacy.
 """
 
 from __future__ import annotations
@@ -39,8 +42,13 @@ SUPERVISED = "GOSSIPD_SUPERVISED"
 
 @dataclass(frozen=True)
 class Attachment:
-    """A learner's welcome. Only the first of several processes has the other fields.
-    `why_waiting` asks the daemon why the learner sends nothing."""
+    """One connection to the learner.
+
+    - `welcome`: the learner's first message;
+    - `channel`: the socket for further messages. None in all processes but the first;
+    - `segments`: the shared memory with the model. None in all processes but the first;
+    - `why_waiting`: a function that asks the daemon why the learner sends nothing.
+    """
 
     welcome: Welcome
     channel: JsonChannel | None = None
@@ -52,8 +60,9 @@ class Connection:
     """The current attachment of a script, if it has one."""
 
     def __init__(self, attach: Callable[[], Attachment] | None, ranks: Ranks) -> None:
-        """`attach` connects to the learner, and raises NotRunning if there is no daemon; None to
-        train alone."""
+        """`attach` connects to the learner, and raises NotRunning if there is no daemon. It is None
+        for a script that trains alone.
+        """
         self.attach = attach
         self.attachment: Attachment | None = None
         self._ranks = ranks
@@ -61,8 +70,11 @@ class Connection:
         self._has_reported_absence = False
 
     def attach_again(self, *, waits: bool) -> Attachment | None:
-        """Return a new attachment, or None if there is no daemon. A private script `waits` for the
-        daemon instead. Raises Refused."""
+        """Connect again, and return the new attachment. Raises Refused.
+
+        If no daemon runs, return None, or keep trying if `waits` is true. A private script waits,
+        because the daemon has to count each of its steps.
+        """
         assert self.attach is not None
         while True:
             try:
@@ -121,6 +133,8 @@ class Connection:
 
     def send(self, kind: str, **fields: Any) -> None:
         """Send the learner a message."""
+        # A script that a scheduler has stopped will be started again. So it must not tell the
+        # learner that its training has ended (`gossipd.script.preemption`).
         if fields.get("ends") and preemption.is_preempted():
             return
         self._last_sent_at = time.monotonic()

@@ -1,7 +1,8 @@
 """Decide whether `scaffold` can correct a script's gradients (`gossipd.script.correction`).
 
 SCAFFOLD is an algorithm for non-IID data that adds a correction to each gradient. It needs an
-optimizer that runs hooks, and more memory than plain averaging (`dpsgd`).
+optimizer that runs hooks, and more memory than plain averaging (`dpsgd`). A script reports the
+result of this check when it attaches to its daemon.
 """
 
 from __future__ import annotations
@@ -17,19 +18,23 @@ from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
 if TYPE_CHECKING:
     from torch import Tensor
 
-# What the algorithm needs for each trained value, beyond what dpsgd needs (docs/measurements.md).
+# The bytes that SCAFFOLD needs for each trained value beyond what dpsgd needs
+# (docs/measurements.md): in the daemon's learner process, and in the memory that the learner shares
+# with the script.
 LEARNER_BYTES = 12
 SEGMENT_BYTES = 8
-# For the sum of the gradients and the correction, and during one step for the lookahead and the
-# weights before it. A single process on the CPU needs them only if the job overlaps the exchange
-# with training. That is not known yet, and the shares below leave room for it.
+# The same in the script's process: for the sum of the gradients, for the correction, and during one
+# step for a shift of the weights (`gossipd.script.lookahead`) and a copy of the weights. A single
+# process on the CPU needs these bytes only if the job overlaps the exchange with training. That is
+# not known yet, and the limits below leave room for it.
 SCRIPT_BYTES = 12
-# It may take so much of a machine's or a GPU's memory, and of what is free before the first step.
-# Guesses: training needs the rest.
+# SCAFFOLD may take this fraction of a machine's or a GPU's total memory, and this fraction of the
+# memory that is free before the first step. Both are guesses: training needs the rest.
 MAX_MEMORY_SHARE = 0.25
 MAX_FREE_SHARE = 0.5
 
-# The bytes that have fitted, by device. When the script attaches again, they may be in use already.
+# By device: the bytes that an earlier check has accepted. When the script attaches again, these
+# bytes may be in use already, so they are not checked again.
 _granted_bytes: dict[Any, int] = {}
 
 

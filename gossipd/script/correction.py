@@ -47,13 +47,15 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class _Slot:
-    """The state for one exchanged parameter. Tensors are this process's parts; None is zero."""
+    """The state for one exchanged parameter. Its tensors are this process's shards, and None stands
+    for zeros.
+    """
 
     weight: Tensor
-    total: Tensor | None = None  # of its gradients in `steps` steps
+    total: Tensor | None = None  # the sum of the weight's gradients in `steps` steps
     steps: int = 0
     lookahead: Tensor | None = None  # kept on the CPU until the weight's first gradient
-    shared_weight: Tensor | None = None  # in place, its part of the shared model
+    shared_weight: Tensor | None = None  # in place only: the weight's part of the shared model
 
 
 @dataclass(slots=True, eq=False)
@@ -63,17 +65,22 @@ class _Group:
     bucket: Bucket
     slots: list[_Slot]
     total: Tensor
-    is_stale: bool = False  # the next step clears `total`, when its pieces are in the cache anyway
+    # True if `total` counts as zero. The next step clears it, when its pieces are in the cache
+    # anyway.
+    is_stale: bool = False
     correction: Tensor | None = None
-    # For small tensors on the CPU, making views at each step would take longer than computing.
+    # A flat buffer for the gradients, and each slot's view of it. For small tensors on the CPU,
+    # making new views at each step would take longer than computing.
     workspace: tuple[Tensor, list[Tensor]] | None = None
 
 
 class WholeTurnCorrection(Protocol):
-    """Corrects turns that build their own model and optimizer (`gossipd.flower.correction`)."""
+    """The interface for correcting a script that builds a new model and optimizer in each turn, as
+    a Flower client does (`gossipd.flower.correction`).
+    """
 
     why_uncorrected: str
-    """As in the script's hello."""
+    """Why the gradients cannot be corrected; '' if they can."""
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
         """See `GradientCorrection`."""
@@ -91,23 +98,26 @@ class GradientCorrection:
     def __init__(
         self, optimizers: Optimizers, parameters: Callable[[], Sequence[Tensor]], ranks: Ranks
     ) -> None:
-        """`parameters` returns the exchanged ones, in the order of the shared vector."""
+        """`parameters` returns the exchanged parameters, in the order of the shared vector."""
         self._parameters = parameters
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty without a turn
         self._groups: list[_Group] = []
         self._is_in_place = False
         self._is_written = False  # from a snapshot until the next turn
-        self._skipped: dict[Any, Tensor] = {}  # steps of this sum, by fused optimizer
+        # By fused optimizer: how many steps of the current sum GradScaler has skipped.
+        self._skipped: dict[Any, Tensor] = {}
         self._lookaheads: list[Lookahead] = []  # within a step that has one
         self._hooks = GradientHooks(optimizers, self._correct, self.after_step)
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
-        """Use a new correction. `shared` has it and then the lookahead, in bfloat16; None is zero.
-        Of several processes, only the first has it. It must not change until `write_mean`.
+        """Begin to use a new correction. `shared` holds the correction followed by the lookahead,
+        in bfloat16; None means zeros. If the script has several processes, only the first has
+        `shared`. Its contents must not change until `write_mean`.
 
-        A script that takes no step between `write_mean` and this call can pass its segments as
-        `in_place`, the same ones until `end` or until it passes none."""
+        A script that takes no step between `write_mean` and this call can pass its shared memory as
+        `in_place`. It must pass the same memory each time, until it calls `end` or passes None.
+        """
         import torch
 
         weights = self._parameters()
@@ -219,24 +229,27 @@ class GradientCorrection:
         import torch
 
         # GradScaler sets both for a fused optimizer. The scale is None after `unscale_`.
-        own = flat
+        unscaled_flat = flat
         correction = group.correction
         if (scale := getattr(optimizer, "grad_scale", None)) is not None:
             factor = scale.to(flat.device)
-            own = flat.float() / factor
+            unscaled_flat = flat.float() / factor
             correction = None if correction is None else correction.float() * factor
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
-            own = torch.where(found_inf.to(flat.device) > 0, 0.0, own)
-        self._look_ahead(group, own, parts)
+            unscaled_flat = torch.where(found_inf.to(flat.device) > 0, 0.0, unscaled_flat)
+        self._look_ahead(group, unscaled_flat, parts)
         gradients = pieces(flat)
-        unscaled = gradients if own is flat else pieces(own)
-        added = None if correction is None else pieces(correction)
+        unscaled = gradients if unscaled_flat is flat else pieces(unscaled_flat)
+        correction_pieces = None if correction is None else pieces(correction)
         for index, total in enumerate(pieces(group.total)):
             if group.is_stale:
                 total.zero_()
             total.add_(unscaled[index], alpha=sign)
-            if added is not None:
-                gradients[index].addcmul_(added[index], gradients[index].sign().abs_(), value=sign)
+            if correction_pieces is not None:
+                # `sign().abs_()` is 0 where the gradient is 0, so fixed values get no correction.
+                gradients[index].addcmul_(
+                    correction_pieces[index], gradients[index].sign().abs_(), value=sign
+                )
         group.is_stale = False
 
     def _look_ahead(self, group: _Group, gradient: Tensor, parts: list[Tensor | None]) -> None:
@@ -351,6 +364,7 @@ class GradientCorrection:
             group.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
 
     def _divide_into(self, out: memoryview | None) -> None:
+        # Divide each sum of gradients by its number of steps, and write the means to `out`.
         import torch
 
         weights = self._parameters()

@@ -3,8 +3,8 @@
 By default, only trained weights and buffers are exchanged. A script can declare further tensors as
 *shared*, so that they are exchanged too, or as *personal*, so that they may differ between peers.
 
-A tensor joins the exchange only on request: it may be meant to stay with its owner, and peers of
-all releases must find the same tensors in the same script.
+gossipd never adds a tensor to the exchange by itself, for two reasons. The tensor may be meant to
+stay with its owner, and peers of all releases must exchange the same tensors for the same script.
 """
 
 from __future__ import annotations
@@ -28,7 +28,10 @@ class Declarations:
     """A script's model, and the modules, tensors and patterns of names that it declares."""
 
     def __init__(self, model: Any, *, shared: Any = (), personal: Any = ()) -> None:
-        """Raises TypeError for other entries, and Refused for a pattern that fits no tensor."""
+        """`shared` and `personal` each hold *entries*: torch modules, tensors, or patterns of
+        tensor names. Raises TypeError for another kind of entry, and Refused for a pattern that
+        matches no tensor.
+        """
         self._original_model = model
         shared = _entries("shared", shared)
         self._personal = _entries("personal", personal)
@@ -38,10 +41,13 @@ class Declarations:
                     f"no tensor of the model has the name {pattern!r}; use a name of its"
                     ' state_dict(), or a pattern such as "*moving_mean"'
                 )
-        inside = {id(tensor) for _, tensor in named_tensors(model)} if shared else set()
-        self._shared = [entry for entry in shared if self._tensors_of([entry]).keys() <= inside]
-        outside = [entry for entry in shared if self._tensors_of([entry]).keys() - inside]
-        # If an outside module is trained, its frozen weights are a base, which is not sent.
+        ids_in_model = {id(tensor) for _, tensor in named_tensors(model)} if shared else set()
+        self._shared = [
+            entry for entry in shared if self._tensors_of([entry]).keys() <= ids_in_model
+        ]
+        outside = [entry for entry in shared if self._tensors_of([entry]).keys() - ids_in_model]
+        # A trained module outside the model is treated like the model itself: its frozen weights
+        # are pretrained, and are not sent.
         self._shared += [entry for entry in outside if not self._is_trained(entry)]
         self.model = _extended(model, outside) if outside else model
         """The script's model, extended by the shared modules and tensors outside it."""
@@ -55,8 +61,9 @@ class Declarations:
         return self._tensors_of(self._personal)
 
     def check(self, exchanged: Iterable[Tensor]) -> None:
-        """Raise Refused if a personal tensor is among the `exchanged` ones, or a shared one is
-        not."""
+        """Raise Refused if a personal tensor is among the `exchanged` tensors, or if a shared entry
+        has no tensor among them.
+        """
         ids = set(map(id, exchanged))
         personal = self.personal()
         for name, tensor in named_tensors(self.model) if personal else ():

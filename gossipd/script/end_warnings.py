@@ -1,4 +1,10 @@
-"""Tell a script's owner when the job ends, so that the script saves the joint model in time."""
+"""Prints warnings about the end of a job in a training script's terminal, so that the script's
+owner saves the model in time.
+
+After the job's last round, all peers have the same model, the *joint model*. Each further step of
+the script changes its copy of that model. In a job that goes *by the clock*, a round lasts a fixed
+time, so the number of steps is not known in advance.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +41,7 @@ class EndWarnings:
             )
 
     def on_last_round(self, *, steps: int, seconds: float) -> None:
-        """Announce the last round, which lasts `seconds`, or `steps` if that is 0."""
+        """Announce the last round. It lasts `seconds`, or `steps` steps if `seconds` is 0."""
         if self._is_enabled:
             length = f"{seconds:g} s" if seconds else f"{steps} more steps"
             if steps == 1 and not seconds:

@@ -1,5 +1,6 @@
-"""Calls a script's function `evaluate`, and encodes its result for the daemon's learner process.
-The result has metrics, or the outputs and targets to compute them from:
+"""Calls a training script's function `evaluate`, and encodes the result for the *learner*, the
+daemon's process that mixes the models and publishes the metrics. The result has metrics, or the
+model's outputs and the targets from which the learner computes metrics:
 
     {"accuracy": 0.9, "dice": 0.8}
     {"outputs": logits, "targets": y, "groups": patients, "dice": 0.8}
@@ -50,7 +51,7 @@ class Evaluations:
         models: Sequence[Any] = (),
         ranks: Ranks | None = None,
     ) -> None:
-        """`models`: the torch modules that it evaluates."""
+        """`models` are the torch modules that `evaluate` uses."""
         self._evaluate = evaluate
         self._ranks = ranks or Ranks()
         self._record_counter = RecordCounter(models)
@@ -58,13 +59,20 @@ class Evaluations:
     def answer(self) -> dict[str, Any]:
         """Evaluate the current weights, and return the fields of the message `figures`.
 
-        `figures` has the metrics, and `predictions` the outputs if the script returns any.
-        Otherwise, `counted` is a lower bound on the records behind the accuracy, if one is known.
-        After an unreadable result, `evaluate` is not called again."""
+        The fields are:
+        - `figures`: the metrics, by name;
+        - `predictions`: the packed outputs and targets, if the script returns any;
+        - `counted`: without predictions, a lower bound on the number of records behind the
+          accuracy, if a bound is known.
+
+        If the result cannot be read, `evaluate` is not called again.
+        """
         return self._read(self._call())
 
     def answer_together(self) -> dict[str, Any]:
-        """Like `answer`, but all processes call this, and only the first one's result counts."""
+        """Like `answer`, but all processes of torch.distributed call this. Only the first process's
+        result counts.
+        """
         result = self._call()
         answer = self._read(result if self._ranks.is_first else {})
         if self._ranks.share(self._evaluate is None):
@@ -114,7 +122,9 @@ class Evaluations:
 
 
 class LateEvaluations:
-    """Calls a script's `evaluate` after its run, without keeping its model alive."""
+    """Calls a script's `evaluate` after the training has ended. It holds weak references, so that
+    the script can free its model.
+    """
 
     def __init__(self, evaluate: Callable[[], Metrics], models: Sequence[Any]) -> None:
         self._models = [weakref.ref(model) for model in models]
@@ -183,16 +193,16 @@ def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
         raise ValueError('give "targets", and either "outputs" or "probabilities"')
     rows = {name: _rows(name, values) for name, values in arrays.items()}
     lengths = {name: len(values) for name, values in rows.items()}
-    if len(set(lengths.values())) != 1 or not (count := lengths["targets"]):
+    if len(set(lengths.values())) != 1 or not (record_count := lengths["targets"]):
         raise ValueError(f"each array needs a row for each record, not {lengths}")
     first_row = rows[output_keys[0]][0]
     max_records = max(
         1, MAX_OUTPUTS // max(1, len(first_row) if isinstance(first_row, list) else 1)
     )
-    if count > max_records:
-        kept = sorted(random.Random(0).sample(range(count), max_records))
-        rows = {name: [values[index] for index in kept] for name, values in rows.items()}
-    encoded: dict[str, Any] = {"records": min(count, max_records)}
+    if record_count > max_records:
+        sampled_indices = sorted(random.Random(0).sample(range(record_count), max_records))
+        rows = {name: [values[index] for index in sampled_indices] for name, values in rows.items()}
+    encoded: dict[str, Any] = {"records": min(record_count, max_records)}
     for name in (*output_keys, "targets"):
         encoded[name] = base64.b64encode(_floats(name, rows[name])).decode()
     if "groups" in rows:
@@ -224,13 +234,17 @@ def _floats(name: str, rows: list[Any]) -> array[float]:
 
 
 def _group_id(group: Any) -> bytes:
-    """Hash a group's name to the bytes of a non-negative int64, the same in every evaluation."""
+    """Hash the name of a group of records, such as a patient, to the bytes of a non-negative int64.
+    The hash is the same in every evaluation.
+    """
     return hashlib.blake2b(str(group).encode(errors="replace"), digest_size=7).digest() + b"\0"
 
 
 def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
-    """The inverse of `pack_predictions`, for the job's task. A single output for two classes is
-    that of class 1. Raises ValueError with what the script's owner has to change."""
+    """Decode the result of `pack_predictions` for the job's task, with the outputs as logits. With
+    two classes, a single output is the logit of class 1. Raises ValueError, whose message says what
+    the script's owner has to change.
+    """
     import torch
 
     from gossipd.tasks.scoring import Predictions

@@ -1,27 +1,29 @@
-"""Decides from a script's losses whether its steps have made the model worse.
+"""Decides from a training script's losses whether its steps have made the model worse.
 
 This is the logic of the *guard*, which then returns to the last good model
 (`gossipd.script.outliers`). A *turn* is the script's local training in one round. A *jump* is a
-loss far above the recent ones. The *suspected* model is the current one, after the jump.
+loss far above the recent losses. The *suspected* model is the current model, after the jump.
 
 Theory of operation. A jump in the loss does not prove harm. A bad record, a rare reward, a change
-of data and a restart of the learning rate all cause one. An *inquiry* tells them apart:
+of data and a restart of the learning rate all cause a jump. An *inquiry* tells these causes apart:
 
-1. watch: training goes on for a few steps. If the loss is as before, the jump has done no harm;
-2. compare: the script takes a step from the last good model. If that is no better on the new
-   batches, the data have changed. If its next step makes it as bad, the learning rate is the cause;
-3. confirm: the suspected model gets one more batch, because the batches of step 1 may have been
-   hard ones. If it is still worse, that is evidence.
+1. Watch: training goes on for a few steps. If the loss is as before, the jump has done no harm.
+2. Compare: the script takes a step from the last good model. If the good model is no better on the
+new batches, the data have changed. If one step makes it as bad, the learning rate is the cause.
+3. Confirm: the suspected model gets one more batch, because the batches of stage 1 may have been
+hard. If the suspected model is still worse, that is evidence of harm.
 
 Rules kept here:
-- no tensors and no I/O: losses in, a stage out;
-- only step 2 costs a healthy script steps. It is tried twice, because it may meet a bad record too;
-- a loss that has been 0 or negative may not measure an error: that of a policy gradient rises with
-  the reward. Then a rise counts only if it is far from the jump, which further rewards are not;
-- a hard example or a rare class may raise a converged loss many times, and has to be learnt all the
-  same. So a rise counts only if it, or the jump, is large for an untrained model too;
-- a class weight makes that jump large, and losing every such batch would cost the run its result.
-  So if a jump *recurs* that a weight can explain, only the rise counts.
+- this module has no tensors and no I/O. It takes losses, and computes the inquiry's next stage;
+- only stage 2 costs a healthy script steps. It is tried twice, as it may meet a bad record too;
+- a loss that has been 0 or negative may not measure an error. For example, the loss of a policy
+  gradient rises with the reward. Then a higher loss counts as harm only if its size is very
+  different from the jump's, because further rewards cause losses near the jump;
+- a hard example or a rare class may multiply a converged loss, and still has to be learnt. So a
+  higher loss counts only if that loss, or the jump, is large even for an untrained model;
+- a class weight makes the jump of a rare class large, and discarding every such batch would ruin
+  the run's result. So if a jump *recurs* and a class weight can explain it, the jump is ignored,
+  and only the later losses count.
 """
 
 from __future__ import annotations
@@ -32,13 +34,14 @@ from collections import deque
 from collections.abc import Sequence
 from statistics import median
 
-# A value is suspicious if it exceeds the recent ones by this factor. A smaller factor catches
+# A value is suspicious if it exceeds the recent values by this factor. A smaller factor catches
 # smaller accidents, and opens more inquiries.
 JUMP = 10.0
 # Values that differ by more than this factor come from different kinds of batches. A guess: the
 # batches of one kind stay well within it, and a code such as 999 among values near 1 does not.
 MAX_RATIO = 30.0
-# The usual norm for clipping, and about the loss of an untrained model.
+# Losses and gradient norms below this value count as small. It is the usual norm for gradient
+# clipping, and about the loss of an untrained model.
 MIN_SCALE = 1.0
 # The largest loss or gradient norm that a class weight explains. A guess: a balanced class that is
 # in one of n batches causes a few times n. A larger value lets more bad records pass.
@@ -57,13 +60,15 @@ COMPARISONS = 2
 class Stage(enum.Enum):
     """Which model's loss an inquiry needs next, or how the inquiry has ended."""
 
-    WATCH = enum.auto()  # the suspected model's
-    GOOD = enum.auto()  # the last good model's
-    GOOD_AFTER_STEP = enum.auto()  # that of the last good model after one step
-    CONFIRM = enum.auto()  # the suspected model's
+    WATCH = enum.auto()  # needs the suspected model's loss
+    GOOD = enum.auto()  # needs the last good model's loss
+    GOOD_AFTER_STEP = enum.auto()  # needs the loss of the last good model after one step
+    CONFIRM = enum.auto()  # needs the suspected model's loss once more
+    # Ended: the steps have done no harm.
     KEEP = enum.auto()
+    # Ended: the steps have made the model worse.
     WORSE = enum.auto()
-    UNKNOWN = enum.auto()  # the steps have run out
+    UNKNOWN = enum.auto()  # Ended without a decision, because no further step is possible.
 
 
 class LossHistory:
@@ -74,9 +79,11 @@ class LossHistory:
     def __init__(self) -> None:
         self.first: float | None = None
         self._recent: deque[float] = deque(maxlen=RECENT_STEPS)
-        # With non-IID data, the loss jumps after each mixing. So the first ones of turns are kept.
+        # With non-IID data, the loss jumps after each averaging with other peers. So the first
+        # losses of the last two turns are kept too.
         self._turn_starts: deque[float] = deque(maxlen=2)
         self._is_turn_start = True
+        # Whether the guard has undone a jump that a class weight can explain.
         self._has_undone_weighted = False
 
     @property
@@ -85,7 +92,7 @@ class LossHistory:
         return [*self._turn_starts, *self._recent]
 
     def begin_turn(self) -> None:
-        """The next loss is that of a mixed model."""
+        """Note that the next loss is the first of a turn, so its model has just been averaged."""
         self._is_turn_start = True
 
     def forget_turn(self) -> None:
@@ -108,15 +115,19 @@ class LossHistory:
         if not losses or loss <= max(losses):
             return False
         usual = median(losses)
+        # The excess over the largest recent loss must be JUMP times the spread of the recent
+        # losses, and JUMP times their median.
         return loss - max(losses) > JUMP * max(max(losses) - usual, abs(usual))
 
     def on_undone(self, jump: float) -> None:
-        """The guard has discarded steps or cut second moments because of this jump."""
+        """Note that the guard has discarded steps, or reduced the optimizer's second moments,
+        because of this jump.
+        """
         if jump <= self.max_weighted:
             self._has_undone_weighted = True
 
     def is_recurring(self, jump: float) -> bool:
-        """Check whether a class weight explains both this jump and one that was undone."""
+        """Check whether a class weight can explain both this jump and an earlier, undone jump."""
         return self._has_undone_weighted and jump <= self.max_weighted
 
     def was_first_a_jump(self, loss: float) -> bool:
@@ -135,9 +146,14 @@ class Inquiry:
         has_bad_momentum: bool = False,
         is_recurring: bool = False,
     ) -> None:
-        """`earlier_losses` are those of good models. `jump` is the loss that opened the inquiry, or
-        None if a large update did. `has_bad_momentum`: the optimizer still has the momentum of an
-        earlier accident, so it proves nothing if a step spoils the good model."""
+        """Open an inquiry.
+
+        - `earlier_losses`: the losses of good models;
+        - `jump`: the loss that opened the inquiry, or None if a large update opened it;
+        - `has_bad_momentum`: the optimizer still has the momentum of an earlier accident, so it
+          proves nothing if a step spoils the good model;
+        - `is_recurring`: the result of `LossHistory.is_recurring` for the jump.
+        """
         self.stage = Stage.WATCH
         self.jump = jump
         self.watched: list[float] = []
@@ -173,9 +189,11 @@ class Inquiry:
     def add(self, loss: float, *, steps_left: int, is_latest: bool, is_due: bool) -> None:
         """Take the loss that `stage` has asked for; infinity stands for NaN.
 
-        The script can take `steps_left` further steps. Losses may be read late, and the script can
-        switch its model only if this one `is_latest`. `is_due`: the turn would end now, and waits
-        only for the inquiry."""
+        `steps_left` is the number of further steps that the script can take. `is_latest` is true if
+        the loss belongs to the script's latest step. Losses may be read late, and the script can
+        switch its model only after its latest step. `is_due` is true if the turn would end now, and
+        waits only for the inquiry.
+        """
         match self.stage:
             case Stage.WATCH:
                 self._watch(loss, steps_left, is_latest=is_latest, is_due=is_due)
@@ -229,7 +247,10 @@ class Inquiry:
         self.stage = Stage.KEEP if is_over else Stage.GOOD
 
     def _limit(self) -> float:
-        """Compute the largest loss that noise explains. Few losses tell little of their noise."""
+        """Compute the largest loss that noise can explain. It is the largest good loss plus a
+        margin. The margin is the spread of the good losses, and is wider if only few losses are
+        known.
+        """
         losses = self._earlier_losses + self._good_losses
         if not losses:
             return -math.inf

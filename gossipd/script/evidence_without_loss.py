@@ -4,17 +4,19 @@ This is the logic of the *guard* for scripts that report no loss (`gossipd.scrip
 *turn* is the script's local training in one round. An *inquiry* watches a few more steps after a
 suspicious one, and compares them with steps of the last good model.
 
-Theory of operation. Near a minimum, a gradient's squared norm is proportional to the loss above
-that minimum. So it takes the loss's place in an inquiry (`gossipd.script.evidence`). If the
-gradients are hidden too, the steps show them: after an accident, they lead back to the good model.
+Theory of operation. Near a minimum, the squared norm of a gradient is proportional to the loss
+above that minimum. So `GradientInquiry` uses that squared norm in place of the loss
+(`gossipd.script.evidence`), and the inherited parameters called `loss` hold squared norms here. If
+gossipd cannot see the gradients either, `StepInquiry` uses the lengths of the steps: after an
+accident, the steps lead back towards the good model.
 
-This evidence is weaker. A gradient also grows when a model leaves a plateau, and a model with dead
-or saturated units has a small one. Hence the rules:
-- a gradient is suspicious only if it is also far above those of earlier turns, among them the
-  untrained model's and those of hard batches;
+This evidence is weaker than losses. A gradient also grows when a model leaves a plateau, and a
+model with dead or saturated units has a small gradient. Hence the rules:
+- a gradient is a suspicious *jump* only if it is also far above the gradients of earlier turns,
+  which include the gradients of the untrained model and of hard batches;
 - larger gradients count as harm only after a single extreme batch, or if the weights have moved
   far. Otherwise the script has changed its data, its loss or its trained layers;
-- after a recurring jump, they must also be large for an untrained model, as losses must;
+- after a recurring jump, the gradients must also be large for an untrained model;
 - a model is *wrecked* if it has moved many times the norm of its weights, so that nothing is left
   of what it had learnt. That counts as harm, whatever its gradients are;
 - nothing is discarded if the good model's gradient is large too, or if nothing was compared.
@@ -42,11 +44,12 @@ from gossipd.script.evidence import (
     is_extreme,
 )
 
-# A turn's change is compared with those of so many earlier ones.
+# A turn's change of the weights is compared with the changes in this many earlier turns.
 RECENT_TURNS = 5
-# A smaller change counts as this share of the weights' norm.
+# The usual change of a turn counts as at least this fraction of the weights' norm.
 MIN_CHANGE = 0.001
-# A guess: longer than the pauses between hard batches, and than most cycles of a schedule.
+# The largest gradient of each turn is remembered for this many turns. A guess: longer than the
+# pauses between hard batches, and than most cycles of a schedule.
 REMEMBERED_TURNS = 200
 
 
@@ -68,7 +71,9 @@ class ChangeHistory:
 
     @property
     def needs_distance(self) -> bool:
-        """Whether this is one of the first two steps, which stand in for earlier turns."""
+        """Whether `add_distance` needs a value. Before the first turn has ended, the distances
+        after the first two steps take the place of earlier turns.
+        """
         return not self._recent and len(self._first_distances) < 2
 
     def add_distance(self, distance: float) -> None:
@@ -101,7 +106,10 @@ class ChangeHistory:
     def inquiry_into(
         self, change: float, norm: float, *, steps: int, has_gradients: bool
     ) -> StepInquiry | None:
-        """Open an inquiry into a large turn of so many `steps`, unless its size is explained."""
+        """Open an inquiry into a turn that has moved the weights far, or return None if the size
+        has a harmless explanation. `change` is the distance moved in `steps` steps, and `norm` is
+        the norm of the weights.
+        """
         if self._recent:
             # A warm-up or a restart of the rate seldom moves the weights by their whole norm.
             is_explained = has_gradients or change <= max(norm, MIN_SCALE)
@@ -109,7 +117,8 @@ class ChangeHistory:
             is_explained = True  # one step can be compared with nothing
         else:
             # A new model may have a long way to go. Then its first step is long, and its second
-            # one goes on by at least half as much. No earlier gradient can show a bad first batch.
+            # step adds at least half as much. If the second step adds less, the first batch was
+            # bad. Gradients cannot show that, because there is no earlier gradient to compare with.
             first, second = self._first_distances
             is_first_bad = first > max(norm, MIN_SCALE) and second < 1.5 * first
             is_explained = not is_first_bad and (has_gradients or change < JUMP * steps * first)
@@ -214,7 +223,9 @@ class StepInquiry(GradientInquiry):
     def __init__(
         self, change: float, movement: Movement, *, usual_change: float, steps: int
     ) -> None:
-        """A turn of so many `steps` has moved the weights by `change`."""
+        """`change` is the distance that the weights have moved in a turn of `steps` steps, and
+        `usual_change` is that distance for a normal turn.
+        """
         super().__init__([(usual_change / steps) ** 2], (change / steps) ** 2, movement)
         self._distance = change  # of the suspected model from the good one
 
@@ -231,8 +242,9 @@ class StepInquiry(GradientInquiry):
         return []
 
     def step_to(self, distance: float) -> float:
-        """Return the value of a step that has ended at this distance from the good model. Of the
-        suspected model's step, only the part counts that leads back."""
+        """Return the squared length of a step that has ended at `distance` from the good model. For
+        a step of the suspected model, only the part that leads back to the good model counts.
+        """
         if self.stage is Stage.GOOD:
             return distance * distance
         back = max(0.0, self._distance - distance)

@@ -39,7 +39,9 @@ RUN_FOR_EACH = (
 
 
 class _Attached(threading.local):
-    """The runs to which this thread has attached, each as the daemon's socket and the run's id."""
+    """The runs to which this thread has attached, each as the daemon's socket and the run's id.
+    `is_last_model` checks whether a model is the one that the thread attached last.
+    """
 
     def __init__(self) -> None:
         self.runs: set[tuple[str, str]] = set()
@@ -52,8 +54,12 @@ _attached = _Attached()
 def check_first_model(
     model: object, request: RunRequest, *, is_finished: bool, optimizer: Mapping[str, str]
 ) -> None:
-    """Say if a script has just got an old model, or goes on with other `optimizer` settings than
-    its run has. Raises Refused for a second `model` of a run that `is_finished`."""
+    """Print a warning if the script has just got a stored model, or continues a run with other
+    optimizer settings than the run began with.
+
+    `optimizer` has the script's settings by name, and `is_finished` is true if the run has ended.
+    Raises Refused if the thread attaches a second model to a finished run.
+    """
     assert request.welcome is not None
     key = (request.socket, request.welcome.run)
     is_second_model = key in _attached.runs and not _attached.is_last_model(model)
@@ -73,7 +79,9 @@ def check_first_model(
 
 
 def _recognizer_of(model: object) -> Callable[[object], bool]:
-    """Make a test for this very model, which does not keep its memory if Python can avoid that."""
+    """Return a function that checks whether its argument is this same model. The function holds a
+    weak reference if possible, so that the model's memory can be freed.
+    """
     try:
         reference = weakref.ref(_lasting_part(model))
     except TypeError:  # a dictionary whose values the script may replace in each step
@@ -82,8 +90,9 @@ def _recognizer_of(model: object) -> Callable[[object], bool]:
 
 
 def _lasting_part(model: object) -> object:
-    """Return an object that identifies the model and allows a weak reference. A dictionary does
-    not, so one of its tensors that is trained in place is used."""
+    """Return an object that identifies the model and allows a weak reference. A dictionary allows
+    no weak reference, so one of its trained tensors is returned in its place.
+    """
     values = model.values() if isinstance(model, Mapping) else ()
     return next((value for value in values if getattr(value, "requires_grad", False)), model)
 

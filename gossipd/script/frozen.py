@@ -2,9 +2,11 @@
 are never sent, so peers compare these hashes instead.
 
 Rules kept here:
-- every value counts. Tensors of the same dtype are equal if all their bits are. Other tensors are
-  compared as bfloat16, so that each owner may choose between that and float32;
-- a tensor is read in chunks, on any device: only a wrapper (`subclasses`) is copied;
+- every value is hashed. Two tensors of the same dtype are equal if all their bits are equal.
+  Tensors of different dtypes are compared as bfloat16, so that each owner may choose between
+  bfloat16 and float32;
+- a tensor is read in chunks, on any device. Only a tensor subclass that keeps its values in other
+  tensors is copied as a whole (`gossipd.script.subclasses`);
 - only `hash_tensor` needs torch. The daemon compares the hashes and names the difference.
 """
 
@@ -24,10 +26,13 @@ from gossipd.script.subclasses import comparable
 if TYPE_CHECKING:
     import torch
 
-# Names among a model's properties (`gossipd.script.agreement`).
+# The keys under which the hashes are sent, among the properties that peers compare
+# (`gossipd.script.agreement`).
 HASHES_PROPERTY = "frozen values"
 SAMPLES_PROPERTY = "frozen weights"  # what earlier releases compare
+# The number of values that are read at a time.
 CHUNK = 1 << 18
+# The number of hexadecimal digits that are kept of a hash.
 DIGITS = 16
 # Relative to a tensor's norm: ten times the last bit of float32.
 MAX_ROUNDING_ERROR = 1e-6
@@ -39,10 +44,18 @@ SEED_DTYPES = ("int32", "int64", "uint32")
 
 @dataclass(frozen=True, slots=True)
 class TensorHash:
-    """The hashes of one tensor: `exact` of its bits, and `bf16` of its values as bfloat16.
+    """The hashes of one tensor.
 
-    `projection` is its dot product with fixed random signs. That and `norm` serve only to estimate
-    how far two different tensors are apart."""
+    - `name`: the tensor's name in the model;
+    - `precision`: its dtype, such as "float32";
+    - `exact`: the hash of its bits;
+    - `bf16`: the hash of its values after rounding to bfloat16;
+    - `norm`: its Euclidean norm;
+    - `projection`: its dot product with a fixed vector of random signs.
+
+    `norm` and `projection` serve only to estimate how far two different tensors are apart. They are
+    0 unless the dtype is in PRECISE_DTYPES.
+    """
 
     name: str
     precision: str
@@ -142,7 +155,9 @@ def digest(texts: Sequence[str]) -> str:
 
 
 def agree(first: str, second: str) -> bool:
-    """Whether two `digest`s are of equal weights. '' is unknown: earlier releases have none."""
+    """Check whether two results of `digest` describe equal weights. An empty digest agrees with
+    every digest, because earlier releases send no digest.
+    """
     if not first or not second or first == second:
         return True
     first_dtypes, *first_hashes = first.split(":")
@@ -160,8 +175,11 @@ def are_near(here: Sequence[str], there: Sequence[str]) -> bool:
 
 
 def difference(here: Sequence[str], there: Sequence[str], where: str) -> str:
-    """Say which frozen tensors differ from those at `where` ('at anna'), and why; '' if none does.
-    Raises ValueError for a malformed hash."""
+    """Explain how this peer's frozen tensors differ from another peer's; '' if they are equal.
+
+    `here` and `there` are the two peers' hashes, and `where` names the other peer, as in 'at anna'.
+    Raises ValueError for a malformed hash.
+    """
     own = {tensor.name: tensor for tensor in map(TensorHash.parse, here)}
     other = {tensor.name: tensor for tensor in map(TensorHash.parse, there)}
     for names, place in ((own.keys() - other, "here"), (other.keys() - own, where)):

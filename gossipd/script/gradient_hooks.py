@@ -1,8 +1,10 @@
-"""Call a function when a script's optimizer has its gradients.
+"""Calls a function within each step of a script's optimizer, at the moment when the gradients are
+ready. gossipd uses this to measure, correct or average a script's gradients.
 
-The hooks are those of the innermost optimizers, so they run after accumulation, unscaling and
-clipping. A closure computes the gradients within the step, so they are ready when it returns.
-Hooks that were created earlier see the gradients first.
+Optimizers may wrap each other. The hooks are registered on the innermost optimizers, so they run
+after accumulation, unscaling and clipping. If `step` gets a closure, the closure computes the
+gradients, so the function is called when the closure returns. If there are several `GradientHooks`,
+the oldest sees the gradients first.
 """
 
 from __future__ import annotations
@@ -27,8 +29,10 @@ class GradientHooks:
         on_gradients: Callable[[Any], None],
         on_stepped: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_gradients` gets the optimizer, and `on_stepped` follows its step. Both are methods
-        that are held weakly, so their object must keep a reference to this one."""
+        """`on_gradients` is called with the optimizer when its gradients are ready, and
+        `on_stepped` after its step. Both are bound methods and are held weakly. Their object must
+        keep a reference to this `GradientHooks`, because nothing else does.
+        """
         self._optimizers = optimizers
         self._on_gradients = weakly(on_gradients)
         self._on_stepped = weakly(on_stepped)
@@ -50,9 +54,10 @@ class GradientHooks:
     def _open_step(
         self, optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> Arguments | None:
-        if id(optimizer) in self._stepping:  # hooks run twice if `step` calls that of a base class
+        # Hooks run twice if `step` calls the `step` of a base class.
+        if id(optimizer) in self._stepping:
             return None
-        if is_capturing():  # the step is only recorded
+        if is_capturing():  # a CUDA graph only records the step
             return None
         self._stepping.add(id(optimizer))
         if callable(closure := options.get("closure")):

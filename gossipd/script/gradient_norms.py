@@ -40,15 +40,18 @@ class GradientNorms:
         return self._optimizers is not None and any(map(runs_hooks, self._optimizers.all))
 
     def follow(self, optimizers: Optimizers, *, stepping: Any = None) -> None:
-        """Measure these optimizers' steps, including the one that `stepping` has just begun."""
+        """Measure the steps of these optimizers. `stepping` is an optimizer whose step has just
+        begun; that step is measured too.
+        """
         self._optimizers = optimizers
         self._hooks = GradientHooks(optimizers, self._measure)
         if stepping is not None:
             self._hooks.before_step(stepping)
 
     def take(self) -> list[Tensor]:
-        """Return each device's largest value since the last call, as a tensor that is still on that
-        device. −inf means that there was none."""
+        """Return the largest squared norm on each device since the last call, as tensors that are
+        still on their devices. −inf means that GradScaler has skipped all those steps.
+        """
         largest = list(self._largest.values())
         self._largest.clear()
         return largest

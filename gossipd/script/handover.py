@@ -1,11 +1,15 @@
 """Moves weights between a script and its learner: `snapshot` writes the script's weights to shared
 memory, and `apply` loads the mixed ones.
 
-The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
-*turn* is the script's local training in one round. The *lag* is the steps that the script takes
-while its weights are being mixed. The *guard* discards steps that have made the model worse
-(`gossipd.script.outliers`). The *correction* is that of the algorithm SCAFFOLD
-(`gossipd.script.correction`).
+Terms:
+- the *learner* is the daemon's process that mixes the script's weights with those of other peers;
+- an *attachment* is the connection to the learner, with the shared memory. The blocks of that
+  memory are called *segments* (`gossipd.script.segments`);
+- a *turn* is the script's local training in one round;
+- the *lag* is the steps that the script takes while its weights are being mixed;
+- the *guard* discards steps that have made the model worse (`gossipd.script.outliers`);
+- the *correction* is the term that the algorithm SCAFFOLD adds to each gradient
+  (`gossipd.script.correction`).
 
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
@@ -34,11 +38,12 @@ from gossipd.script.unshared import UnsharedWatcher
 if TYPE_CHECKING:
     import torch
 
-# While no optimizer step is counted, the weights are checked once in so many calls of `peer.step`.
-# Each check waits for the device.
+# While no optimizer step is counted, the weights are checked once in this many calls of
+# `peer.step`. Each check waits for the device.
 IDLE_CALLS = 20
-# Relative to the largest weight; about a thousand roundings of float32. In a model that has
-# converged, an ordinary step can undo a smaller mixing by chance.
+# `has_undone_mixing` ignores a mixing that has moved the weights by less than this fraction of the
+# largest weight, about a thousand roundings of float32. In a model that has converged, an ordinary
+# step can undo such a small mixing by chance.
 MIN_MIXED_SHARE = 1e-4
 
 
@@ -52,7 +57,7 @@ class Handover:
         ranks: Ranks,
         correction: WholeTurnCorrection | None = None,
     ) -> None:
-        """A script whose turns make their own optimizers brings its `correction`."""
+        """`correction` is given only by a script that makes a new optimizer in each turn."""
         self._recovery = Recovery(trained, optimizers, ranks)
         self.guard = ScriptGuard(trained, self._recovery, ranks)
         self._trained = trained
@@ -63,7 +68,7 @@ class Handover:
         # Samples of the weights before and after the last mixing.
         self._mixing_samples: tuple[list[float], list[float]] | None = None
         self._has_moved = False  # whether the script's steps have changed the weights yet
-        # Only the first process has one, while the script trains.
+        # The watcher exists only in the first process, and only while the script trains.
         self._unshared_watcher: UnsharedWatcher | None = None
         self._ranks = ranks
         # A `GradientCorrection` for the `optimizers` is created when a learner first asks for it.
@@ -85,7 +90,7 @@ class Handover:
         return self._trained.writable()
 
     def on_attached(self, attachment: Attachment) -> None:
-        """A learner has welcomed the script."""
+        """Prepare the checks that the learner's welcome message asks for."""
         self._has_lag = False
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
@@ -99,11 +104,11 @@ class Handover:
             self._unshared_watcher = UnsharedWatcher(self._trained, self._optimizers)
 
     def after_turn(self) -> None:
-        """The script has trained a whole turn at once."""
+        """Note that the script has trained a whole turn in one call, as a Flower client does."""
         self._trained.after_step()
 
     def after_step(self) -> None:
-        """The script has taken a step."""
+        """Finish the work that follows each optimizer step."""
         if isinstance(self._correction, GradientCorrection):  # its hook may follow an exchange
             self._correction.after_step()
         self._trained.after_step()
@@ -115,11 +120,15 @@ class Handover:
         return self._recovery.measure(attachment) if attachment.welcome.has_guard else None
 
     def forget_measurements(self) -> None:
-        """The script may have changed its weights since its last step."""
+        """Drop the cached distance, because the script may have changed its weights since its last
+        step.
+        """
         self._recovery.forget_change()
 
     def undo(self) -> None:
-        """Undo the rest of a turn that was held back, after `apply` has replaced the weights."""
+        """Undo a turn that the learner has rejected. `apply` has replaced the weights already, so
+        this restores the optimizers and the tensors that are not exchanged.
+        """
         self._recovery.undo()
 
     def has_grown(self) -> bool:
@@ -139,8 +148,9 @@ class Handover:
         self._weights.write(model, buffers=attachment.welcome.exchanges_buffers)
 
     def snapshot(self, attachment: Attachment, steps: int) -> bool:
-        """Write the weights after a turn of so many `steps`, and its mean gradient if the learner
-        wants one. Returns whether it has written a gradient."""
+        """Write the weights to shared memory after a turn of `steps` steps. Also write the turn's
+        mean gradient if the learner wants it, and return whether a gradient was written.
+        """
         self._write_weights(attachment, steps)
         if not attachment.welcome.corrects_gradients or self._correction is None:
             return False
@@ -168,7 +178,9 @@ class Handover:
         self._has_moved = self._has_moved or has_moved
 
     def expect_lag(self, attachment: Attachment) -> None:
-        """From this turn on, the script may take steps between a snapshot and `apply`."""
+        """Note that from this turn on, the script may take steps between `snapshot` and `apply`.
+        The segment `sent` then keeps the weights as they were sent.
+        """
         segments = attachment.segments
         if not self._has_lag and segments is not None and segments.sent is not None:
             segments.sent[:] = segments.model
@@ -201,9 +213,12 @@ class Handover:
             self._correction.end()
 
     def apply(self, attachment: Attachment, changed: Ranges | None, *, keeps_steps: bool) -> None:
-        """Continue from the learner's model: from its `changed` ranges, or from all of it for None.
-        With `keeps_steps`, the script has trained on since it wrote its weights, so only the change
-        that the mixing made is added."""
+        """Load the learner's mixed model into the script's weights.
+
+        `changed` has the ranges of the vector to load; None loads all of it. `keeps_steps` is true
+        if the script has taken steps since its snapshot. Then only the change that the mixing made
+        is added, so that those steps are kept.
+        """
         segments = attachment.segments
         buffers = attachment.welcome.exchanges_buffers
         mixed = segments.model if segments is not None else None
@@ -237,12 +252,14 @@ class Handover:
             self._weights.replace(own, buffers=buffers)
 
     def finish(self) -> None:
-        """The job has ended, and the script has its final weights."""
+        """Leave the job, which has ended. The optimizers' copies of the weights get the final
+        values.
+        """
         make_equal(self._optimizers)
         self.leave()
 
     def leave(self) -> None:
-        """The script's steps no longer reach the network."""
+        """Print the last warnings, because the script's steps no longer reach the network."""
         unshared = self._unshared_watcher
         self._unshared_watcher = None
         if unshared is not None:

@@ -4,6 +4,8 @@ with those of other peers.
 
 The two ends may come from different releases. So a key that the reader does not know is ignored,
 and a missing key gives the field's default. Only this module knows the keys of these messages.
+
+A *turn* is the script's local training in one round. A *run* is one training of a job.
 """
 
 from __future__ import annotations
@@ -21,26 +23,35 @@ Properties = dict[str, tuple[str, ...]]
 
 @dataclass(frozen=True, kw_only=True)
 class Hello:
-    """A script's description of itself. None stands for a script that is too old to say it."""
+    """A script's description of itself. A field is None if the script's copy of gossipd is too old
+    to send it.
+    """
 
     version: int = VERSION
     pid: int = 0
+    # The number of the script's processes in torch.distributed.
     processes: int = 1
     run: str = ""
     """The id of the run that the daemon has named; '' for whichever is current."""
+    # Whether the daemon has said that this run has ended already.
     is_run_finished: bool = False
 
+    # The names and shapes of the exchanged parameters, in the order of the shared vector.
     parameters: Shapes
     buffers: Shapes = field(default_factory=list)
+    # What an exported model needs besides the exchanged tensors (`gossipd.script.tensors`).
     state_extras: StateExtras = field(default_factory=dict)
     properties: Properties = field(default_factory=dict)
     """From `attach(agree=…)` and from samples of the frozen weights (`agreement`)."""
     optional_properties: Properties = field(default_factory=dict)
-    """Compared only with peers that have them too (`meaning`)."""
+    """Properties that are compared only with peers that have them too
+    (`gossipd.script.meaning`).
+    """
     frozen_hashes: tuple[str, ...] = ()
-    """One for each frozen tensor (`frozen`)."""
+    """The hash of each frozen tensor (`gossipd.script.frozen`)."""
     has_grown: bool = False
     """Whether the script trains more layers than when it attached first."""
+    # Whether the layers that were added last are known to be untrained on the owner's records.
     are_new_layers_untrained: bool = False
     has_stepped: bool | None = None
     """Whether the weights were trained on the owner's records."""
@@ -51,6 +62,7 @@ class Hello:
     """The records of one step, in all processes together; 0 if that is unknown."""
     sampling_rate: float = 0.0
     """In a private script, the probability that a record is in a step; else 0."""
+    # Whether the script has a function `evaluate`.
     evaluates: bool = False
     counts_optimizer_steps: bool | None = None
     """False if the script counts the calls of `peer.step`."""
@@ -58,9 +70,11 @@ class Hello:
     """Whether the script can end a turn after a given time."""
     why_uncorrected: str | None = None
     """Why `scaffold` cannot correct the script's gradients; '' if it can."""
+    # Whether the script understands `Welcome.segment_names`.
     reads_segment_names: bool = False
     follows_plans: bool = False
     """Whether the script can take turns of several rounds, with a delay that changes."""
+    # Whether all optimizers are SGD with Nesterov momentum, as the algorithm `qg-dsgdm` needs.
     has_nesterov_momentum: bool = False
     optimizer: dict[str, str] = field(default_factory=dict)
     """The settings of its optimizers, by name."""
@@ -81,15 +95,22 @@ class Welcome:
 
     pid: int = 0
     part: int
-    """This peer's part of a shared data set, from 0."""
+    """If the peers split one data set among them: the index of this peer's part, from 0."""
+    # The number of those parts.
     parts: int
+    # Whether buffers, such as BatchNorm's statistics, are exchanged too.
     exchanges_buffers: bool
     needs_initial_weights: bool
     """Whether the script has to write its weights first, and then send `ready`."""
     segment_names: tuple[str, ...] = ()
-    """In the order of the descriptors (`gossipd.script.segments`). Older daemons name none."""
+    """The names of the blocks of shared memory, in the order of their file descriptors
+    (`gossipd.script.segments`). Older daemons send no names.
+    """
     has_guard: bool = False
-    """Whether the learner needs the `sizes` of each turn, and may send `undo`."""
+    """Whether the learner checks each turn for harm. It then needs the `sizes` of each turn, and
+    may send `undo` (`gossipd.script.protocol`).
+    """
+    # Whether the job's algorithm is SCAFFOLD, which adds a correction to the gradients.
     corrects_gradients: bool = False
     has_secure_aggregation: bool = False
     run: str = ""
@@ -97,14 +118,17 @@ class Welcome:
     is_from_neighbour: bool = False
     """Whether the run has ended without this peer, so that its model is a neighbour's."""
     optimizer: dict[str, str] = field(default_factory=dict)
-    """As in the hello with which this peer has begun the run."""
+    """The optimizer settings from the hello with which this peer has begun the run."""
 
-    # What older daemons cannot do.
+    # The remaining fields announce features that older daemons lack.
     continues_after_end: bool = False
     """Whether the daemon goes on mixing the model of a script that has ended."""
+    # Whether the script may attach again with layers that it has unfrozen.
     accepts_new_layers: bool = False
     accepts_folder: bool = False
-    """Whether it takes the message `folder`."""
+    """Whether the learner accepts the message `folder`, which says how a library saves the
+    model.
+    """
     compares_properties: bool = False
     compares_optional_properties: bool = False
 
@@ -186,7 +210,7 @@ _WELCOME_KEYS: _Keys = {
 
 
 def _read(record_type: type[Hello | Welcome], keys: _Keys, message: Message) -> dict[str, Any]:
-    """Return the arguments for a record, by the names of its fields."""
+    """Return the constructor's arguments for a `Hello` or a `Welcome`, by field name."""
     required = {
         definition.name
         for definition in fields(record_type)

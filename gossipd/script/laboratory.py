@@ -1,20 +1,21 @@
-"""Connects a script to the laboratory in place of a daemon. The *laboratory* simulates all peers of
-a job on one machine, with one process for each owner's script (`learner.lab.scripts`).
+"""Connects a training script to the laboratory in place of a daemon. The *laboratory* simulates all
+peers of a job on one machine. Each simulated peer is an *owner*, and runs the script in a process
+of its own (`learner.lab.scripts`).
 
 The script trains its rounds as with a daemon. Only the beginning differs, because there is no
-control API. Instead the owner's folder has two files:
-- SETUP, from the laboratory: the `job` as it was written, whether the run `pools` gradients
-  (averages them in each step, as a baseline), and two seeds. All owners begin with the
-  `shared_seed`, so that they split a data set at random in the same way. From `attach` on, torch
-  has the `own_seed`, unless the script has chosen one;
-- PROPOSAL, from the script: the `job` with the script's length, and what the choice of the
-  algorithm depends on. The laboratory listens for the scripts once it has the first owner's.
+control API. Instead, the two sides exchange two files in the owner's folder.
 
-- SETUP, from the laboratory: the `job` as it was written, whether the run `pools` gradients, and
-  two seeds. All owners begin with the `shared_seed`, so that they split a data set at random in the
-  same way. From `attach` on, torch has the `own_seed`, unless the script has chosen one;
-- PROPOSAL, from the script: the `job` with the script's length, and what the choice of the
-  algorithm depends on. The laboratory listens for the scripts once it has the first owner's.
+The laboratory writes the file SETUP, with these keys:
+- `job`: the job as the user wrote it;
+- `pools`: whether the owners' gradients are averaged in each step. That is the baseline, which
+  trains as if all data were in one place;
+- `shared_seed`: the seed with which all owners begin, so that they split a data set at random in
+  the same way;
+- `own_seed`: torch's seed from `attach` on, unless the script has set a seed itself.
+
+The script writes the file PROPOSAL. It has the job with the number of rounds that the script plans,
+and the facts on which the choice of the algorithm depends. The laboratory listens for the scripts
+once it has read the first owner's proposal.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ HAS_LEFT = "the laboratory has ended this run"
 
 
 class Laboratory:
-    """The laboratory, for one call of `attach`."""
+    """A script's connection to the laboratory, for one call of `attach`."""
 
     def __init__(
         self, folder: Path, planner: Planner, trained: TrainedModel, optimizers: Optimizers | None
@@ -88,8 +89,11 @@ class Laboratory:
         return evaluate_apart
 
     def connect(self, target: Target, hello: Hello) -> Attachment:
-        """Wait until the laboratory listens, and attach. Raises Refused, or SystemExit where a
-        refusal would let the script train on alone."""
+        """Write the proposal, wait until the laboratory listens, and attach. Raises Refused.
+
+        What the laboratory cannot simulate raises SystemExit, because after Refused the script
+        might go on training alone.
+        """
         if self._has_connected:
             raise SystemExit(f"gossipd: {HAS_GROWN if hello.has_grown else HAS_LEFT}")
         if hello.processes > 1 or hello.sampling_rate:

@@ -1,13 +1,15 @@
 """Warn of a script that prunes, clamps or restores weights after they were exchanged.
 
-Unless a script calls `peer.step`, the exchange happens within `optimizer.step`. What it then does
-to its weights is missing in the joint model. That cannot be mended: nothing tells gossipd when such
-code has run, and an exchange at the next step would come after that step's forward pass.
+Unless a script calls `peer.step`, the weights are exchanged with other peers within
+`optimizer.step`. Changes that the script makes after that call are missing in the *joint model*,
+the model that all peers share. gossipd can only warn: nothing tells it when such code has run, and
+an exchange at the next step would come after that step's forward pass.
 
 Rules kept here:
 - weights are compared by their norms, so no copy is kept. That reads the model twice, so it is done
-  only as rounds 1, 2, 4, 8 and so on begin, and the last one;
-- a change counts if it follows two successive steps. A single one may be a loaded checkpoint.
+  only at the beginning of rounds 1, 2, 4, 8 and so on, and of the last round;
+- a change counts only if it follows two successive steps. A single change may be a loaded
+  checkpoint.
 """
 
 from __future__ import annotations
@@ -21,7 +23,8 @@ from gossipd.script.tensors import local_part
 from gossipd.script.terminal import say
 from gossipd.script.unfreezing import TrainedModel
 
-# Relative to a norm. A script that perturbs its weights and returns leaves some roundings.
+# A norm counts as changed if it differs by more than this fraction. A script that perturbs its
+# weights and restores them leaves small rounding errors.
 TOLERANCE = 1e-6
 EDITED = (
     "this script changes {} between the optimizer's steps. The weights are exchanged within"
@@ -37,25 +40,31 @@ class LateEdits:
         self._trained = trained
         self._optimizers = optimizers
         self._checked_round = 0
-        self._norms: dict[str, float] = {}  # between two steps that are compared
-        self._suspects: list[str] = []  # what has changed after the last step
+        self._norms: dict[str, float] = {}  # by tensor name: the norm at the end of the last step
+        self._suspects: list[str] = []  # the names of the tensors that changed after the last step
         self._has_warned = False
         listen_to_steps(self)
 
     def after_step(self, round: int, rounds: int) -> None:
-        """A step has ended that is not expected to be followed by `peer.step`."""
+        """Measure the weights if a check is due. This is called after a step that is not expected
+        to be followed by `peer.step`. `round` is the current round, and `rounds` the last.
+        """
         is_due = round != self._checked_round and (round.bit_count() == 1 or round == rounds)
         if (is_due or self._suspects) and not self._has_warned:
             self._checked_round = round
             self._norms = self._measure()
 
     def forget(self) -> None:
-        """The script has called `peer.step` after all."""
+        """Drop the measurements, for example because the script has called `peer.step` after
+        all.
+        """
         self._norms = {}
         self._suspects = []
 
     def before_step(self, optimizer: Any) -> None:
-        """Some optimizer of this process begins a step."""
+        """Compare the weights with the last measurement, and warn of a repeated change. This is
+        called before the step of every optimizer in the process.
+        """
         if not self._norms or optimizer not in self._optimizers.with_wrappers:
             return
         earlier = self._norms

@@ -1,7 +1,8 @@
-"""Sends the daemon the metrics that a script reports after its run has ended.
+"""Sends the daemon the metrics that a training script reports after its run (one training of a job)
+has ended, such as a final test accuracy.
 
-The script's connection to the learner process is closed by then, so they go through the control
-API.
+During the run, metrics go to the daemon's learner process. That connection is closed by now, so
+these metrics go through the daemon's control API.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from gossipd.client import ControlError, Target, call
 from gossipd.script.losses import ReportedMetrics
 from gossipd.script.terminal import say
 
-MAX_NAME_LENGTH = 60  # as in a turn
+MAX_NAME_LENGTH = 60  # the same limit as for the metrics during the run
 
 
 class LateReports:
@@ -28,10 +29,12 @@ class LateReports:
         self._sent: set[str] = set()
 
     def send(self, figures: Mapping[str, Any]) -> None:
-        """Raises as `ReportedMetrics.add`."""
-        new = ReportedMetrics()
-        new.add({name: value for name, value in figures.items() if name not in self._sent})
-        values = new.take()
+        """Send the finite metrics in `figures` that were not sent before. Raises TypeError or
+        ValueError for a value that is not a single number.
+        """
+        unsent = ReportedMetrics()
+        unsent.add({name: value for name, value in figures.items() if name not in self._sent})
+        values = unsent.take()
         self._sent.update(values)
         metrics = {
             name[:MAX_NAME_LENGTH]: value for name, value in values.items() if math.isfinite(value)

@@ -12,11 +12,14 @@ from gossipd.script.step_hooks import listen_to_steps
 
 
 class _Watcher:
+    """Calls `on_step` before each step of an optimizer that trains the watched modules."""
+
     def __init__(
         self, optimizers: Sequence[Any], modules: Sequence[Any], on_step: Callable[[], None]
     ) -> None:
         self.optimizers = weakref.WeakSet(optimizers)
         self.modules = weakref.WeakSet(modules)
+        # The optimizers that `before_step` has already compared with the modules.
         self._checked = weakref.WeakSet(optimizers)
         self._on_step = on_step
 
@@ -45,7 +48,9 @@ def watch_later_steps(
 
 
 def claim_steps(optimizers: Sequence[Any]) -> None:
-    """A new peer takes these optimizers, and those that the script makes later."""
+    """Stop watching these optimizers, and any that the script makes later, because the script has
+    attached a new peer with them.
+    """
     for watcher in _watchers.copy():
         watcher.optimizers.difference_update(optimizers)
         watcher.modules = weakref.WeakSet()  # another thread may be reading the old set

@@ -42,7 +42,9 @@ class LocalSteps:
         self._step_scaler = StepScaler(handover.writable)
 
     def begin_turn(self, attachment: Attachment, turn: Turn) -> None:
-        """Prepare the optimizers and the guard. The weights are the mixed ones."""
+        """Prepare the optimizers and the guard for a turn. The script has the mixed weights
+        already. `gossipd.script.requests.Turn` explains the fields of `turn`.
+        """
         self.steps.per_round = turn.steps
         self.steps.per_turn = turn.total_steps
         if turn.delay:
@@ -69,8 +71,11 @@ class LocalSteps:
             self._step_scaler.after_step()
 
     def ask_guard(self, *, later_rounds: int, is_done: bool) -> None:
-        """Let the guard look at a new step. `is_done`: the turn has its planned steps. During a
-        lag the guard has no turn, and only keeps the loss."""
+        """Let the guard check the latest step.
+
+        `later_rounds` is the number of rounds after this turn, and `is_done` is true if the turn
+        has its planned steps. During a lag the guard judges nothing, and only keeps the loss.
+        """
         if self.steps.taken == self._steps_at_last_loss:
             return
         guard = self._guard
@@ -78,23 +83,27 @@ class LocalSteps:
             self._steps_at_last_loss = self.steps.taken
             guard.add(loss)
         turn_left, run_left = self.steps.steps_left(later_rounds, is_complete=is_done)
-        changes = guard.changes
+        changes_before = guard.changes
         guard.after_step(self.steps.taken, turn_left=turn_left, run_left=run_left)
-        if guard.changes != changes:  # the guard's change must not be scaled like a step
+        if guard.changes != changes_before:  # the guard's change must not be scaled like a step
             self._step_scaler.begin_turn(self._step_scaler.end_turn())
         if guard.discarded == self.steps.taken:
             self.losses = Losses()
 
     def conclude(self) -> None:
-        """End the guard's open decisions, because the script takes no further step."""
-        if self._ranks.count > 1:  # at its exit, a process cannot count on the others
+        """Make the guard decide now, because the script takes no further step."""
+        # At its exit, a process cannot rely on the other processes for collective operations. So
+        # the steps of the unfinished turn are dropped.
+        if self._ranks.count > 1:
             self.steps.taken = 0
             self._guard.end_turn()
         self._guard.conclude()
         self._handover.forget_measurements()
 
     def end_turn(self, attachment: Attachment) -> Message:
-        """Return the fields of the message `done` (`gossipd.script.protocol`), and count anew."""
+        """Return the fields of the message `done`, which tells the learner that the turn is over
+        (`gossipd.script.protocol`). Then reset the counters.
+        """
         guard = self._guard
         steps = max(0, self.steps.taken - guard.discarded)
         first_loss = self.losses.first()
@@ -117,7 +126,9 @@ class LocalSteps:
             "share": self._rate_scaler.end_turn() * self._step_scaler.end_turn(),
             "momentum": 0.0 if self._momentum is None else self._momentum.beta,
         }
-        if guard.has_interfered:  # so the turn has no mean gradient
+        # If the guard has switched models or changed the optimizer, the turn has no valid mean
+        # gradient.
+        if guard.has_interfered:
             self._handover.end_correction()
         guard.end_turn(self._ranks.share(sizes["change"]) if sizes else None)
         self.steps.end_turn()
@@ -125,7 +136,9 @@ class LocalSteps:
         return done
 
     def before_snapshot(self, snapshot: Snapshot) -> None:
-        """By the clock, make the momentum's part of the turn equal at all peers."""
+        """In a turn by the clock, adjust the weights so that the momentum has moved them equally
+        far at all peers. This happens just before the weights are given to the learner.
+        """
         if self.steps.is_by_clock and self._momentum is not None:
             self._momentum.rescale(carry=snapshot.carry, counts=snapshot.counts)
 

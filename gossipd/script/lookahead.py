@@ -1,16 +1,18 @@
 """Adds the lookahead of the algorithm SCAFFOLD to the weights before an optimizer step.
 
-The *lookahead* is a shift of the weights by the outer momentum, which is applied once in each
-round. It must not move values that the script keeps fixed, such as pruned ones. So it is masked
+The *lookahead* is a shift of the weights by the outer momentum, which is the momentum of the
+model's changes from round to round. `gossipd.script.correction` applies the lookahead once in each
+round. It must not move values that the script keeps fixed, such as pruned weights. So it is masked
 before the step, and partly taken back afterwards. A *bucket* holds several weights in one flat
-tensor (`gossipd.script.buckets`).
+tensor, and a *piece* is a slice of it that fits the CPU's cache (`gossipd.script.buckets`).
 
 Rules kept here:
-- a value whose own gradient is zero gets none. Neither does an exact zero: it may be pruned, and
-  weight decay would hide that it is fixed;
-- it is taken back from a value that the optimizer then leaves unchanged, as with a learning rate of
-  zero, or a mask within its step;
-- taking back needs the earlier weights. They are copied only where the shared model lacks them.
+- a value whose gradient is zero gets no lookahead. Neither does a value that is exactly zero: it
+  may be pruned, and weight decay would hide that it is fixed;
+- the lookahead is taken back from a value that the optimizer then leaves unchanged, for example
+  with a learning rate of zero, or with a mask within its step;
+- taking back needs the earlier weights. They are copied only if they differ from the model in the
+  memory that the script shares with its daemon.
 
 Masks are 0 or 1 in a float dtype: on the CPU, comparisons and `where` take several times as long.
 """
@@ -30,13 +32,19 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class _Piece:
-    """Some weights `before` their `lookahead`, which is masked already if `gradient` is None."""
+    """What is needed to take back the lookahead of one piece.
+
+    - `before`: the weights before the lookahead;
+    - `lookahead`: the shift of these weights;
+    - `gradient`: the gradient that masks the shift, or None if `lookahead` is masked already.
+    """
 
     before: Tensor
     lookahead: Tensor
     gradient: Tensor | None = None
 
     def masked(self) -> Tensor:
+        # Return the shift, with zeros where the weight or its gradient is zero.
         if self.gradient is None:
             return self.lookahead
         is_free = self.before.sign().mul_(self.gradient.sign()).abs_()
@@ -45,9 +53,11 @@ class _Piece:
 
 @dataclass(frozen=True, slots=True)
 class Lasting:
-    """Flat tensors that stay valid after the step, so that no copy is needed. `weights` are those
-    of the shared model; the script may have changed its own since. `gradient` has the step's own
-    gradient after the step."""
+    """Flat tensors that stay valid after the step, so that `Lookahead` needs no copies.
+
+    - `weights`: the weights in shared memory. The script may have changed its own weights since;
+    - `gradient`: a tensor that will hold the step's uncorrected gradient after the step.
+    """
 
     weights: Tensor
     gradient: Tensor
@@ -67,14 +77,16 @@ class Lookahead:
         parts = self._parts()
         flat = self._bucket.gather(parts, self._bucket.dtype)
         moves = pieces(lookahead)
-        borrowed = []
+        lasting_pieces = []
         if lasting is not None:
-            borrowed = list(map(_Piece, pieces(lasting.weights), moves, pieces(lasting.gradient)))
+            lasting_pieces = list(
+                map(_Piece, pieces(lasting.weights), moves, pieces(lasting.gradient))
+            )
         columns = zip(pieces(flat), moves, pieces(gradient), strict=True)
-        for index, (values, move, own) in enumerate(columns):
-            masked = _Piece(values, move, own).masked()
-            if borrowed and _are_equal(values, borrowed[index].before):
-                self._pieces.append(borrowed[index])
+        for index, (values, move, piece_gradient) in enumerate(columns):
+            masked = _Piece(values, move, piece_gradient).masked()
+            if lasting_pieces and _are_equal(values, lasting_pieces[index].before):
+                self._pieces.append(lasting_pieces[index])
             else:
                 self._pieces.append(_Piece(values.clone(), masked.to(move.dtype)))
             values.add_(masked)

@@ -1,11 +1,12 @@
-"""Collects the losses and metrics that a script reports during its training in one round.
+"""Collects the losses and metrics that a training script reports with `peer.step` during one round.
+At the end of the round, they are sent to the daemon.
 
 Rules kept here:
-- a tensor is only added to others, so that no step has to wait for the device;
+- a tensor is only added to a sum and is not read, so that no step has to wait for the GPU;
 - a script's own tensor is never kept: CUDA graphs overwrite it in the next step;
-- sums have at least float32: in bfloat16, 256 + 1 is 256;
-- a dictionary of losses, as detection models return it, counts as their sum, and each one is shown
-  under its name.
+- sums have at least the precision of float32: in bfloat16, 256 + 1 is 256;
+- a dictionary of losses, as detection models return it, counts as the sum of its values. Each value
+  is also shown under its own name.
 """
 
 from __future__ import annotations
@@ -26,8 +27,9 @@ class Losses:
         self._step_count = 0
 
     def add(self, loss: Any) -> None:
-        """A step's loss. Raises TypeError for anything but numbers, tensors with one value, and
-        dictionaries of them."""
+        """Add a step's loss. Raises TypeError for anything but a number, a tensor with one value,
+        or a dictionary of these.
+        """
         if not isinstance(loss, Mapping):
             self._add("", _as_scalar(loss))
         elif loss:
@@ -40,7 +42,9 @@ class Losses:
         self._count += 1
 
     def take_step(self) -> Any:
-        """Return the mean loss since the last call without reading it, None without any."""
+        """Return the mean loss since the last call, or None if there was no loss. The result may be
+        a tensor that is still on its device.
+        """
         total = self._step_sum
         count = self._step_count
         self._step_sum = 0.0
@@ -54,11 +58,13 @@ class Losses:
         return math.isfinite(float(self._sums.get("", 0.0)))
 
     def first(self) -> float | None:
-        """Return the first loss since `take`, None without any."""
+        """Return the first loss since `take`, or None if there was no loss."""
         return float(self._first) if self._count and self._first is not None else None
 
     def take(self) -> tuple[float | None, dict[str, float]]:
-        """The mean loss since the last call, None without any, and the means by name."""
+        """Return the mean total loss (None if there was no loss) and the mean of each named loss.
+        Then start new sums.
+        """
         means = {name: float(total) / self._count for name, total in self._sums.items()}
         self._sums = {}
         self._count = 0
@@ -78,10 +84,13 @@ class ReportedMetrics:
         self._values: dict[str, Any] = {}
 
     def add(self, metrics: Mapping[str, Any]) -> None:
-        """Raises TypeError or ValueError for what is no number, and no tensor with one value."""
+        """Store the metrics. Raises TypeError or ValueError unless each value is a number or a
+        tensor with one value.
+        """
         for name, value in metrics.items():
             shape = getattr(value, "shape", None)
             is_array = shape is not None and all(size == 1 for size in shape)
+            # Adding 0.0 copies the script's tensor.
             self._values[name] = 0.0 + _as_scalar(value) if is_array else float(value)
 
     def take(self) -> dict[str, float]:

@@ -3,8 +3,8 @@ adapter settings. Peers compare these *properties* when a script attaches.
 
 The tensors' shapes do not show these, but models that differ in them must not be averaged.
 
-A property that a model lacks is left out, and does not count as a difference
-(`learner.protocol.tensors`).
+If a model lacks a property, the property is left out, and does not count as a difference between
+peers (`learner.protocol.tensors`).
 """
 
 from __future__ import annotations
@@ -23,14 +23,18 @@ ADAPTER_PATTERNS = ("rank_pattern", "alpha_pattern")
 
 
 def meaning_of(model: Any, tokenizer: Any = None) -> dict[str, list[str]]:
-    """Return lists of strings, by name. `tokenizer` may also be a processor that has one."""
+    """Return the model's properties as lists of strings, by name. `tokenizer` may also be a
+    processor that contains a tokenizer.
+    """
     modules = [module for root in modules_of(model) for module in root.modules()]
     properties = {"id2label": _labels(modules), "vocabulary": _vocabulary(tokenizer)}
     return {name: strings for name, strings in (properties | _adapters(modules)).items() if strings}
 
 
 def _labels(modules: list[Any]) -> list[str]:
-    """Return the labels of the outermost model that has named them, in their order."""
+    """Return the class labels in their order, from the outermost model whose labels are not the
+    defaults LABEL_0, LABEL_1 and so on.
+    """
     for module in modules:
         id2label = getattr(vars(module).get("config"), "id2label", None)
         if isinstance(id2label, Mapping):
@@ -64,7 +68,8 @@ def _adapters(modules: list[Any]) -> dict[str, list[str]]:
         name: [_to_string(getattr(config, name)) for config in configs if hasattr(config, name)]
         for name in (*ADAPTER_SETTINGS, *ADAPTER_PATTERNS)
     }
-    # The layers themselves: "all-linear", a pattern and a list may all mean the same ones.
+    # Compare the names of the adapted layers, not the setting: "all-linear", a pattern and a list
+    # may all select the same layers.
     targets = {
         name
         for module in modules

@@ -1,9 +1,10 @@
 """Quasi-global momentum for a training script: the network's algorithm `qg-dsgdm`.
 
-Its local steps are those of torch's SGD with Nesterov momentum. Once a round, after the mixing, the
-optimizer's momentum is replaced: m ← (1−μ)m + μ(x − x⁺)/Ση, where x and x⁺ are the weights at the
-beginnings of two rounds, and Ση is the sum of the learning rates between them. So momentum follows
-the change of the mixed model, not the script's own data (Lin et al., ICML 2021).
+The local steps of this algorithm are ordinary steps of torch's SGD with Nesterov momentum. Once a
+round, after the weights were mixed (averaged) with those of other peers, the optimizer's momentum m
+is replaced: m ← (1−μ)m + μ(x − x⁺)/Ση. Here x and x⁺ are the weights at the beginnings of two
+successive rounds, and Ση is the sum of the learning rates between them. So the momentum follows the
+change of the mixed model, not the script's own data (Lin et al., ICML 2021).
 
 x and m are used once a round, so they stay on the CPU: a GPU holds no more than without gossipd.
 """
@@ -58,7 +59,9 @@ class QuasiGlobalMomentum:
         self._momentum = {}
 
     def begin_round(self, mu: float) -> None:
-        """Update the momentum, and give it to the optimizers. The weights are the mixed ones."""
+        """Update m by the module's formula, and give it to the optimizers. Call this after the
+        mixed weights were loaded. `mu` is μ.
+        """
         import torch
 
         if self._optimizers != self._script_optimizers.all:
@@ -80,10 +83,13 @@ class QuasiGlobalMomentum:
         return float(self._optimizers[-1].param_groups[0]["momentum"]) if self._is_nesterov else 0.0
 
     def rescale(self, *, carry: float, counts: float) -> None:
-        """End a round that had a fixed time, in which each step has the weight of `counts` steps.
+        """Correct the weights at the end of a round that lasted a fixed time. In such a round,
+        peers take different numbers of steps, and each step of this peer counts as `counts` steps.
 
-        The daemon's learner scales the round's whole change, but the part that m has caused must be
-        equal at all sites. So the weights first move by −carry·Ση·m."""
+        The daemon scales the round's whole change of the weights. But the part of that change that
+        m has caused must be equal at all peers. So the weights first move by −carry·Ση·m. The
+        daemon computes `carry`.
+        """
         for optimizer, rates in zip(self._optimizers, self._rate_sums, strict=True):
             for group, rate in zip(optimizer.param_groups, rates, strict=False):
                 for weight in group["params"]:
@@ -93,7 +99,12 @@ class QuasiGlobalMomentum:
             rates[:] = [rate * counts for rate in rates]
 
     def _replace_momentum(
-        self, weight: torch.Tensor, state: dict[str, Any], rate: float, mu: float
+        # Apply the module's formula to one weight. `rate` is Ση.
+        self,
+        weight: torch.Tensor,
+        state: dict[str, Any],
+        rate: float,
+        mu: float,
     ) -> None:
         import torch
 

@@ -1,4 +1,6 @@
-"""Finds the names that a model's tensors have without wrappers such as DistributedDataParallel.
+"""Finds the names that a model's tensors have without wrappers such as DistributedDataParallel. For
+example, "module.fc.weight" becomes "fc.weight". So peers can average a model although they wrap it
+in different ways.
 
 Wrappers around the model or its layers are known by their types, because a model may have a layer
 with the name `module` itself.
@@ -31,18 +33,19 @@ WRAPPERS = tuple(f"{name}." for name in dict.fromkeys(INNER_ATTRIBUTES.values())
 def by_unwrapped_name(
     model: torch.nn.Module, tensors: Iterable[tuple[str, torch.Tensor]]
 ) -> dict[str, torch.Tensor]:
-    """A module's tensors under the names that they have without wrappers. Raises Refused if two
-    have the same."""
-    named: dict[str, torch.Tensor] = {}
+    """Return the tensors by their names without wrappers. Raises Refused if two tensors get the
+    same name.
+    """
+    tensors_by_name: dict[str, torch.Tensor] = {}
     for name, tensor in tensors:
         unwrapped = unwrapped_name(model, name)
-        if unwrapped in named:
+        if unwrapped in tensors_by_name:
             raise Refused(
                 f"two tensors of the model have the name {unwrapped!r} without wrappers such as"
                 " DistributedDataParallel; give the layers that contain them different names"
             )
-        named[unwrapped] = tensor
-    return named
+        tensors_by_name[unwrapped] = tensor
+    return tensors_by_name
 
 
 def unwrapped_name(model: torch.nn.Module, name: str) -> str:

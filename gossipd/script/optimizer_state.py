@@ -1,11 +1,12 @@
-"""Read, change and copy the state of a script's optimizers, however they store it.
+"""Reads, changes and copies the state of a training script's optimizers, whichever library has made
+them. gossipd needs this to undo steps that have harmed the model (`gossipd.script.recovery`).
 
 Rules kept here:
-- a subclass of Tensor may have only the operations that its library needs, as torchao's have. So it
-  is changed as a plain copy (`gossipd.script.subclasses`);
-- bitsandbytes keeps 8-bit codes, and the largest magnitude of each block beside them. These scales
-  are treated as the values: changing one scales its whole block;
-- a copy has the stored bits, because quantizing again could change them.
+- a subclass of Tensor, such as torchao's, may support only the operations that its library needs.
+  So its values are changed in a plain copy, and written back (`gossipd.script.subclasses`);
+- bitsandbytes stores 8-bit codes, and a scale for each block of codes. This module treats the
+  scales as the state's values: changing a scale scales its whole block;
+- `ExactCopy` copies the stored bits, because quantizing the values again could change them.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ from gossipd.script.tensors import is_ordinary, local_part
 if TYPE_CHECKING:
     from torch import Tensor
 
-# What bitsandbytes' first state is, by its `optimizer_name`. In all others, it is the momentum.
+# torch's name for the tensor `state1` of a bitsandbytes optimizer, by `optimizer_name`. In all
+# other optimizers of bitsandbytes, `state1` is the momentum.
 BITSANDBYTES_FIRST_STATES = {"rmsprop": "square_avg", "adagrad": "sum"}
 
 
@@ -33,7 +35,9 @@ class WeightState:
 
     weight: Tensor
     entries: dict[str, Any]  # the optimizer's own dictionary
-    floats: dict[str, Tensor]  # this process's parts of its float tensors, by torch's names
+    # The float tensors among the entries, under torch's names for them. If a tensor is sharded,
+    # this is the shard of this process.
+    floats: dict[str, Tensor]
 
 
 def weight_states(optimizers: Iterable[Any]) -> Iterator[WeightState]:
@@ -81,7 +85,9 @@ def editing(tensor: Tensor) -> Iterator[Tensor]:
 
 
 class ExactCopy:
-    """The bits of this process's part of a tensor, on the CPU."""
+    """A bit-exact copy of a tensor on the CPU. If the tensor is sharded, only this process's shard
+    is copied.
+    """
 
     def __init__(self, parts: list[Tensor]) -> None:
         self._parts = parts
@@ -93,7 +99,9 @@ class ExactCopy:
 
     @classmethod
     def of_all(cls, tensors: Sequence[Tensor]) -> list[ExactCopy]:
-        """Copy many tensors, and wait for their device only once for each bucket."""
+        """Copy many tensors. They are copied in large groups, so that the CPU seldom waits for the
+        device.
+        """
         stored = [_stored_parts(tensor) for tensor in tensors]
         dense = (
             (part, id(part))
@@ -127,7 +135,7 @@ def _stored_parts(tensor: Tensor) -> list[Tensor]:
 
 
 def _torch_names(optimizer: Any) -> dict[str, str]:
-    """Map the keys of bitsandbytes' state to those that torch has for the same thing."""
+    """Map the keys of a bitsandbytes optimizer's state to torch's names for the same tensors."""
     if not hasattr(optimizer, "optimizer_name"):
         return {}
     first = BITSANDBYTES_FIRST_STATES.get(optimizer.optimizer_name, "exp_avg")

@@ -1,19 +1,23 @@
-"""Follow the torch optimizers of a training script, and count their real steps.
+"""Hooks into the torch optimizers of a training script, and counts the steps that really change the
+weights. `gossipd.Peer` exchanges the weights with other peers after a number of such steps. The
+steps between two exchanges are a *turn*.
 
-Optimizers may wrap each other. A *nest* is the list of one optimizer and those inside it.
+Optimizers may wrap each other. A *nest* is the list of one optimizer and the optimizers inside it,
+the innermost last.
 
 Rules kept here:
-- a step counts when the innermost optimizer has done it. So a call that accelerate holds back to
-  accumulate gradients does not count, nor one that GradScaler skips;
-- it is reported when the optimizers around that one are done as well: Lookahead and ZeRO still
-  change the weights afterwards;
-- during a step, the weights may be temporary (SAM, the line search of LBFGS), which must not
-  be exchanged;
-- GradScaler also calls fused optimizers for steps to skip, and only the device knows which. These
-  are added up there, and read when a turn seems to be complete;
-- of several optimizers, the last one counts: an exchange between the steps of a GAN would change
-  weights that its next backward pass needs;
-- an optimizer that the script makes later takes the place of the one whose weights it trains.
+- a step counts when the innermost optimizer has done it. So a call does not count if accelerate
+  holds it back to accumulate gradients, or if GradScaler skips it;
+- a step is reported when the outer optimizers have finished too, because Lookahead and ZeRO still
+  change the weights after the inner step;
+- during a step, the weights may be temporary (SAM, the line search of LBFGS), and must not be
+  exchanged;
+- GradScaler also calls fused optimizers for steps to skip, and only the device knows which steps
+  these are. The skipped steps are counted on the device, and that count is read when a turn seems
+  to be complete;
+- if the script has several optimizers, only the last in its list counts steps: an exchange between
+  the two steps of a GAN would change weights that the next backward pass needs;
+- an optimizer that the script makes later replaces the known optimizer of the same weights.
 """
 
 from __future__ import annotations
@@ -35,8 +39,8 @@ from gossipd.script.terminal import say
 if TYPE_CHECKING:
     import torch
 
-# Where the wrappers of accelerate, Lightning and opacus keep the optimizer. After its step, they do
-# nothing to the weights.
+# The attributes in which the wrappers of accelerate, Lightning and opacus keep the optimizer. These
+# wrappers do nothing to the weights after the inner step, so they are left out of a nest.
 WRAPPED_ATTRIBUTES = ("optimizer", "original_optimizer")
 TRANSPARENT_PACKAGES = (
     "accelerate",
@@ -47,8 +51,8 @@ TRANSPARENT_PACKAGES = (
 )
 # Methods with which SAM and its variants move the weights to a trial point.
 PERTURBING_METHODS = ("first_step", "ascent_step")
-# An unknown optimizer for other weights of the model counts after so many steps in a row.
-# A guess: the critic of a Wasserstein GAN takes up to 100 in a row.
+# A new optimizer that trains other weights of the model than the known optimizers is counted after
+# this many steps in a row. A guess: the critic of a Wasserstein GAN takes up to 100 steps in a row.
 PATIENCE = 200
 # The keys of the momentum in an optimizer's state, as torch names them.
 MOMENTUM_KEYS = ("momentum_buffer", "exp_avg")
@@ -95,7 +99,9 @@ class Optimizers:
 
     @property
     def may_be_captured(self) -> bool:
-        """Whether one is made for CUDA graphs and has taken steps, perhaps in such a graph."""
+        """Whether an optimizer is made for CUDA graphs and has taken steps, perhaps inside such a
+        graph.
+        """
         used = (optimizer for optimizer in self.all if getattr(optimizer, "state", None))
         return any(
             group.get("capturable") for optimizer in used for group in optimizer.param_groups
@@ -103,7 +109,8 @@ class Optimizers:
 
     def settings(self) -> dict[str, str]:
         """Describe the optimizers: their classes, and each hyperparameter that is a number or a
-        truth value, as it was before any schedule (`_first_settings`)."""
+        truth value, as it was before a scheduler changed it.
+        """
         values: dict[str, list[str]] = {"optimizer": [type(inner).__name__ for inner in self.all]}
         for optimizer in self.all:
             for name, texts in _first_settings(optimizer).items():
@@ -131,8 +138,10 @@ class Optimizers:
         return 0 if skipped is None else int(skipped)
 
     def before_step(self, optimizer: torch.optim.Optimizer) -> None:
-        """Notice an optimizer that the script has made later. It is adopted at its second step in a
-        row, so one that alternates with the counted optimizer does not replace it."""
+        """Notice an optimizer that the script has made after `attach`. It replaces a known
+        optimizer at its second step in a row. So an optimizer that alternates with the counted
+        optimizer does not replace it.
+        """
         if optimizer in self._known:
             return
         streak = self._streaks.get(optimizer, 0) + 1
@@ -148,14 +157,16 @@ class Optimizers:
             return
         last = len(self._nests) - 1
         ids_by_nest = [weights_in(known) & model_ids for known in self._nests]
-        indices = [index for index, weights in enumerate(ids_by_nest) if weights & trained_ids]
+        replaceable_nests = [
+            index for index, weights in enumerate(ids_by_nest) if weights & trained_ids
+        ]
         if streak == PATIENCE or (last == 0 and not ids_by_nest[0]):
-            indices = [last]
-        if not indices:
+            replaceable_nests = [last]
+        if not replaceable_nests:
             return
         self._known.update(nest)
-        self._nests[indices[-1]] = nest
-        if indices[-1] == last:
+        self._nests[replaceable_nests[-1]] = nest
+        if replaceable_nests[-1] == last:
             self._unreported = 1
             self._stepping.clear()
             self._watch(nest)
@@ -206,11 +217,14 @@ class Optimizers:
 
 
 def _first_settings(optimizer: Any) -> dict[str, list[str]]:
-    """Return each hyperparameter with its value in each group, as far as it is the first one.
+    """Return the initial hyperparameters, as far as they are known: for each name, the value in
+    each parameter group.
 
-    Most schedulers keep the first rate as `initial_lr`. Others, and an optimizer's own counters,
-    leave no such trace. So of an optimizer that has stepped, such as one from a checkpoint, a
-    setting counts only if a group still has the constructor's value."""
+    Most schedulers keep the first learning rate as `initial_lr`. Other schedulers, and an
+    optimizer's own counters, overwrite the initial value. So if an optimizer has taken steps, for
+    example before a checkpoint, a setting is returned only if a group still has the constructor's
+    value.
+    """
     groups = optimizer.param_groups
     has_stepped = any(isinstance(state, dict) and state for state in optimizer.state.values())
     settings = {}

@@ -1,22 +1,27 @@
 """The *guard* of a training script (`training.guard`): it discards steps that have wrecked the
 model, such as those after a batch with a corrupt record.
 
-A *turn* is the script's local training in one round. At its end, the script *hands in* its weights
-to the *learner*, the daemon's process that mixes them with those of other peers. An *inquiry*
-decides whether a suspicious loss or update has made the model worse.
+Terms:
+- a *turn* is the script's local training in one round. At its end, the script *hands in* its
+  weights to the *learner*, the daemon's process that mixes them with those of other peers;
+- a *jump* is a loss far above the recent losses;
+- an *inquiry* decides, in a few further steps, whether a jump or a large update has made the model
+  worse. Until then, the script's current model is *suspected*;
+- to *cut* an optimizer's second moments is to clamp them to their last good size.
 
 A suspicion only delays an update. Steps are discarded on evidence that they have made the model
 worse (`gossipd.script.evidence`), or by the learner if a value is not finite. A script that
 reports no losses is judged by its gradients or its steps (`gossipd.script.evidence_without_loss`).
 
-Theory of operation. The learner's model does not change during a turn, so it is the last good one.
-An inquiry puts it into the script for a step or two, and keeps the suspected model aside meanwhile.
-A turn is not handed in while an inquiry is open. The next one is shorter by the extra steps.
+Theory of operation. The learner's copy of the model does not change during a turn, so that copy is
+the last good model. An inquiry loads the good model into the script for a step or two, and keeps
+the suspected model aside meanwhile. A turn is not handed in while an inquiry is open. The next turn
+is shorter by the extra steps.
 
 Rules kept here:
 - without a suspicion, nothing is changed, and no step is moved to another turn;
-- values on a device, or of several processes, are read at the end of a turn. Only an open inquiry
-  and the last steps of the run read each one;
+- losses that are on a GPU or in several processes are slow to read, so they are read at the end of
+  a turn. They are read after each step only during an inquiry and in the last steps of the run;
 - all processes decide on the same numbers, so they do the same collective operations;
 - a script may plan for exactly the run's steps. It is asked for more only if its very last steps
   have changed the model or its statistics grossly, and nothing else can decide.
@@ -43,9 +48,9 @@ from gossipd.script.running_statistics import RunningStatistics
 from gossipd.script.signals import StepSignals
 from gossipd.script.unfreezing import TrainedModel
 
-# A turn is extended by at most so many steps, which the longest inquiry needs.
+# A turn is extended by at most this many steps, which the longest inquiry needs.
 MAX_EXTRA_STEPS = 12
-# In so many steps, a momentum of 0.9 falls to a billionth.
+# In this many steps, a momentum of 0.9 falls to a billionth.
 BAD_MOMENTUM_STEPS = 200
 
 ON_GOOD_MODEL = (Stage.GOOD, Stage.GOOD_AFTER_STEP)
@@ -57,11 +62,13 @@ class _Turn:
     """What the guard knows of the current turn."""
 
     attachment: Attachment
-    norm: float  # of the parameters at its beginning
+    norm: float  # the norm of the parameters at the turn's beginning
+    # Watches BatchNorm's running statistics.
     statistics: RunningStatistics
-    earlier_losses: list[float]  # of earlier turns
-    checked_steps: int = 0  # its steps at the last check
+    earlier_losses: list[float]  # the losses of earlier turns
+    checked_steps: int = 0  # the turn's number of steps at the last check
     has_loss: bool = False
+    # Whether `_judge_size` has checked how far the turn has moved the weights.
     is_size_judged: bool = False
     is_finite: bool = True
     # Whether its change is large enough to ask for steps beyond the run's end.
@@ -77,7 +84,10 @@ class ScriptGuard:
         self.discarded = 0
         """How many of this turn's first steps were discarded."""
         self.finding = ""
-        """What has happened in this turn, as in `gossipd.script.protocol`."""
+        """What the guard has found in this turn: '' (nothing), 'worse' (steps were discarded),
+        'moments' or 'statistics' (these were repaired), or 'unknown' (a suspicion stayed
+        undecided).
+        """
         self.has_interfered = False
         """Whether this turn has steps of another model, or second moments that were cut."""
         self._trained = trained
@@ -112,7 +122,9 @@ class ScriptGuard:
         self._recovery.find_optimizers()
 
     def end_turn(self, change: float | None = None) -> None:
-        """The turn is over: handed in with this `change` of the parameters, or dropped."""
+        """Reset the state of the turn. `change` is the distance that the parameters have moved, or
+        None if the turn is not handed in.
+        """
         if change is not None:
             self._turn_changes.add(change)
         self._turn = None
@@ -128,8 +140,10 @@ class ScriptGuard:
         self._signals.add_loss(loss)
 
     def after_step(self, steps: int, *, turn_left: int, run_left: float) -> None:
-        """Look at the turn after so many `steps`. The turn and the run plan for `turn_left` and
-        `run_left` further ones, which are negative beyond their ends."""
+        """Check the turn, which has `steps` steps so far. `turn_left` and `run_left` are the
+        planned steps that remain in the turn and in the run. They are negative beyond the planned
+        end.
+        """
         turn = self._turn
         if turn is None or not turn.is_finite or steps == turn.checked_steps:
             return
@@ -157,7 +171,7 @@ class ScriptGuard:
             self.conclude()
 
     def conclude(self) -> None:
-        """No further step comes: end an open inquiry."""
+        """End an open inquiry with the evidence so far, because no further step comes."""
         if (turn := self._turn) is None:
             return
         if self._inquiry is not None:
@@ -168,6 +182,7 @@ class ScriptGuard:
             self.finding = self.finding or "unknown"
 
     def _steps_left(self, turn: _Turn, turn_left: int, run_left: float) -> int:
+        """Return how many further steps an inquiry may use."""
         may_pass_end = turn.is_gross or turn.statistics.is_suspected
         steps = turn_left + MAX_EXTRA_STEPS
         return max(0, steps if may_pass_end else int(min(steps, run_left)))
@@ -203,6 +218,9 @@ class ScriptGuard:
     def _judge(
         self, turn: _Turn, value: float, steps_left: int, *, is_latest: bool, is_due: bool
     ) -> None:
+        """Pass one step's loss or squared gradient norm to the open inquiry, or open an inquiry if
+        the value is a jump.
+        """
         self._bad_momentum_steps = max(0, self._bad_momentum_steps - 1)
         if value == math.inf and turn.is_finite and self._suspect is None:
             turn.is_finite = self._recovery.are_finite(turn.attachment)
@@ -307,12 +325,17 @@ class ScriptGuard:
         self._history.forget_turn()
         if inquiry.jump is not None and not isinstance(inquiry, StepInquiry):
             self._history.on_undone(inquiry.jump)
-        elif not turn.earlier_losses:  # found by its size, so all values may be a spoilt model's
+        # The inquiry was opened by the size of the first turn, so all recorded values may come from
+        # a spoilt model.
+        elif not turn.earlier_losses:
             self._history = type(self._history)()
         if inquiry.is_single_batch and not self._recovery.knows_optimizers:
             self._bad_momentum_steps = BAD_MOMENTUM_STEPS
 
     def _keep(self, inquiry: Inquiry) -> None:
+        """Keep the steps. After a single extreme batch, also repair the optimizer's second
+        moments.
+        """
         if inquiry.stage is Stage.UNKNOWN:
             self.finding = self.finding or "unknown"
         if inquiry.is_single_batch and not inquiry.is_rare_class and self._recovery.cut_moments():

@@ -1,5 +1,6 @@
-"""Runs the training script of one simulated owner in the laboratory, and provides the fork server
-that starts many such processes cheaply.
+"""Runs a training script for one simulated peer of the *laboratory*, which simulates all peers of a
+job on one machine. A simulated peer is called an *owner*. This module also has the fork server that
+starts many owners' processes cheaply.
 
     python -P -m gossipd.script.owner_process run START      one owner; START is a JSON object
     python -P -m gossipd.script.owner_process serve MODULE…  a server that imports these
@@ -11,9 +12,11 @@ that memory. It reads requests from standard input, and answers each with a line
     {"poll": ID}      →  its exit code, or null while it runs
 
 Rules kept here:
-- if an import fails, or uses the GPU, which no fork could use afterwards, each owner starts afresh;
-- the server ends with its input, and an owner with its parent;
-- this module is in the script's package, because the script may have its own `learner` or `cli`.
+- if an import fails, or initializes the GPU, which no fork could use afterwards, each owner starts
+  a new Python interpreter;
+- the server ends when its standard input closes, and an owner ends with its parent process;
+- this module is in the package `gossipd`, because the script may have modules of its own that are
+  called `learner` or `cli`.
 """
 
 from __future__ import annotations
@@ -42,7 +45,14 @@ ALWAYS_IMPORTED = ("torch", "torch._dynamo", "gossipd.attaching")
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """An owner runs `python WORDS…` in `directory`, with all output in `log`."""
+    """How to start one owner's script.
+
+    - `words`: the arguments after `python`, such as ["train.py", "--lr", "0.1"];
+    - `directory`: the working directory;
+    - `environment`: the environment variables;
+    - `log`: the file that gets all output;
+    - `seed`: the seed for random, numpy and torch.
+    """
 
     words: Sequence[str]
     directory: str
@@ -52,7 +62,9 @@ class Start:
 
     def command(self) -> list[str]:
         """Return the command of a new process, which has to get the `environment`."""
-        without_environment = asdict(replace(self, environment={}))  # others can read a command
+        # Other users of the machine can read a command line, so it must not contain the
+        # environment.
+        without_environment = asdict(replace(self, environment={}))
         return [sys.executable, "-P", "-m", MODULE, "run", json.dumps(without_environment)]
 
 
@@ -72,7 +84,8 @@ def run(start: Start) -> None:
     except SystemExit as exit:
         if exit.code not in (None, 0):
             raise
-    # Not at the exit, where `evaluate` could start no threads, and its errors would be lost.
+    # End the peers now and not in `atexit`. There the script's `evaluate` could start no threads,
+    # and its errors would be lost.
     for peer in attached_peers():
         peer.end()
 

@@ -1,20 +1,23 @@
 """Adapts the job of a new run to the training script, and explains that job to the script's owner.
 
-A *plan* here is what the script decides about the job: above all its *length*, which is
-`training.rounds` and `training.local_steps`. A job *as written* has only those of these two keys
-that its owner has set.
+Terms:
+- a *run* is one training of a job. The *leader* is the peer that has submitted the job;
+- a job's *length* is its `training.rounds` and `training.local_steps`;
+- a *plan* is what the script decides about the job, above all its length;
+- a job *as written* has only the keys of the length that its owner has set. The other keys of the
+  length are missing from its table [training].
 
-The script says how long it trains. If the job names no algorithm, the daemon also needs to know
-whether the script can correct its gradients, and whether it has `samples`. A client of Flower gets
-FedAvg's weights.
+The script says how many steps it trains. If the job names no algorithm, the daemon chooses one. For
+that it needs to know whether the script's gradients can be corrected, as SCAFFOLD does, and whether
+the script knows its number of records (`samples`). For a Flower client, peers are weighted by their
+numbers of records, as in FedAvg.
 
 Rules kept here:
-- only the peer that has submitted the job changes it, and only before the first round;
-- a plan is made from the job as its owner wrote it, never from the plan before. The planning
-  functions get that job as a table whose [training] lacks what the owner has left open;
-- a job with other `training.rounds` than the default keeps them. Programs write the default into
-  complete tables, so it leaves the length to the script;
-- steps that do not decide the run's length are named, with the reason.
+- only the leader changes the job, and only before the first round;
+- a plan is made from the job as written, never from an earlier plan;
+- a job whose `training.rounds` differs from the default keeps its rounds. A job with the default
+  value leaves the length to the script, because programs write the default into complete tables;
+- if the script's steps do not decide the run's length, the owner is told why.
 """
 
 from __future__ import annotations
@@ -47,23 +50,37 @@ JobTable = dict[str, Any]
 
 @dataclass(frozen=True)
 class _ScriptJob:
-    """The network's job. `settings` is empty unless it is a job for scripts. The fields from `run`
-    on are those of job.show, and empty for a daemon that lacks them."""
+    """The network's current job. The fields from `run` on come from the API's method `job.show`,
+    and are empty if an older daemon lacks them.
+
+    - `settings`: the job's tables; empty unless it is a job for scripts;
+    - `run`: the id of the current run;
+    - `author_name`: the leader's name;
+    - `chosen_keys`: the settings that gossipd has chosen because the job left them open;
+    - `fallback`: why the job does not have the default algorithm, or '';
+    - `written_length`: the value that the owner wrote for each key of the length, or None for a key
+      that the owner left open.
+    """
 
     settings: JobTable = field(default_factory=dict)
     is_own: bool = False  # whether this peer has submitted it
-    has_rounds: bool = False  # at this peer or a neighbour, perhaps from an earlier version
+    # Whether this peer or a neighbour has trained a round, perhaps of an earlier version of the
+    # job.
+    has_rounds: bool = False
     run: str = ""
     author_name: str = ""
     chosen_keys: tuple[str, ...] = ()
     fallback: str = ""
     written_length: Mapping[str, Any] | None = None
-    # The parameters of job.submit that keep a copy from replacing a job that is newer.
+    # Extra parameters for `job.submit`. They keep a changed copy of this job from replacing a newer
+    # job.
     guard: dict[str, str] = field(default_factory=dict)
 
     @property
     def knows_plans(self) -> bool:
-        """Whether the daemon keeps plans apart, and itself ignores one that comes too late."""
+        """Whether the daemon stores the written length apart from the plan. Such a daemon also
+        ignores a plan that comes after the first round.
+        """
         return self.written_length is not None
 
     @property
@@ -99,9 +116,15 @@ class Planner:
         passes_samples: bool,
         fit_job: Callable[[JobTable], JobTable] | None = None,
     ) -> None:
-        """`steps` are the optimizer steps that the script plans, or 0. It `has_samples` also if a
-        Trainer's callback has counted them, but then `passes_samples` is false. `fit_job` plans in
-        place of `steps`: it gets the job as it was written."""
+        """Describe the script.
+
+        - `steps`: the optimizer steps that the script plans, or 0 if that is unknown;
+        - `has_samples`: whether the script's number of records is known;
+        - `passes_samples`: whether the script itself has passed that number. It is false if a
+          Trainer's callback has counted the records;
+        - `fit_job`: a function that gets the job as written, and returns the planned job. If it is
+          given, it decides the length in place of `steps`.
+        """
         self._fit_job = fit_job
         self._target = target
         self.steps = steps
@@ -154,7 +177,7 @@ class Planner:
             raise Refused(OLD_FOR_SECOND_FRESH)
 
     def planned(self, written: JobTable) -> JobTable:
-        """Return a job as it was written with this script's plan, and all keys of the length."""
+        """Apply this script's plan to a job as written. The result has all keys of the length."""
         if self._fit_job is not None:
             return self._fit_job(written)
         length = _length_of(written)
@@ -179,14 +202,19 @@ class Planner:
             text += ", as the script plans"
             if rest := self.steps % local_steps:
                 text += f"; the last {rest} of its {self.steps} steps fill no round"
-        if (named := written["training"].get("local_steps", local_steps)) != local_steps:
-            text += f"; the job's training.local_steps = {named} is more than that, and ignored"
+        if (written_steps := written["training"].get("local_steps", local_steps)) != local_steps:
+            text += (
+                f"; the job's training.local_steps = {written_steps} is more than that, and ignored"
+            )
         if written["training"].get("rounds", training["rounds"]) != training["rounds"]:
             text += f"; the job's training.rounds = {USUAL_ROUNDS} is the default, and ignored"
         say(text)
 
     def name_ignored_steps(self, *, rounds: int, run_steps: int) -> None:
-        """Say why a run that has so many `rounds` and steps is not as long as the script plans."""
+        """Tell the owner why the run, with its `rounds` rounds and `run_steps` steps, is not as
+        long as the script plans.
+        """
+        # A difference of less than one round needs no explanation.
         if not (self.steps and rounds) or 0 <= self.steps - run_steps < run_steps // rounds:
             return
         job = _script_job(self._target)
@@ -219,7 +247,9 @@ class Planner:
 
 
 def _sets_own(written: JobTable, key: str) -> bool:
-    """Whether a job as it was written has a length of its own, which no script changes."""
+    """Check whether the owner has set this key of the length to another value than the default. No
+    script changes such a value.
+    """
     return _length_of(written)[key] != DEFAULT_LENGTH[key]
 
 
@@ -251,8 +281,10 @@ def _ignored_samples_warning(job: _ScriptJob) -> str:
 def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
     """Fit the job to a Flower client, as far as this peer may change it.
 
-    Each round gets one step, which is one call of `fit`. Unless `rounds` is 0, the job gets so
-    many. With `weighted`, peers are weighted by their records, as in FedAvg."""
+    Each round gets one step, which is one call of the client's `fit`. `rounds` is the number of
+    rounds that the client asks for; 0 keeps the job's number. If `weighted` is true, peers are
+    weighted by their numbers of records, as in FedAvg.
+    """
     current = _script_job(target)
     if not current.may_change:
         return
@@ -270,7 +302,7 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
         except ControlError as error:  # such as a private job
             say(f"the job keeps its weighting: {error}")
         else:
-            if run != current.run:  # else it has begun
+            if run != current.run:  # with an unchanged id, the run had begun already
                 say(
                     f"this run has {training['rounds']} rounds. Peers tell each other their numbers"
                     " of examples, which are their weights; weighted=False prevents that"

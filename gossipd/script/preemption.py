@@ -2,13 +2,15 @@
 
 The scheduler signals the *launcher*, which is the command `gossipd run` (`cli.launcher`).
 
-The signal handlers belong to the script's author. So the launcher creates a file before it passes
-a signal on, and names that file in a variable, which also reaches the workers of torchrun.
+gossipd installs no signal handler in the script, because the handlers belong to the script's
+author. Instead, the launcher creates a marker file before it passes a signal on. The file's path is
+in an environment variable, which also reaches the workers of torchrun.
 
 Rules kept here:
-- a preempted script does not wait: its partners may have left, and it has little time to save;
-- it never tells the learner that it has ended, whatever its exit code. The job would end for good
-  once all scripts have said so.
+- a preempted script does not wait for other peers: they may have left, and the script has little
+  time to save its state;
+- a preempted script never tells its daemon that its training has ended, whatever its exit code. The
+  job would end for good once all scripts have said so.
 """
 
 from __future__ import annotations
@@ -20,19 +22,22 @@ from gossipd.script.protocol import JsonChannel, Message, Refused
 
 MARKER = "GOSSIPD_PREEMPTION_FILE"
 REASON = "preempted: gossipd run got a signal to stop; the same command continues the job"
-# A scheduler signals a job's processes one by one. A guess at how far apart they notice it.
+# A scheduler signals a job's processes one by one. This is a guess of the time between the first
+# process and the last.
 SIGNAL_SPREAD_S = 0.25
 POLL_S = 0.2  # short beside the 30 s that Slurm and Kubernetes allow by default
 
 
 def is_preempted(*, waits: bool = False) -> bool:
-    """Check whether the launcher has got a signal. With `waits`, first give it the time to notice a
-    signal that has reached this script earlier."""
+    """Check whether the launcher has got a signal. If `waits` is true, first give the launcher time
+    to notice a signal that has reached this script before it.
+    """
     marker = os.environ.get(MARKER)
     if not marker:
         return False
     if waits and not os.path.exists(marker):
-        time.sleep(3 * SIGNAL_SPREAD_S)  # the launcher notices, waits as long, and writes
+        # The launcher notices the signal, waits for SIGNAL_SPREAD_S, and then writes the file.
+        time.sleep(3 * SIGNAL_SPREAD_S)
     return os.path.exists(marker)
 
 

@@ -1,12 +1,16 @@
 """Checks the steps of a script that trains with differential privacy (`gossipd.private`). If one of
 these rules were broken, the job's privacy bound ε would not hold.
 
+A *noisy step* is a step of DP-SGD, with clipped gradients and added noise. A *turn* is the script's
+local training in one round. The *learner* is the daemon's process that starts each turn, and mixes
+the script's weights with those of other peers.
+
 Rules kept here:
-- a noisy step is taken only if the daemon has counted it (`Peer.may_step`);
-- its gradients are those of one random batch that no earlier step has used. The batch may come in
-  several parts, as from opacus' BatchMemoryManager;
-- records reach the model by noisy steps only: not by the optimizer without noise, nor by the
-  statistics of a layer.
+- a noisy step is taken only if the daemon has counted it in the privacy budget (`Peer.may_step`);
+- the gradients of a step come from one random batch that no earlier step has used. The batch may
+  come in several parts, as from opacus' BatchMemoryManager;
+- records influence the model only through noisy steps: not through the optimizer without noise, nor
+  through the running statistics of a layer.
 
 These are checks against mistakes. A script can bypass them on purpose.
 """
@@ -80,18 +84,23 @@ class CountingPeer(Protocol):
 
 
 class UnusedBatches:
-    """The sizes of the batches that were drawn and have not been in a step. Data loaders read
-    ahead, and scripts may skip batches, so their order says nothing."""
+    """The sizes of the batches that the data loader has drawn and that no step has used yet. Data
+    loaders read ahead, and scripts may skip batches. So a step is matched to a batch by its size,
+    not by the order.
+    """
 
     def __init__(self) -> None:
         self._sizes = Counter[int]()
 
     def add(self, records: int) -> None:
-        """A batch was drawn."""
+        """Note that the data loader has drawn a batch with this number of records."""
         self._sizes[records] += 1
 
     def use(self, records: int) -> None:
-        """A step has so many records; the script may have left some out. Raises Refused."""
+        """Mark the smallest batch with at least `records` records as used. The batch may be larger
+        than the step, because the script may have left records out. Raises Refused if no batch
+        fits.
+        """
         fitting = [size for size, count in self._sizes.items() if count and size >= records]
         if not fitting:
             raise Refused(OTHER_BATCH.format(records))
@@ -104,14 +113,15 @@ class PrivateSteps:
     def __init__(self, model: nn.Module, optimizer: Any, batches: UnusedBatches) -> None:
         """Raises Refused for a layer that cannot be private."""
         self._model = model
-        self._optimizer: Any = weakref.proxy(optimizer)  # which keeps this object
+        # A weak proxy avoids a reference cycle, because the optimizer keeps this object alive.
+        self._optimizer: Any = weakref.proxy(optimizer)
         self._batches = batches
         self._records = 0  # in the parts of the current batch so far
         self._is_noisy = False  # whether the gradients are those of a noisy step
         # For each tensor that the optimizer does not train: its name, itself, and a copy of it.
         self._untrained_copies: list[tuple[str, Tensor, Tensor]] = []
         self._printed: set[str] = set()
-        self._fix_statistics()
+        self._freeze_batch_norm_statistics()
 
     def guard(self, peer: CountingPeer) -> None:
         """From now on, the optimizer takes only the steps that `peer` counts."""
@@ -164,12 +174,14 @@ class PrivateSteps:
         ]
 
     def check(self) -> None:
-        """Raises Refused if one of these tensors has changed since the turn began."""
+        """Raise Refused if a tensor that the optimizer does not train has changed since
+        `begin_turn`.
+        """
         for name, tensor, copy in self._untrained_copies:
             if not comparable(tensor).equal(copy.to(tensor.device)):
                 raise Refused(CHANGED.format(name))
 
-    def _fix_statistics(self) -> None:
+    def _freeze_batch_norm_statistics(self) -> None:
         """Keep frozen BatchNorm layers in evaluation mode. opacus refuses BatchNorm only if it has
         trained weights."""
         from torch.nn.modules.batchnorm import _BatchNorm

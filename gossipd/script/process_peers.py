@@ -1,5 +1,6 @@
-"""Keeps track of the `Peer` objects that this process has attached, and ends them when it exits.
-Each thread has at most one for each daemon.
+"""Keeps track of the `gossipd.Peer` objects of this process, and ends them when the process exits.
+`gossipd.attach` creates a peer, which connects a training script to its daemon. Each thread has at
+most one peer for each daemon.
 
 Rules kept here:
 - a second `attach`, such as a notebook's cell that runs again, replaces the first peer;
@@ -49,15 +50,20 @@ def is_alone() -> bool:
 
 
 def end_previous(socket_path: object) -> None:
-    """End this thread's peer in order, if its loop was left before the end of its run.
+    """End the training of this thread's peer at this daemon, if the script has left its loop before
+    the end of the run.
 
-    It must not wait for that end: by now, its `evaluate` may see the script's next model."""
+    The old peer must not wait for the end of its run, because its `evaluate` may by now refer to
+    the script's next model.
+    """
     if (previous := _peers.get((threading.get_ident(), str(socket_path)))) is not None:
         previous.end()
 
 
 def take_place(socket_path: object) -> PeerKey:
-    """Return the key for a new peer of this thread. An earlier peer with it leaves the network."""
+    """Return the key for a new peer of this thread. An earlier peer with the same key leaves the
+    network.
+    """
     key = threading.get_ident(), str(socket_path)
     if (previous := _peers.pop(key, None)) is not None:
         previous.on_replaced(None)

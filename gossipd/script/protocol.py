@@ -4,61 +4,59 @@ The *learner* is the daemon's process that mixes the script's weights with those
 *turn* is the script's local training in one round. A *segment* is a block of memory that both
 share. The *guard* discards steps that have made the model worse (`gossipd.script.outliers`).
 
-It is a local connection with one JSON object per line. On Windows, a message with descriptors names
-them in `handles` (`gossipd.system.channels`).
+Script and learner use a local socket, with one JSON object per line. The key `kind` names the
+message. On Windows, a message that passes file descriptors lists them in `handles`
+(`gossipd.system.channels`).
 
 Tensors are in shared memory (`gossipd.script.segments`).
 
-From the script:
+Messages from the script:
 - hello: see `gossipd.script.handshake`;
 - folder, with a file descriptor: how a library saves the model (`gossipd.exports.archive`);
-- ready: the initial weights are in `model`;
-- step: `steps` of the turn are done;
-- done: the turn is over.
-  - `steps`: how many it had, perhaps 0 if the script `ends`;
-  - `loss`, `first_loss`: the mean and the first loss, or null. `figures`: the script's metrics;
-  - `steps_s`, `step_s`: the seconds in all its steps, and in a usual one;
-  - `finite`: whether all weights are finite;
-  - `ends`: whether the script trains no further;
-  - `samples`: the size of its training set from now on, or 0 if that is unchanged;
-  - `share`: the factor of its learning rate in this turn;
-  - `momentum`: the factor of the momentum that `mu` replaces;
-  - `sizes`, if the learner has a guard: the norms of the parameters' `change`, of the optimizers'
-    `moments`, and of BatchNorm's `statistics` and `mixed_statistics`. Its `rate` is the mean
-    learning rate times the root of the number of trained values. Daemons of 0.4.0 judge a turn by
-    these and `first_loss`;
-  - `judged`: whether the script's guard had losses. Without them, its evidence is weaker;
-  - `discarded`: how many steps the guard has discarded. They are not in `steps`;
-  - `finding`: '', or that the model got `worse`, that `moments` or `statistics` were repaired, or
-    that a suspicion stayed `unknown`;
-- left: in place of the next `done`, a script of several processes `ends` during a plan's overlap;
-- written, undone: the answers to `write` and `undo`. `gradient`: whether it has written that too;
+- ready: the initial weights are in the segment `model`;
+- step: a report of progress. `steps` is the number of steps of the turn that are done;
+- done: the turn is over. Its fields are listed below;
+- left: a script of several processes sends this in place of the next `done`, if it ends while it
+  trains during an exchange. It has the field `ends`;
+- written: the answer to `write`. `gradient` is true if the mean gradient was written too;
+- undone: the answer to `undo`;
 - figures: the answer to `evaluate` (`gossipd.script.evaluations`).
 
-From the learner:
-- welcome, with the segments: see `gossipd.script.handshake`;
-- refuse: `reason`;
-- turn: do `steps` optimizer steps in round `round` of `rounds`.
-  - `delay`: take in the next model after so many steps;
-  - `span` > 0: the turn follows a plan, and has so many rounds of `steps`, from `round` on;
-  - `noise`, `clip`: in a private job, the noise relative to the clipping norm, and that norm;
-  - `mu` > 0: replace the optimizer's momentum first (`gossipd.script.momentum`);
-  - `discards`: the last turn was undone, so drop the optimizer's momentum;
-  - `seconds` > 0: train for that long instead, if possible with the learning rate multiplied by
-    `share` (`gossipd.script.by_clock`);
-  - `judges`: guard the turn (`gossipd.script.outliers`). `norm` is that of the model's parameters;
-  - `corrected`: use the segment `correction` (`gossipd.script.correction`);
-- write: write the weights to `model`, after `done` with at least one step; by the clock, first
-  apply `carry` and `counts` (`gossipd.script.momentum`);
-- undo: in place of `write`, the turn is held back (`learner.script.outliers`);
-- evaluate: evaluate the model;
-- pause, resume: the owner pauses training;
-- say: `reason` is something for the script's owner;
-- finish: `reason`.
+The fields of `done`:
+- `steps`: the number of steps in the turn. It may be 0 if `ends` is true;
+- `loss`, `first_loss`: the mean loss and the first loss, or null;
+- `figures`: the script's metrics;
+- `steps_s`, `step_s`: the seconds of all the turn's steps, and of a typical step;
+- `finite`: whether all weights are finite;
+- `ends`: whether the script trains no further;
+- `samples`: the size of the training set from now on, or 0 if the size is unchanged;
+- `share`: the factor by which the learning rate was multiplied in this turn;
+- `momentum`: the optimizer's momentum factor, if its momentum is replaced; else 0;
+- `sizes`, if the learner has a guard: norms of the parameters' `change`, of the optimizers'
+  `moments`, and of BatchNorm's `statistics` and `mixed_statistics`. Its key `rate` is the mean
+  learning rate times the square root of the number of trained values. Daemons of 0.4.0 judge a turn
+  by `sizes` and `first_loss`;
+- `judged`: whether the script's guard had losses. Without losses, its evidence is weaker;
+- `discarded`: how many steps the guard has discarded. They are not counted in `steps`;
+- `finding`: '' normally, 'worse' if the model got worse, 'moments' or 'statistics' if these were
+  repaired, and 'unknown' if a suspicion stayed undecided.
 
-turn, undo, evaluate and finish have the version `model` of the shared model. The script takes in a
-version that it does not have: the values in `changed`, a list of ranges [start, stop]. With
-`replace`, it takes in the whole model, and its own steps since `done` are dropped.
+Messages from the learner:
+- welcome, with the segments: see `gossipd.script.handshake`;
+- refuse: the learner does not accept the script, and `reason` says why;
+- turn: train one turn. `gossipd.script.requests.Turn` explains each field;
+- write: write the weights to the segment `model`. This follows a `done` with at least one step.
+  `gossipd.script.requests.Snapshot` explains the fields;
+- undo: sent in place of `write` if the learner rejects the turn (`learner.script.outliers`);
+- evaluate: evaluate the model;
+- pause, resume: the owner pauses or resumes the training;
+- say: print the text in `reason` for the script's owner;
+- finish: the job has ended, and `reason` says why.
+
+The messages turn, undo, evaluate and finish have a field `model`, the version of the model in
+shared memory. If the script does not have that version yet, it loads the values in `changed`, a
+list of ranges [start, stop]. If `replace` is true, the script loads the whole model, and its own
+steps since `done` are dropped.
 
 Scripts may have an older copy of this package, and daemons may be older than a script's copy. So a
 field that is new is optional at the other end.
@@ -93,7 +91,9 @@ class Refused(Exception):
 
 
 class RunRefused(Refused):
-    """A script may not go on with its named run, whose model so stays incomplete."""
+    """A script may not continue the run (one training of a job) that it has named, so the script's
+    model stays incomplete.
+    """
 
 
 class WrongFlag(Refused, SystemExit):

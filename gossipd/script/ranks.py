@@ -1,18 +1,18 @@
 """Lets several processes that train one model together (torch.distributed) act as one peer.
 
-The *first* process is rank 0. The *learner* is the daemon's process that mixes the script's weights
-with those of other peers.
+A process is also called a *rank*, and the *first* process is rank 0. The *learner* is the daemon's
+process that mixes the script's weights with those of other peers.
 
 Rules kept here:
-- the first process has the connection to the learner. What it receives, it shares with the others,
-  so that all of them do the same collective operations in the same order;
-- messages use a gloo group of their own without a time limit, because a peer may wait for hours.
-  Tensors on the CPU use it too, because NCCL takes none. All peers of a process share this group,
-  and it ends with the script's default group;
-- every process gets each whole tensor, and cuts out its own shard: with tensor parallelism, the
+- only the first process is connected to the learner. It broadcasts each message that it receives,
+  so that all processes do the same collective operations in the same order;
+- these broadcasts use a separate gloo group without a time limit, because a peer may wait for
+  hours. Tensors on the CPU use that group too, because NCCL accepts no CPU tensors. All `Peer`
+  objects of a process share the group, and it ends with the script's default group;
+- every process receives each whole tensor, and cuts out its own shard: with tensor parallelism, the
   mesh of a tensor need not contain the first process;
-- tensors of DDP are equal in all processes, tensors of FSDP2 (DTensor) are distributed. FSDP1
-  gives flat shards without the names of their tensors, so it is refused.
+- tensors of DDP are equal in all processes, and tensors of FSDP2 (DTensor) are sharded. FSDP1 gives
+  flat shards without the names of their tensors, so it is refused.
 """
 
 from __future__ import annotations
@@ -52,7 +52,9 @@ class Ranks:
     count = 1
 
     def share(self, message: Any) -> Any:
-        """Broadcast the first process's message. All processes call this, as all methods here."""
+        """Broadcast the first process's message. All processes must call this and every other
+        method of this class.
+        """
         return message
 
     def all(self, is_true: bool) -> bool:
@@ -92,8 +94,9 @@ class Ranks:
         return plain(self.gathered(tensor))
 
     def mean(self, total: torch.Tensor, count: int) -> torch.Tensor:
-        """Average over all processes. Each has summed `count` tensors in its `total`. Returns zeros
-        if there are none."""
+        """Return the mean over all processes. In each process, `total` is the sum of `count`
+        tensors. Returns zeros if all counts are 0.
+        """
         return self.whole(total) / max(1, count)
 
     def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
@@ -122,10 +125,10 @@ class DistributedRanks(Ranks):
         return shared[0]
 
     def all(self, is_true: bool) -> bool:
-        return False not in self._from_all(is_true)
+        return False not in self._all_gather(is_true)
 
     def largest(self, values: list[float]) -> list[float]:
-        answers = self._from_all(super().largest(values))
+        answers = self._all_gather(super().largest(values))
         return [max(column) for column in zip(*answers, strict=True)]
 
     def check(self, tensors: Iterable[torch.Tensor]) -> None:
@@ -147,7 +150,7 @@ class DistributedRanks(Ranks):
         for (name, _), tensor in zip(shapes, tensors, strict=False):  # arrays have no tensors
             if (mesh := _mesh_of(tensor)) is not None and mesh.get_coordinate() is None:
                 differing.append(name)
-        for names in self._from_all(differing[:1]):
+        for names in self._all_gather(differing[:1]):
             if names:
                 raise Refused(SPLIT_MODEL.format(names[0]))
 
@@ -171,7 +174,7 @@ class DistributedRanks(Ranks):
         self._distributed.broadcast(whole, src=0, group=self._group_for(whole))
         return _sharded_like(like, whole)
 
-    def _from_all(self, answer: T) -> list[T]:
+    def _all_gather(self, answer: T) -> list[T]:
         answers = [answer] * self.count
         self._distributed.all_gather_object(answers, answer, group=self._group)
         return answers

@@ -1,21 +1,23 @@
 """Estimate the number of records behind a script's accuracy, if `evaluate` returns only numbers.
 
-Neighbours get an accuracy only if it rests on `share.least_records` records, so in doubt the
-count is low. The rows that pass through the model during `evaluate` are not enough for that:
-a script may pass each record several times, or also pass its training records.
+For privacy, other peers get an accuracy only if it was computed from at least `share.least_records`
+records (a setting of the daemon). So the estimate should be too low rather than too high. Counting
+the *rows* (inputs) that pass through the model during `evaluate` is not enough: a script may pass
+each record several times, or also pass its training records.
 
 Rules kept here:
-- the accuracy must be a whole number of right answers among the rows that have passed. A mean over
-  pixels or over unequal batches is not, and has no count;
-- the count is the denominator of the accuracy in lowest terms. 0.75 may be 3 of 4 however many rows
-  have passed, while 0.754 needs 500 records;
-- the highest count holds as long as the number of rows stays the same, because 450 of 500 alone
-  would prove only 10;
-- a batch of sequences may have its records first or second, so the shorter of the two counts.
+- the accuracy must equal an integer divided by the number of rows that have passed. A mean over
+  pixels or over unequal batches does not, and then the number of records is unknown;
+- the estimate is the denominator of the accuracy in lowest terms. 0.75 may be 3 of 4 however many
+  rows have passed, while 0.754 needs 500 records;
+- the highest estimate so far is kept as long as the number of rows stays the same, because an
+  accuracy of 450/500 alone would prove only 10 records;
+- a batch of sequences may have its records on the first or on the second axis, so the shorter axis
+  counts.
 
-Copies of a record that get answers of their own, as in augmentation, cannot be told from records.
-Nor can a rounded accuracy, or a mean over labels, that happens to be a fraction of repeated or
-extra rows: then the count is too high.
+The estimate can be too high in two cases. Copies of a record that get their own predictions, as in
+augmentation, look like separate records. And a rounded accuracy, or a mean over labels, may by
+chance equal a fraction of repeated or extra rows.
 """
 
 from __future__ import annotations
@@ -43,8 +45,9 @@ class RecordCounter:
     def __init__(self, models: Sequence[Any]) -> None:
         """`models` are torch modules."""
         self._models = models
-        self._rows = 0  # that passed through the model in the last evaluation
-        self._records = 0  # that these rows surely have
+        self._rows = 0  # the rows that passed through the model in the last evaluation
+        # The number of records in these rows, counting sequences by the shorter axis.
+        self._records = 0
         self._max_denominator = 0  # the highest count with this number of rows
 
     @contextlib.contextmanager
@@ -64,7 +67,7 @@ class RecordCounter:
             self._max_denominator = 0
 
     def stop(self) -> None:
-        """Leave the models alone from now on."""
+        """Stop watching the models."""
         self._models = ()
 
     def min_records(self, accuracy: float) -> int:
@@ -84,7 +87,7 @@ def _is_fraction(value: float, denominator: int) -> bool:
 
 
 class _BatchCounter:
-    """Adds up the `rows` of a model's batches, and the `records` that these surely have."""
+    """Adds up the results of `_batch_size` over a model's batches."""
 
     def __init__(self) -> None:
         self.rows = 0
@@ -97,7 +100,9 @@ class _BatchCounter:
 
 
 def _batch_size(inputs: Iterable[Any]) -> tuple[int, int]:
-    """The rows of the first tensor, and the records that it surely has. A vector is one record."""
+    """Return the number of rows in the first tensor among a model's inputs, and a lower bound on
+    its number of records. A one-dimensional tensor counts as one record.
+    """
     for value in inputs:
         if isinstance(value, Mapping):
             return _batch_size(value.values())

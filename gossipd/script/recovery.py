@@ -5,16 +5,17 @@ decides, in an *inquiry*, the current model is *suspected* and is set aside. A *
 script's local training in one round. The *learner* is the daemon's process that mixes the script's
 weights with those of other peers.
 
-The learner has the last good model. So the script keeps a copy only of what is trained and not
-exchanged, and during an inquiry of the suspected model and its optimizers' state, on the CPU.
+The learner has the last good model, so the script needs no copy of it. The script copies only the
+tensors that are trained but not exchanged. During an inquiry, it also copies the suspected model
+and the state of its optimizers. All copies are on the CPU.
 
 Rules kept here:
-- an optimizer's good state is not copied. After an accident it loses its momentum, and each tensor
-  of second moments is cut to the largest value that it had after the last good turn. A new state
-  would begin with full-sized steps in all weights, without a warm-up;
-- Adam's steps look normal after an extreme gradient, but its second moments stop it for thousands
-  of steps. They can be cut without dropping the momentum, which keeps the update;
-- of several processes, the one with the largest value counts.
+- an optimizer's good state is not copied. After an accident, the optimizer loses its momentum, and
+  each tensor of second moments is *cut* (clamped) to the largest value that it had after the last
+  good turn. A fresh state would begin with full-sized steps in all weights, without a warm-up;
+- Adam's steps look normal after an extreme gradient, but its large second moments then stop the
+  learning for thousands of steps. `cut_moments` repairs them without discarding the update;
+- if the script has several processes, the largest value of any process counts.
 """
 
 from __future__ import annotations
@@ -59,7 +60,13 @@ MIN_MOMENT = 1e-12
 
 @dataclass(frozen=True)
 class SuspectedModel:
-    """A model that was set aside. Only the first of several processes has the `vector`."""
+    """A model that was set aside during an inquiry.
+
+    - `vector`: the exchanged weights as float32; None in all processes but the first;
+    - `unshared`: each tensor that is trained but not exchanged, with its copy;
+    - `state`: the tensors of the optimizers' state;
+    - `steps`: the optimizers' step counters.
+    """
 
     vector: memoryview | None
     unshared: list[tuple[Tensor, ExactCopy]]
@@ -86,8 +93,9 @@ class Recovery:
         self._moments: dict[tuple[int, str], float] = {}
         self._good_moments: dict[tuple[int, str], float] = {}
         self._steps = 0
-        self._good_steps = 0  # at which `_good_moments` were measured
-        self._has_first_step = False  # whether they are those of the first step
+        self._good_steps = 0  # the value of `_steps` when `_good_moments` were measured
+        # Whether `_good_moments` were measured after the very first step.
+        self._has_first_step = False
         self._were_optimizers_given = optimizers is not None
         self._seen_optimizers: weakref.WeakSet[Any] = weakref.WeakSet()  # optimizers of the process
         self._change: float | None = None  # cached until the weights change
@@ -103,7 +111,9 @@ class Recovery:
             listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
-        """Some optimizer of this process begins a step. It replaces those of the same weights."""
+        """Adopt an optimizer that begins its first step, if it trains exchanged weights. It
+        replaces the known optimizers of the same weights.
+        """
         if optimizer in self._seen_optimizers:
             return
         self._seen_optimizers.add(optimizer)
@@ -138,7 +148,8 @@ class Recovery:
 
     def are_finite(self, attachment: Attachment) -> bool:
         """Check whether all values are finite that would be written. All processes call this."""
-        # A finite distance has shown it for the parameters, but only for those of one process.
+        # If the distance from the learner's model is finite, the parameters are finite too. That
+        # shortcut is valid only for a single process.
         is_shown = (
             self._ranks.count == 1 and self._change is not None and math.isfinite(self._change)
         )
@@ -148,11 +159,15 @@ class Recovery:
         )
 
     def forget_change(self) -> None:
-        """The script may have changed its weights since its last step."""
+        """Drop the cached distance, because the script may have changed its weights since its last
+        step.
+        """
         self._change = None
 
     def measure(self, attachment: Attachment) -> Message:
-        """Return the `sizes` of a turn (`gossipd.script.protocol`). All processes call this."""
+        """Return the norms by which the learner judges a turn: the field `sizes` in
+        `gossipd.script.protocol`. All processes call this.
+        """
         change = self.change(attachment)
         self._change = None
         self._measure_moments()
@@ -182,7 +197,9 @@ class Recovery:
         self._copies += zip(tensors, ExactCopy.of_all(tensors), strict=True)
 
     def measure_first_step(self) -> None:
-        """A new optimizer has no second moments, so those after its first step count as good."""
+        """After a new optimizer's first step, record its second moments as good. Before that step
+        it has no second moments to compare with.
+        """
         if self._steps == 1 and not self._good_moments:
             self._measure_moments()
             self._good_moments = self._moments if math.isfinite(sum(self._moments.values())) else {}
@@ -190,7 +207,9 @@ class Recovery:
             self._has_first_step = True
 
     def distrust_first_step(self) -> None:
-        """The script's first step may have been an accident."""
+        """Forget the second moments from the first step, because that step may have been an
+        accident.
+        """
         if self._has_first_step:
             self._good_moments = {}
 
@@ -287,10 +306,13 @@ class Recovery:
         return growth * self._good_moments.get(key, 0.0)
 
     def _take_rate(self, exchanged: set[int]) -> float:
-        """Sum the groups' mean learning rates, each times the root of its number of trained values.
+        """Return the sum over the parameter groups of: the turn's mean learning rate times the
+        square root of the number of trained values. Then reset the sums of the rates.
 
-        Adam's step is about that long. So the limit also grows when a script begins to train layers
-        that were exchanged all along. `exchanged` has the ids of the weights that count."""
+        The result is about the length of one step of Adam. So the learner's limit for a turn's
+        change also grows when a script begins to train layers that were exchanged all along.
+        `exchanged` has the ids of the weights that count.
+        """
         total = 0.0
         for number, group in enumerate(self._groups()):
             trained = [
@@ -348,10 +370,12 @@ def _put_back(copies: list[tuple[Tensor, ExactCopy]]) -> None:
 
 
 def _cut_moment(state: WeightState, key: str, limit: float) -> None:
-    """Cut a tensor of second moments, and the momentum that it divides."""
+    """Clamp a tensor of second moments to `limit`. Scale Adam's momentum down to match, so that the
+    next step stays the same.
+    """
     with editing(state.floats[key]) as values:
         if key in ("exp_avg_sq", "exp_inf") and "exp_avg" in state.floats:
-            share = (limit / values.float()).clamp_(max=1)
+            factor = (limit / values.float()).clamp_(max=1)
             with editing(state.floats["exp_avg"]) as momentum:
-                momentum.mul_(share if key == "exp_inf" else share.sqrt())
+                momentum.mul_(factor if key == "exp_inf" else factor.sqrt())
         values.clamp_(max=limit)

@@ -1,7 +1,8 @@
 """Defines the learner's messages to a script as dataclasses.
 
 The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
-*turn* is the script's local training in one round. `gossipd.script.protocol` explains the fields.
+*turn* is the script's local training in one round. `gossipd.script.protocol` describes the order of
+the messages.
 """
 
 from __future__ import annotations
@@ -14,7 +15,25 @@ from gossipd.script.tensors import Ranges
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Turn:
-    """Train one turn. Older daemons leave out the fields that have a default."""
+    """Train one turn. Older daemons leave out the fields that have a default.
+
+    - `round`: the round with which the turn begins, from 1;
+    - `rounds`: the number of rounds in the whole run;
+    - `steps`: the optimizer steps in one round;
+    - `delay`: the steps that the script takes after this turn before it loads the mixed model;
+    - `span`: the number of rounds in this turn, if gossipd plans the exchanges for a slow
+      connection; 0 for an ordinary turn of one round;
+    - `noise`: with differential privacy, the noise relative to the clipping norm; else 0;
+    - `clip`: with differential privacy, the clipping norm; else 0;
+    - `mu`: if above 0, first replace the optimizer's momentum (`gossipd.script.momentum`);
+    - `discards`: true if the last turn was undone, so the optimizer's momentum must be dropped;
+    - `seconds`: if above 0, train for this time instead of `steps` (`gossipd.script.by_clock`);
+    - `share`: in such a timed turn, the factor for the learning rate, if it can be applied;
+    - `judges`: true if the script must check its steps for harm (`gossipd.script.outliers`);
+    - `norm`: the norm of the model's parameters, for that check;
+    - `corrected`: true if shared memory has a correction for the gradients
+      (`gossipd.script.correction`).
+    """
 
     round: int
     rounds: int
@@ -44,7 +63,12 @@ class Turn:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """Write the weights and the mean gradient to shared memory. Its message is `write`."""
+    """Write the weights and the mean gradient to shared memory. On the wire, this is `write`.
+
+    The fields matter only after a timed turn with replaced momentum (`gossipd.script.momentum`):
+    - `carry`: the multiple of the momentum's movement to subtract from the weights first;
+    - `counts`: how many steps each of this peer's steps counts for.
+    """
 
     carry: float = 0.0
     counts: float = 1.0
@@ -113,7 +137,9 @@ _TYPES: dict[str, type[Request]] = {
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """A version of the shared model. If `changed` is None, all of it replaces the script's."""
+    """A version of the model in shared memory. `changed` has the ranges of the vector that the
+    mixing has changed. If it is None, the whole model replaces the script's model.
+    """
 
     version: int
     changed: Ranges | None

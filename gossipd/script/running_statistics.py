@@ -1,10 +1,12 @@
 """Repairs BatchNorm's running statistics after a batch with an extreme value.
+`gossipd.script.outliers` calls this while it checks a training script's steps.
 
 A layer normalises each training batch by itself, so the training loss stays as it was. But its
 running variance, which evaluations use, is spoilt for hundreds of steps.
 
-A variance that has jumped is a suspicion. The next step shows the variance of its own batch. If
-that is as before the jump, the statistics are wrong, and are put back. No update is discarded.
+If a layer's running variance jumps, the statistics are *suspected*. The next step shows the
+variance of the next batch. If that variance is as small as before the jump, the statistics are
+wrong, and their last good values are restored. No update of the weights is discarded.
 """
 
 from __future__ import annotations
@@ -32,7 +34,8 @@ class RunningStatistics:
             if getattr(layer, "running_var", None) is not None
         ]
         self._ranks = ranks
-        self._suspected: list[float] = []  # the layers' variances at the last check
+        # The layers' variances after a jump; empty without a suspicion.
+        self._suspected: list[float] = []
         self._keep(self._variances())
 
     @property
@@ -72,12 +75,16 @@ class RunningStatistics:
 
 
 def _is_refuted(layer: Any, good: float, suspected: float, current: float) -> bool:
-    """Check whether the last batch's variance is nearer to the good one, on a logarithmic scale."""
+    """Check whether the last batch disproves a layer's jump: on a logarithmic scale, the batch's
+    variance is nearer to the `good` running variance than to the `suspected` value. `current` is
+    the running variance after that batch.
+    """
     if suspected <= JUMP * good:
         return False
     momentum = getattr(layer, "momentum", None)
     if not momentum:  # a plain mean of all batches
         momentum = 1 / max(1, int(getattr(layer, "num_batches_tracked", 1)))
+    # Solve BatchNorm's update for the batch: current = suspected + momentum·(batch − suspected).
     batch_variance = max(0.0, suspected + (current - suspected) / momentum)
     return bool(batch_variance * batch_variance < suspected * good)
 

@@ -1,11 +1,13 @@
 """Asks the daemon to which run a script should attach, and submits that run if it is new.
 
-A *run* is one training of a job. An *experiment* is all runs with one *config*, the values of
-`gossipd.config`. The script at the job's submitter *leads*: only it submits runs. The others
-*follow*.
+A *run* is one training of a job. An *experiment* is all runs with one *config*, the hyperparameters
+from `gossipd.config`. The *leader* is the peer that has submitted the job. Only the leader's script
+submits runs; the other scripts *follow*. The *learner* is the daemon's process to which the script
+attaches, with a *hello* message that the learner answers with a *welcome*.
 
-`daemon.job.scripts.finding` decides. A *plain* script has neither a config nor a name for its run.
-It also works with a daemon that knows nothing of this, and attaches to the job as it is.
+The daemon makes the decision, in `daemon.job.scripts.finding`. A *plain* script has neither a
+config nor a name for its run. It attaches to the current job, so it also works with an older daemon
+that knows no named runs.
 """
 
 from __future__ import annotations
@@ -51,7 +53,12 @@ OLD_FOR_FRESH = "this daemon is too old for --fresh; upgrade it"
 
 @dataclass(frozen=True)
 class Location:
-    """Where a script attaches, or the `reason` why it waits."""
+    """The run to which a script should attach.
+
+    - `reason`: why the script has to wait first; '' if it can attach now;
+    - `experiment`: the number of the run's experiment; 0 for a plain script;
+    - `is_finished`: whether the run has ended already.
+    """
 
     reason: str = ""
     run: str = ""  # the id; '' for whichever is current
@@ -84,7 +91,7 @@ class RunRequest:
     def __init__(self, target: Target, name: str, planner: Planner, ranks: Ranks) -> None:
         """All processes of the script call this. Raises Refused."""
         self.welcome: Welcome | None = None
-        """The last one that the script has got."""
+        """The last welcome that the script has got."""
         self.socket = str(target.socket_path)
         self._target = target
         self._name = name
@@ -117,7 +124,7 @@ class RunRequest:
                 return self._after_error(error)
             return self._attach_to_current_job(
                 hello
-            )  # the script tries the learner, and then finds out why
+            )  # the script tries to connect, and learns the cause of the error there
         if answer["action"] == "refuse":
             raise (Refused if self._is_plain else RunRefused)(answer["reason"])
         if answer["action"] == "wait":
@@ -131,7 +138,9 @@ class RunRequest:
         return Location("", answer["run"], answer["experiment"], answer["is_finished"])
 
     def on_attached(self, location: Location) -> None:
-        """The learner has welcomed the script, which stays in this experiment."""
+        """Remember the run and the experiment to which the script has attached. If the script has
+        to attach again, it stays in this experiment.
+        """
         self._experiment = location.experiment
         _history.attached.add(location.run)
         if not self._is_plain:
@@ -185,9 +194,15 @@ class RunRequest:
         if not is_wanted or time.monotonic() - self._fetched_at < FETCH_S:
             return
         max_bytes = BYTES_PER_VALUE * dimension([*hello.parameters, *hello.buffers])
-        patient = self._target._replace(timeout_s=MAX_TIMEOUT_S)  # a large model, a slow line
+        long_timeout_target = self._target._replace(
+            timeout_s=MAX_TIMEOUT_S
+        )  # a large model, a slow line
         try:
-            call(patient, "script.fetch_model", {"name": self._name, "max_bytes": max_bytes})
+            call(
+                long_timeout_target,
+                "script.fetch_model",
+                {"name": self._name, "max_bytes": max_bytes},
+            )
         except ControlError as error:
             self._after_error(error)
         self._fetched_at = time.monotonic()

@@ -2,11 +2,12 @@
 with one purpose. The *learner* is the daemon's process that mixes the script's weights with those
 of other peers. A *turn* is the script's local training in one round.
 
-The learner creates the segments, and names them in its welcome. Each has four bytes for each value
-of the model; pages that nobody touches take no memory.
+The learner creates the segments, and lists their names in its first message. Each segment has four
+bytes for each value of the model; pages that are never touched take no memory.
 
-Releases up to 0.5.0 know at most two segments, by their position (`released_names`). They have no
-`correction`: its values are in `gradient` when a turn begins.
+Releases up to 0.5.0 know at most two segments, and identify them by their position
+(`released_names`). They have no segment `correction`, and put the correction into `gradient` when a
+turn begins.
 """
 
 from __future__ import annotations
@@ -22,18 +23,28 @@ BYTES_PER_VALUE = 4
 
 @dataclass(frozen=True, slots=True)
 class Segments:
-    """Writable bytes. A segment that the job does not need is None."""
+    """The segments as writable bytes. A segment that the job does not need is None.
+
+    In the shapes below, `dimension` is the number of exchanged values, and `trained` is the number
+    of values in the parameters, without the buffers.
+    """
 
     model: memoryview
-    """float32 [dimension]. The script writes when the learner asks for it, else the learner."""
+    """The weights, float32 [dimension]. The script writes them only when the learner asks for that.
+    At all other times, the learner may write them.
+    """
     sent: memoryview | None = None
-    """If turns may have a delay, float32 [dimension]: `model` as the script has seen it last."""
+    """`model` as the script has seen it last, float32 [dimension]. It is needed only if the script
+    may go on training while its weights are mixed.
+    """
     correction: memoryview | None = None
-    """Towards the script, bfloat16 [2, trained]: `scaffold`'s correction, and its lookahead. Only
-    the algorithm writes it, between turns."""
+    """From the learner to the script, bfloat16 [2, trained]: the algorithm SCAFFOLD's correction of
+    the gradients, and its shift of the weights. The learner writes it only between turns.
+    """
     gradient: memoryview | None = None
-    """Towards the learner, float32 [trained]: a turn's mean gradient. Only the script writes it,
-    between `turn` and `written`."""
+    """From the script to the learner, float32 [trained]: a turn's mean gradient. The script writes
+    it only between the messages `turn` and `written`.
+    """
 
     @classmethod
     def map(cls, descriptors: Mapping[str, int], size_bytes: int) -> Segments:
@@ -49,7 +60,9 @@ class Segments:
 
 
 def segment_names(*, has_delay: bool, corrects: bool) -> tuple[str, ...]:
-    """List the segments of a job that `has_delay`, or `corrects` gradients."""
+    """List the segments that a job needs. `has_delay` is true if the script may train while its
+    weights are mixed, and `corrects` is true if the algorithm corrects gradients.
+    """
     names = ["model"]
     if has_delay:
         names.append("sent")
@@ -59,7 +72,9 @@ def segment_names(*, has_delay: bool, corrects: bool) -> tuple[str, ...]:
 
 
 def released_names(*, has_delay: bool, corrects: bool) -> tuple[str, ...]:
-    """List the segments as releases up to 0.5.0 pass them, where a correction excludes a delay."""
+    """List the segments as releases up to 0.5.0 pass them. In these releases, a job that corrects
+    gradients cannot have a delay.
+    """
     if corrects:
         return ("model", "gradient")
     return segment_names(has_delay=has_delay, corrects=False)

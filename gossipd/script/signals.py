@@ -5,11 +5,13 @@ The *guard* discards steps that have made the model worse (`gossipd.script.outli
 an *inquiry*, which watches a few more steps. A *turn* is the script's local training in one round.
 
 Rules kept here:
-- a loss is the better evidence, but an inquiry needs one after each step. So gradients count from
-  the second step without a loss, until RECENT_STEPS successive steps have had one. One missing loss
-  means nothing: the first one arrives after the guard has looked at its step;
+- a loss is the better evidence, but an inquiry needs a loss after each step. So gradients are used
+  from the second step without a loss, until RECENT_STEPS successive steps have had a loss again. A
+  single missing loss means nothing, because a step's loss may arrive after the guard has looked at
+  that step;
 - while no loss is missing, no gradient is measured;
-- of several processes, the largest value counts, and one of them may report the losses alone.
+- if the script has several processes, the largest value counts. It is enough if one process reports
+  the losses.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ class StepSignals:
         self._gradients: list[list[Any]] = []  # for each step, a value from each device
         self._unread_steps = 0
         self._missing_losses = 0
-        self._steps_with_loss = 0  # since the last missing one
+        self._steps_with_loss = 0  # steps since the last step without a loss
 
     @property
     def lacks_losses(self) -> bool:
@@ -64,7 +66,9 @@ class StepSignals:
         self._norms.is_on = bool(self._missing_losses) or not self._steps_with_loss
 
     def end_turn(self, *, goes_on: bool) -> None:
-        """Drop what is unread. If the script `goes_on`, steps during a delay are measured too."""
+        """Drop the unread values. If `goes_on` is true, the script keeps training, so measuring
+        stays on for the steps before the next turn.
+        """
         self._losses.clear()
         self._gradients.clear()
         self._norms.take()

@@ -1,9 +1,9 @@
 """Updates the copies of the weights that some optimizers keep, such as Lookahead's slow weights.
 
-The optimizer pulls the model towards its copy, which would undo an exchange. So the copy moves by
-as much as its weight does. It becomes equal to the weight when the model is replaced, and at the
-end of the job: then `optimizer.eval()` or a last synchronisation leaves all owners with the same
-model.
+Such an optimizer pulls the model towards its copy, which would undo the averaging with other peers.
+So when the averaging moves a weight, its copy is moved by the same amount. The copy is set equal to
+the weight when the model is replaced, and at the end of the job. Then `optimizer.eval()` or a last
+synchronisation still leaves all peers with the same model.
 """
 
 from __future__ import annotations
@@ -30,13 +30,16 @@ SLOW_WEIGHT_KEYS = (
     "cached_params",
     "x0",
 )
-# Those of optimizers with a `train` and an `eval` mode (Defazio et al., "The Road Less Scheduled").
+# The keys of the copies in schedule-free optimizers, which have a `train` and an `eval` mode
+# (Defazio et al., "The Road Less Scheduled").
 SCHEDULE_FREE_KEYS = ("x", "y", "z")
 
 
 @contextlib.contextmanager
 def moving_along(optimizers: Optimizers | None) -> Iterator[None]:
-    """Move the copies by as much as the block moves their weights. This works in place."""
+    """Move the copies by as much as the `with` block moves their weights. To need no extra memory,
+    this subtracts each weight from its copy before the block, and adds the new weight afterwards.
+    """
     pairs = _copies(optimizers)
     for weight, copy in pairs:
         add_to(copy, plain(weight).to(copy.device), alpha=-1)

@@ -22,7 +22,9 @@ class StepCounter:
         self.taken = 0
         """The steps since the weights were last given to the daemon."""
         self.per_round = 1
-        """The job's steps in a round. By the clock, learning rate schedules count so many."""
+        """The job's steps in a round. If turns end by the clock, learning rate schedules still
+        count this many steps for each round.
+        """
         self.per_turn = 1
         """The steps in a turn. On slow connections, one turn may span several rounds."""
         self.borrowed = 0
@@ -39,12 +41,13 @@ class StepCounter:
         return self._deadline is not None
 
     def start_clock(self, seconds: float) -> None:
-        """End the turn after so many seconds from now; with 0, after `per_turn` steps."""
+        """End the turn `seconds` from now. If `seconds` is 0, end it after `per_turn` steps."""
         self._deadline = Deadline(seconds, self._ranks) if seconds else None
 
     def is_turn_complete(self) -> bool:
-        """Check whether the turn has its steps, without those that GradScaler has skipped. All
-        processes call this."""
+        """Check whether the turn has enough steps. Steps that GradScaler has skipped do not count.
+        All processes of torch.distributed must call this.
+        """
         needed = 1 if self.is_by_clock else self.per_turn - self.borrowed
         if self.taken < needed:
             return False
@@ -61,8 +64,10 @@ class StepCounter:
         return min(self.taken, self.per_turn)
 
     def steps_left(self, later_rounds: int, *, is_complete: bool) -> tuple[int, float]:
-        """Return the planned steps that remain in the turn and in the run, which are negative
-        beyond their ends. `is_complete` is the result of `is_turn_complete`."""
+        """Return the planned steps that remain in the turn and in the whole run. They are negative
+        beyond the planned end. `later_rounds` is the number of rounds after this turn, and
+        `is_complete` is the result of `is_turn_complete`.
+        """
         if self._deadline is not None:
             in_turn = -self._deadline.steps_beyond(self.taken) if is_complete else 1
             return in_turn, math.inf

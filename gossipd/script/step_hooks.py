@@ -1,13 +1,16 @@
-"""Registers gossipd's hooks on the steps of torch optimizers.
+"""Registers gossipd's hooks on the steps of a training script's torch optimizers. With these hooks,
+gossipd counts the steps and exchanges the weights with other peers, without a call in the script's
+loop.
 
 Rules kept here:
 - a hook is a bound method, and works for as long as its object lives. The optimizer does not keep
   that object alive, so no cycle of references keeps a model in a GPU's memory;
-- the compiler sees no hook (`gossipd.script.compiler`);
-- torch fails if an optimizer's hooks change while it runs them, and exchanges happen in a hook. So
-  hooks are registered and removed when the optimizer's next step begins, in their order;
-- gossipd's pre-hooks follow the script's, which may mask gradients or save weights;
-- one hook for all optimizers does this, and stays until the process ends.
+- hooks are hidden from `torch.compile` (`gossipd.script.compiler`);
+- torch fails if an optimizer's hooks change while it runs them, and gossipd exchanges weights
+  inside a hook. So new hooks are only noted at first. They are registered in order, and dead hooks
+  are removed, when the optimizer's next step begins;
+- gossipd's pre-hooks run after the script's pre-hooks, which may mask gradients or save weights;
+- one global pre-hook for all optimizers does this bookkeeping, and stays until the process ends.
 """
 
 from __future__ import annotations
@@ -38,7 +41,9 @@ class StepListener(Protocol):
 
 @dataclass
 class _Hook:
+    # Returns the bound method, or None once its object is gone.
     method: Callable[[], Method | None]
+    # True for a pre-hook, false for a post-hook.
     is_before: bool
     handle: RemovableHandle | None = None  # once it is registered
 
@@ -72,8 +77,10 @@ def hook_steps(optimizer: Any, before: Method, after: Method | None = None) -> N
 
 
 def hook_method(optimizer: Any, name: str, before: Method, after: Method | None = None) -> None:
-    """Call `before` and `after` with the optimizer around a method that runs no hooks. It stays a
-    bound method, as torch's schedulers need."""
+    """Wrap the optimizer's method `name`, which runs no hooks, so that `before` and `after` are
+    called around it with the optimizer. The wrapper is a bound method too, as torch's schedulers
+    need. It is removed when the object of `before` is freed.
+    """
     original = getattr(optimizer, name)
     is_bound = getattr(original, "__self__", None) is optimizer
     is_of_class = name not in vars(optimizer)
@@ -132,14 +139,20 @@ def weakly(method: Method) -> Method:
 
 @functools.cache
 def _hook_all_optimizers() -> None:
-    """The hook is never removed: torch fails if its hooks change while another thread steps."""
+    """Register the global pre-hook, once. It is never removed: torch fails if its hooks change
+    while another thread steps.
+    """
     from torch.optim.optimizer import register_optimizer_step_pre_hook
 
     register_optimizer_step_pre_hook(uncompiled_lazily(_gossipd_hook_needs_fullgraph_false))
 
 
 def _gossipd_hook_needs_fullgraph_false(optimizer: Optimizer, *_: Any) -> None:
-    """An optimizer begins a step. If that must be one graph, PyTorch's error shows this name."""
+    """Notify the listeners and update the hooks, because an optimizer begins a step.
+
+    The odd name is a hint to the user: PyTorch's error shows it if a script compiles the step with
+    `fullgraph=True`.
+    """
     for reference in _listeners.copy().values():
         if (listener := reference()) is not None:
             listener.before_step(optimizer)

@@ -33,8 +33,11 @@ class StepTimes:
         self._step_began_s = self._total_s
 
     def take(self, steps: int) -> tuple[float, float]:
-        """Return the seconds of so many steps and of a usual one, and count anew. The longest step
-        is not usual: it may have compiled the model, or validated it."""
+        """Return the seconds of all `steps` steps and of a typical step, and reset the times.
+
+        The typical step is the mean without the longest step, which may have compiled or validated
+        the model.
+        """
         self._add_elapsed()
         total_s = self._total_s
         step_s = (total_s - self._longest_s) / (steps - 1) if steps > 1 else total_s

@@ -1,8 +1,9 @@
 """Read and write weights that are subclasses of Tensor, such as torchao's quantized ones.
 
-A *wrapper* looks like a float tensor, keeps its values in other tensors, and has only the
-operations that its library needs. So gossipd computes with a plain copy, one tensor at a time, and
-writes with `copy_`. Of a DTensor, these functions take a local shard or the gathered tensor.
+A *wrapper* is a subclass that looks like a float tensor, but keeps its values in other tensors. It
+supports only the operations that its library needs. So gossipd, which averages a script's weights,
+computes with a *plain* copy (an ordinary `torch.Tensor`), one tensor at a time, and writes the
+result back with `copy_`. For a DTensor, pass these functions a local shard or the gathered tensor.
 """
 
 from __future__ import annotations
@@ -74,7 +75,8 @@ def assign(tensor: Tensor, values: Tensor) -> None:
     """Copy plain values into a detached tensor. Raises Refused."""
     if not is_wrapper(tensor):
         tensor.copy_(values)
-    elif not plain(tensor).equal(values := values.to(tensor.dtype)):  # or it would round again
+    # Equal values are not written, because the wrapper would round them again.
+    elif not plain(tensor).equal(values := values.to(tensor.dtype)):
         try:
             tensor.copy_(values)
         except UNSUPPORTED as error:

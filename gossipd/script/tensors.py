@@ -2,14 +2,16 @@
 daemon's learner process mixes that vector with those of other peers.
 
 Rules kept here:
-- the vector is float32, in the order of `shapes`: parameters, then buffers;
-- names are those of the model's own state_dict (`gossipd.script.names`);
+- the vector is float32. It has the parameters first, and then the buffers;
+- a tensor has the name that it has in the state_dict of the model without wrappers such as
+  DistributedDataParallel (`gossipd.script.names`);
 - tensors are looked up by their names at each use: `model.to(…)`, `load_state_dict(assign=True)`
-  and assignments put new ones into a model;
-- tensors move in buckets (`gossipd.script.buckets`) of at most a quarter of the model, so that it
-  needs no second copy on its device;
-- a mixing that arrives after further steps is added to the weights as a difference. Buffers
-  (BatchNorm statistics) are replaced, because a difference could make a variance negative.
+  and assignments put new tensors into a model;
+- tensors are copied in flat groups (`gossipd.script.buckets`) of at most a quarter of the model, so
+  that the device needs no memory for a second model;
+- if the script has taken further steps before the mixed model arrives, only the change that the
+  mixing made is added to the weights. A buffer's value takes the mixed value instead if the
+  addition would make a variance negative.
 """
 
 from __future__ import annotations
@@ -33,10 +35,12 @@ if TYPE_CHECKING:
 
 Shapes = list[tuple[str, tuple[int, ...]]]
 StateExtras = dict[str, dict[str, Any]]
-"""What a state_dict has besides the exchanged tensors. `tied` maps further names of a tensor to its
-first name. `constants` has the dtypes and values of other buffers, such as BatchNorm's counters."""
+"""What a state_dict has besides the exchanged tensors. It has two keys:
+- `tied`: maps each further name of a tied tensor to the tensor's first name;
+- `constants`: the dtype and the values of each other buffer, such as BatchNorm's counters.
+"""
 Ranges = Sequence[tuple[int, int]]
-"""Parts of the vector, from start to before stop."""
+"""Parts of the vector as pairs (start, stop), where stop is excluded."""
 Say = Callable[[str], None]
 # Constant buffers go to the daemon as JSON, only for exports. Those with more values are left out.
 MAX_CONSTANT_VALUES = 4096
@@ -49,8 +53,12 @@ NOISY_BITS = 6
 
 
 class Weights(Protocol):
-    """What a script trains. Vectors are writable buffers of float32 values; a process without
-    shared memory (`gossipd.script.ranks`) has None in their place."""
+    """The weights that a script trains, and their conversion to and from a flat vector.
+
+    A vector is a writable buffer of float32 values. A process without shared memory
+    (`gossipd.script.ranks`) passes None in its place. The argument `buffers` says whether the
+    vector includes the model's buffers.
+    """
 
     parameters: Shapes
     buffers: Shapes
@@ -68,8 +76,10 @@ class Weights(Protocol):
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
-        """Add source − sent to the parameters, and replace the buffers, as in `replace`. This may
-        overwrite `sent`."""
+        """Add the mixing's change, `source` − `sent`, to the tensors with values in `ranges`.
+        `source` is the mixed model, and `sent` is the model before the mixing. This may overwrite
+        `sent`.
+        """
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
         """Whether this process's parts of these tensors have no NaN or infinity."""
@@ -91,8 +101,10 @@ class Tensors:
         say: Say = warnings.warn,
         shared: Container[int] = (),
     ) -> None:
-        """`say` tells the script's owner of a tensor that is left out. Frozen parameters with
-        `shared` ids count as buffers. Raises Refused if the tensors cannot be averaged."""
+        """`say` prints a warning about a tensor that is not exchanged. `shared` has the ids of
+        frozen parameters that are exchanged too; they are treated as buffers. Raises Refused if the
+        tensors cannot be averaged.
+        """
         self._ranks = ranks
         self._say = say
         self._model = model
@@ -160,15 +172,15 @@ class Tensors:
 
         new_parts = list(self._parts(source, buffers, ranges))
         changes = list(self._parts(sent, buffers, ranges))
-        count = len(list(self._parts(None, False, ranges)))  # of the parameters
+        parameter_count = len(list(self._parts(None, False, ranges)))  # the parameters come first
         for (_, new), (_, old) in zip(new_parts, changes, strict=True):
             if new is not None and old is not None:
                 torch.sub(new, old, out=old)
-        for targets, parts in self._own_batches(changes[:count]):
+        for targets, parts in self._own_batches(changes[:parameter_count]):
             bucket = Bucket(targets)
             values = bucket.gather(targets, bucket.dtype)
             bucket.scatter(values.add_(bucket.gather(parts, torch.float32)), targets)
-        self._add_to_buffers(new_parts[count:], changes[count:])
+        self._add_to_buffers(new_parts[parameter_count:], changes[parameter_count:])
 
     def _add_to_buffers(self, mixed: Sequence[Part], changes: Sequence[Part]) -> None:
         """Keep what the buffers have gathered since they were sent, such as BatchNorm's statistics.
@@ -282,7 +294,9 @@ class Tensors:
         return list(self._buffers.values())
 
     def _current(self, name: str, old: torch.Tensor) -> torch.Tensor | None:
-        """The tensor that has taken the place of `old`, or that one itself."""
+        """Return the tensor that the model now has under `name`. That may still be `old`, or None
+        if the tensor has left the model.
+        """
         model = self._model
         if isinstance(model, Mapping):
             return model.get(name)
@@ -373,8 +387,10 @@ def local_part(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def _for_rounding(value: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
-    """Remove the noisy last bits before a copy to a 16-bit `target`. A mean of 16-bit numbers often
-    lies halfway between two of them, and all peers must round it in the same direction."""
+    """Round away the last NOISY_BITS bits of float32 values before a copy to a 16-bit `target`. A
+    mean of 16-bit numbers often lies halfway between two 16-bit numbers, and all peers must round
+    it in the same direction.
+    """
     import torch
 
     if target.dtype.itemsize >= 4:
@@ -409,7 +425,9 @@ def overlaps(start: int, stop: int, ranges: Ranges | None) -> bool:
 
 
 def _refuse_without_values(model: torch.nn.Module) -> None:
-    """A lazy layer has no tensors before its first batch, and the device `meta` never has."""
+    """Raise Refused if a tensor has no values: its layer is lazy and has seen no batch yet, or it
+    is on the device `meta`.
+    """
     from torch.nn.parameter import is_lazy
 
     for name, tensor in [*model.named_parameters(), *model.named_buffers()]:

@@ -8,7 +8,8 @@ import time
 
 from gossipd.printable import printable_lines
 
-# Most waits are those between two runs, and end within a moment. So polls begin quickly.
+# The pause between two polls grows from FIRST_POLL_S to MAX_POLL_S. It begins short, because most
+# waits are between two trainings, and end within a moment.
 FIRST_POLL_S = 0.02
 MAX_POLL_S = 0.3
 QUIET_S = 1.0  # a shorter wait is not worth a line
@@ -27,14 +28,17 @@ def is_first_process() -> bool:
 
 
 def say(text: str) -> None:
-    """Print a line for the script's owner to standard error. Of several processes, which all take
-    the same steps, only the first one does."""
+    """Print a line for the script's owner to standard error. If the script has several processes,
+    only the first process prints.
+    """
     if is_first_process():
         print(f"gossipd: {text}", file=sys.stderr, flush=True)
 
 
 class Waiting:
-    """One wait of a script that polls its daemon."""
+    """One wait of a script that polls its daemon. It sleeps between the polls, and prints the
+    reasons for waiting.
+    """
 
     def __init__(self) -> None:
         self._poll_s = FIRST_POLL_S
@@ -43,7 +47,7 @@ class Waiting:
         self._said: set[str] = set()
 
     def pause(self, reason: str) -> None:
-        """Sleep until the next poll, after `note`."""
+        """Note the reason for waiting, and sleep until the next poll."""
         self.note(reason)
         time.sleep(self._poll_s)
         self._poll_s = min(1.2 * self._poll_s, MAX_POLL_S)

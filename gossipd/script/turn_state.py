@@ -4,11 +4,12 @@ The *learner* is the daemon's process that mixes the script's weights with those
 *turn* is the script's local training in one round. The script and the learner share the model's
 memory.
 
-Theory of operation. The learner gives the script a turn. After its steps, the script offers their
-result, and the learner asks for a *snapshot* of the weights, which it mixes with the neighbours'.
-The script *applies* the mixed model `lag` steps after the snapshot, and waits for it there if it
-has to. So waiting for each exchange is a lag of zero, and `training.delay` or a plan's
-overlap is a longer one.
+Theory of operation. The learner gives the script a turn. After the turn's steps, the script
+*offers* the result with the message `done`. The learner then asks for a *snapshot* of the weights,
+or for an *undo* of a harmful turn. It mixes the snapshot with the neighbours' weights. The script
+*applies* the mixed model `lag` steps after the snapshot, and waits there if the model has not
+arrived. With a lag of zero, the script waits for each exchange. The lag is longer if the job sets
+`training.delay`, or if gossipd overlaps training with the exchange on a slow connection.
 
     DETACHED ─Attached→ EXCHANGING ─Turn→ TRAINING ─TurnDone→ OFFERING ─Snapshot, Undo→ EXCHANGING
                                           TRAINING ─TurnDone, ends→ ENDING ─Snapshot, Undo→ ENDED
@@ -47,13 +48,14 @@ from gossipd.script.tensors import Ranges
 class Phase(Enum):
     """Where a script is in its round."""
 
-    DETACHED = auto()  # it trains without a learner
+    DETACHED = auto()  # the script trains without a learner
+    # The script takes the steps of a turn.
     TRAINING = auto()
-    OFFERING = auto()  # the learner judges its turn
-    EXCHANGING = auto()  # until the next turn, to which the steps meanwhile belong
-    ENDING = auto()  # the learner judges its last turn
-    ENDED = auto()  # it may exit, or wait for the final model
-    LEFT = auto()  # it never attaches again
+    OFFERING = auto()  # the script waits while the learner judges its turn
+    EXCHANGING = auto()  # The weights are being mixed. Steps in this phase count for the next turn.
+    ENDING = auto()  # like OFFERING, after the script's last turn
+    ENDED = auto()  # the script may exit, or wait for the final model
+    LEFT = auto()  # the script never attaches again
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +65,7 @@ class State:
     phase: Phase = Phase.DETACHED
     round: int = 0
     """The last round of the current turn."""
+    # The number of rounds whose steps are complete.
     rounds_done: int = 0
     lag: int = 0
     """The steps between a snapshot and the use of its result."""
@@ -71,10 +74,13 @@ class State:
     held: Received | None = None
     """A message that came before the lag was over. It has to be handled again before any other."""
     is_paused: bool = False
+    # True from the beginning of a turn until the next event STEPPED.
     is_turn_new: bool = False
 
     def must_wait(self, steps: int) -> bool:
-        """Whether the script needs a message before it goes on, so many steps after a snapshot."""
+        """Check whether the script must wait for a message before its next step. `steps` is the
+        number of steps since the last `done`.
+        """
         match self.phase:
             case Phase.OFFERING | Phase.ENDING:
                 return True
@@ -87,19 +93,24 @@ class State:
 
 
 class Script(Enum):
-    """The events at the script that have no values."""
+    """The events that come from the script and carry no data."""
 
     ATTACHED = auto()
     STEPPED = auto()  # a step and its exchange, if any, are over
-    WAITS = auto()  # it takes no step between this round's snapshot and the next turn
-    GREW = auto()  # it trains further layers
+    WAITS = auto()  # the script takes no step between this round's snapshot and the next turn
+    GREW = auto()  # the script has begun to train further layers
     LEAVES = auto()
 
 
 @dataclass(frozen=True, slots=True)
 class TurnDone:
-    """The script has sent `done`. A turn without steps has nothing to offer. The next turn is
-    shorter by the `borrowed` steps, and so is the lag, whose steps belong to it."""
+    """The script has sent `done` at the end of a turn.
+
+    - `has_steps`: false if the turn had no steps, so there is nothing to offer;
+    - `ends`: true if the script trains no further;
+    - `borrowed`: the steps that this turn has taken beyond its planned length. The next turn is
+      shorter by these steps, and so is the lag, whose steps belong to the next turn.
+    """
 
     has_steps: bool
     ends: bool = False
@@ -108,15 +119,19 @@ class TurnDone:
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """Continue from the `changed` ranges of the shared model, or from all of it for None. With
-    `keeps_steps`, the script has trained on since the snapshot, so only add the difference."""
+    """Load the mixed model into the script.
+
+    - `changed`: the ranges of the shared vector to load, or None for the whole model;
+    - `keeps_steps`: true if the script has trained on since the snapshot. Then only the change that
+      the mixing made is added.
+    """
 
     changed: Ranges | None
     keeps_steps: bool = False
 
 
 class Do(Enum):
-    """The effects that have no values."""
+    """The effects that carry no data."""
 
     CHECK_LAYERS = auto()
     DISCONNECT = auto()
@@ -128,6 +143,7 @@ Event = Script | TurnDone | Received
 Effect = Do | Apply | Turn | Snapshot | Undo | Evaluate | Say | Refuse | Finish
 Transition = tuple[State, list[Effect]]
 
+# The phase that follows once the learner has accepted or undone a turn.
 _AFTER_VERDICT = {Phase.OFFERING: Phase.EXCHANGING, Phase.ENDING: Phase.ENDED}
 
 
@@ -198,6 +214,8 @@ def _answer(state: State, request: Request | None) -> Transition:
 
 
 def _detached(state: State) -> State:
-    """The round may have to be repeated."""
+    """Return the state after the learner is lost. The current round does not count as done, because
+    it may have to be repeated.
+    """
     rounds_done = max(0, state.round - 1)
     return State(round=state.round, rounds_done=rounds_done, model_version=state.model_version)

@@ -10,11 +10,13 @@ longer, or overlaps them with the exchange, on slow connections.
 its steps, and `gossipd.script.handover` moves the weights.
 
 Rules kept here:
-- between exchanges, a step is only counted, and polls for messages;
-- several processes (`gossipd.script.ranks`) read messages at the same steps only;
-- a script that has lost its learner trains on, and attaches again after each turn;
-- a private script takes the steps of its turns and no others, because the daemon has counted these.
-  So it has no delay, and waits for a learner that it has lost.
+- between exchanges, a step only updates counters and polls for messages;
+- if the script has several processes (`gossipd.script.ranks`), they read messages only where all of
+  them wait, so that they stay synchronized;
+- a script that has lost its learner trains on, and tries to attach again after each turn;
+- a *private* script (with differential privacy) takes only the steps of its turns, because the
+  daemon has counted only these in the privacy budget. So it has no lag, and waits for a learner
+  that it has lost.
 """
 
 from __future__ import annotations
@@ -144,7 +146,9 @@ class Turns:
         self._handle(Script.STEPPED)
 
     def end_turn(self, samples: int) -> None:
-        """Offer a whole turn that was trained on so many samples, and wait for the next one."""
+        """Offer a whole turn that was trained in one call on `samples` records, and wait for the
+        next turn.
+        """
         self.steps.taken = self.steps.per_turn
         self._handle(Script.WAITS)
         self._handover.after_turn()
@@ -157,8 +161,10 @@ class Turns:
                 self._offer(ends=True)
 
     def end_training(self, *, leaves: bool = False) -> bool:
-        """Offer the last steps. Returns False if the job is finished, or no daemon goes on. A
-        script that `leaves` closes its connection next."""
+        """Offer the last steps, and tell the learner that the script trains no further. Returns
+        False if the job is finished, or if no daemon goes on mixing the model. `leaves` is true if
+        the script closes its connection next.
+        """
         if not self._is_attached:
             return False
         if not self._attachment.welcome.continues_after_end:
@@ -169,10 +175,12 @@ class Turns:
             )
             self.close()
             return False
-        # At its exit, a process cannot count on the others, so they cannot take in a mixed model.
+        # At its exit, a process cannot rely on the other processes. So a script of several
+        # processes cannot load the mixed model that the next turn would need.
         is_overlapping = self._is_planned and self._state.phase is Phase.EXCHANGING
         has_no_turn = leaves and is_overlapping and self._ranks.count > 1
-        if not has_no_turn and not self._wait_for_turn():  # to which the steps of a lag belong
+        # The steps of a lag belong to the next turn, so that turn is needed to offer them.
+        if not has_no_turn and not self._wait_for_turn():
             return False
         self.local.conclude()
         if not is_preempted(waits=True):
@@ -205,8 +213,10 @@ class Turns:
 
     @property
     def steps_done(self) -> int:
-        """The steps of the run so far, which never fall. By the clock, peers take different numbers
-        of steps, so all of them report the middle of their round."""
+        """The number of steps of the whole training so far. It never decreases. If turns end after
+        a fixed time, peers take different numbers of steps, so all peers report the middle of their
+        round.
+        """
         state = self._state
         if self._connection.attach is None and not state.round:
             return self.steps.taken
@@ -230,7 +240,9 @@ class Turns:
         return self._peer.rounds - self._state.round
 
     def _count_round(self) -> None:
-        """Keep `peer.round` what it would be without a plan: that of the next step."""
+        """Set `peer.round` to the round of the next step. With a plan, one turn may span several
+        rounds.
+        """
         if self._is_planned and self._state.phase in (Phase.TRAINING, Phase.EXCHANGING):
             self._peer.round = min(self._peer.rounds, self._position // self.steps.per_round + 1)
 
@@ -246,8 +258,9 @@ class Turns:
     # Events.
 
     def _offer(self, *, ends: bool = False, samples: int = 0) -> None:
-        """Send `done`, because the turn is over or the script `ends`, and wait for the learner's
-        answer. `samples`: as in `gossipd.script.protocol`."""
+        """Send `done`, and wait for the learner's answer. `ends` is true if the script trains no
+        further. `samples` is the new size of the training set, or 0 if the size is unchanged.
+        """
         if self._privately is not None:
             self._privately.check()
         has_steps = False
@@ -331,14 +344,18 @@ class Turns:
                 assert_never(effect)
 
     def _evaluate(self) -> Message:
-        """Evaluate the round's model, which is exported: without the steps of a delay."""
+        """Evaluate the mixed model of the round, which is the model that an export would have.
+        Steps that the script has taken during the lag are left out.
+        """
         if self._state.phase is not Phase.EXCHANGING or not self.steps.taken:
             return self._evaluations.answer_together()
         with self._handover.showing_shared_model(self._attachment):
             return self._evaluations.answer_together()
 
     def _begin_turn(self, turn: Turn) -> None:
-        """Leave the job and raise Refused if the script is private, and the job is not."""
+        """Begin a turn. If the script is private and the job is not, leave the job and raise
+        Refused.
+        """
         self._peer.round = turn.round
         self._peer.rounds = turn.rounds
         self._peer.round_s = turn.seconds
@@ -390,7 +407,9 @@ class Turns:
             else:
                 self.local.forget_steps()
                 self.steps.start_clock(self._peer.round_s)
-        except RunRefused:  # after the loop, the script would save its model as the run's
+        # Raise, because otherwise the script would leave its loop and save an incomplete model as
+        # the result.
+        except RunRefused:
             self.close()
             raise
         except Refused as error:  # another job, which this script does not fit

@@ -1,12 +1,14 @@
 """Defines `TrainedModel`, the part of a script's model that is exchanged. It grows if the script
 unfreezes layers later, as transfer learning does with the body of a model.
 
-At each exchange, `requires_grad` is checked again. What was trained once stays in the exchange,
-because some scripts freeze and unfreeze layers in every step (GANs). A new tensor under a known
-name is no new layer: it takes the place of the old one (`gossipd.script.tensors`).
+At each exchange of weights with other peers, `requires_grad` is checked again. A layer that was
+trained once stays in the exchange, because some scripts freeze and unfreeze layers in every step
+(GANs). A new tensor under a known name is not a new layer: it replaces the old tensor
+(`gossipd.script.tensors`).
 
-A layer is trained for up to a round before it is exchanged. With secure aggregation, other members
-must not see these steps, so it takes part with the values that it had before them.
+A newly unfrozen layer is trained for up to a round before it is exchanged. With secure aggregation,
+other peers must not see these steps. So the layer is reset to its *originals*, the values that it
+had before these steps.
 """
 
 from __future__ import annotations
@@ -30,7 +32,10 @@ class TrainedModel:
     """The part of a script's model that is trained and exchanged, which may grow."""
 
     def __init__(self, model: Any, ranks: Ranks, *, shared: Any = (), personal: Any = ()) -> None:
-        """Raises Refused if there is nothing to train, or what is declared does not fit."""
+        """`shared` and `personal` are the arguments of `gossipd.attach`
+        (`gossipd.script.declarations`). Raises Refused if there is nothing to train, or if these
+        arguments do not fit the model.
+        """
         self.declared = Declarations(model, shared=shared, personal=personal)
         self._model = self.declared.model
         self._ranks = ranks
@@ -41,9 +46,12 @@ class TrainedModel:
         self.has_stepped = False
         """Whether the weights are known to be trained on this owner's records."""
         self.are_new_layers_untrained = False
-        """Whether the layers that were added last are known not to be trained on them."""
+        """Whether the layers that were added last are known to be untrained on this owner's
+        records.
+        """
         self._originals: dict[str, torch.Tensor] = {}
         self._sees_steps = False  # False if the script has no optimizer of torch
+        # The parameters that are exchanged, by name.
         self._known = {
             name: weight for name, weight in self.parameters().items() if weight.requires_grad
         }
@@ -54,7 +62,7 @@ class TrainedModel:
             listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
-        """Some optimizer of this process begins a step."""
+        """Copy each newly unfrozen layer, before an optimizer of this process changes it."""
         self._sees_steps = True
         for name, weight in self._known_and_new()[1].items():
             if name not in self._originals:
@@ -96,6 +104,8 @@ class TrainedModel:
                 new[name].detach().copy_(original)
             else:
                 self.are_new_layers_untrained = False
+        # `weights_of` takes only parameters that require gradients. So parameters that were trained
+        # before, and are frozen now, are unfrozen for that call.
         frozen = [weight for weight in self._known.values() if not weight.requires_grad]
         for weight in frozen:
             weight.requires_grad_(True)
@@ -129,7 +139,9 @@ class TrainedModel:
         return self.exchanged()[: len(self.weights.parameters)]
 
     def writable(self) -> list[Any]:
-        """Return the values of the exchanged parameters; none unless all can change in place."""
+        """Return the exchanged parameters as tensors or arrays that can be changed in place. The
+        list is empty if any parameter cannot be changed in place.
+        """
         if isinstance(self.weights, Tensors):
             values = [tensor.data for tensor in self.exchanged_parameters()]
             is_plain = all(type(value).__name__ == "Tensor" for value in values)  # not sharded

@@ -1,12 +1,14 @@
-"""Warn of tensors that a script changes, and that are neither exchanged nor declared personal. With
-such tensors, the owners end with different models.
+"""Warns of tensors that a training script changes, but that are not exchanged with other peers.
+With such tensors, the peers end with different models. There is no warning for a tensor that the
+script has declared *personal*, which means that it may differ between peers.
 
 Rules kept here:
-- they are reported when they are found, and again at the end. The script goes on, because it may
-  keep them apart on purpose;
-- every torch optimizer of the script's thread counts, also one that `attach` was not given;
-- values are compared by their hashes, so that no copy is kept. Small tensors are read after round
-  1, 2, 4, 8 and so on, large ones (a frozen base) only at the beginning and the end.
+- such tensors are reported when they are found, and again at the end. The script goes on, because
+  it may keep them local on purpose;
+- every torch optimizer of the script's thread is checked, even if `attach` was not given it;
+- values are compared by their hashes, so that no copy is kept. Small tensors are hashed after round
+  1, 2, 4, 8 and so on. Large tensors, such as frozen pretrained weights, are hashed only at the
+  beginning and at the end.
 """
 
 from __future__ import annotations
@@ -30,7 +32,8 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 MAX_LISTED = 4
-# An integer tensor of at most so many values is taken for a counter, or for a seed as Keras has it.
+# An integer tensor with at most this many values is taken for a counter or for a seed of Keras, and
+# is not watched.
 COUNTER_VALUES = 2
 OUTSIDE = (
     "the optimizer {} trains tensors outside the attached model, with the shapes {}. They are not"
@@ -65,14 +68,16 @@ class UnsharedWatcher:
         # If the model loses one of these, `gossipd.script.handover` says so.
         self._initial_ids = weights_in(optimizers.all if optimizers else ())
         self._initial_ids &= set(map(id, trained.parameters().values()))
-        self._hashes: dict[tuple[str, int], tuple[object, str]] = {}  # dtype and shape, and hash
+        # By a tensor's name and the index of its model: its (dtype, shape), and its hash.
+        self._hashes: dict[tuple[str, int], tuple[object, str]] = {}
         self._reported_names: set[str] = set()
         self._warnings: list[str] = []
+        # Record the first hashes of all tensors.
         self._changed_tensors(is_last=True)
         listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
-        """Some optimizer of this process begins a step."""
+        """Check each optimizer of the script's threads before its first step."""
         if optimizer not in self._checked and threading.current_thread() in self._threads:
             self._checked.add(optimizer)
             self._check_optimizer(optimizer)
@@ -85,7 +90,9 @@ class UnsharedWatcher:
             self._check(is_last=False)
 
     def finish(self) -> None:
-        """Training has ended. Earlier findings may be far up in the script's output."""
+        """Repeat the warnings, which may be far up in the script's output, and check all tensors
+        once more. Call this when the training has ended.
+        """
         for text in self._warnings:
             say(f"reminder: {text}")
         self._check(is_last=True)
@@ -107,6 +114,7 @@ class UnsharedWatcher:
                 self._say_once(text.format(_short_list(names), json.dumps(self._patterns(names))))
 
     def _check_optimizer(self, optimizer: Any) -> None:
+        """Warn if the optimizer trains tensors that are not part of the attached model."""
         trained = self._trained
         known = [*trained.tensors(), *trained.exchanged(), *trained.declared.personal().values()]
         addresses = set(map(_address, known))
@@ -145,7 +153,7 @@ class UnsharedWatcher:
         return changed
 
     def _watched(self) -> Iterator[tuple[int, str, Tensor]]:
-        """Yield each tensor that should not change, after the number of its model and its name."""
+        """Yield (index of the model, name, tensor) for each tensor that should not change."""
         trained = self._trained
         skipped = {*map(id, trained.exchanged()), *trained.declared.personal()}
         for number, module in enumerate(trained.modules):
