@@ -1,8 +1,8 @@
 """Train your own PyTorch script in a gossipd network, and control a daemon from Python.
 
-This is the only package of gossipd that other programs import. It imports no other package of
-gossipd, because scripts often have modules called `cli` or `learner` themselves. (`launch` starts
-gossipd's own programs, and is not for scripts.)
+This is the only package of the project that other programs import. It imports none of the project's
+other packages, because scripts often have their own modules called `cli` or `learner`.
+(`gossipd.launch` starts gossipd's own programs, and is not for scripts.)
 
     peer = gossipd.attach(model)          # then peer.step(loss=loss) after each optimizer step
     config = gossipd.config(lr=0.01)      # the values of the experiment that the founder runs
@@ -53,7 +53,8 @@ __all__ = [
     "total",
 ]
 
-# Imported when first used, because `gossipctl` uses the client only.
+# The module of each public name. It is imported at the name's first use, so that `gossipctl`, which
+# needs only the client, starts quickly.
 _MODULES = {
     "Average": "averaging",
     "AverageFailed": "averaging",

@@ -1,7 +1,10 @@
-"""`gossipd.attach`: describe a training script to its daemon's learner, and make it a `Peer`.
+"""Implements `gossipd.attach`, the call with which a training script joins the network. It
+describes the script to the daemon's learner, and returns a `Peer`.
 
-The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
-*turn* is the script's local training in one round.
+The *learner* is the daemon's process that mixes (averages) the script's weights with those of other
+peers. A *turn* is the script's local training in one round. A *run* is one training of a job. The
+*leader* is the peer that has submitted the job, and an *owner* is whoever runs a peer. The
+*laboratory* is gossipd's simulator.
 """
 
 from __future__ import annotations
@@ -75,35 +78,45 @@ def attach(
     list of optimizers, of which the last one counts. Without it, the script calls `peer.step()`
     after each step.
 
-    `run` names the run, such as "fold3". A run is known by this name and by the values of
-    `gossipd.config`. A new one starts from the founder's model; a known one goes on, or gives its
-    final model. The founder's script begins each run, and the others wait for it.
+    `run` names the run, such as "fold3". A run is identified by this name and by the values of
+    `gossipd.config`. A new run starts from the leader's model. A run that exists already is
+    continued, or gives its final model if it has ended. The leader's script begins each run, and
+    the other scripts wait for it.
 
-    `steps` is how many this script will do, such as `epochs * len(loader)`. If it founds the run
-    and the job does not say `training.rounds`, this is the run's length. `samples` is the size of
-    this peer's training set. If the script founds a run with the default algorithm, peers are
-    weighted by these numbers, and learn them. `batch_size` is how many records a step takes in all
-    processes together. Secure aggregation needs both to know whether a round uses all records.
+    `steps` is the number of optimizer steps that this script will take, such as `epochs *
+    len(loader)`. At the leader, this is the run's length, unless the job sets `training.rounds`.
 
-    `evaluate` returns metrics of the current weights, such as {"accuracy": 0.9, "loss": 0.3}. Or it
-    returns {"outputs": logits, "targets": y} of its held-out records, from which gossipd computes
-    them. It is called after exchanges, in evaluation mode and without gradients.
+    `samples` is the size of this peer's training set. If the leader's script passes it and the job
+    has the default algorithm, peers are weighted by these numbers, and learn each other's numbers.
+    `batch_size` is the number of records in one step, in all processes together. Secure aggregation
+    needs both values to know whether a round uses all records.
 
-    `agree` is what must be equal at all peers besides the model, such as {"classes": ["cat",
-    "dog"]}. `tokenizer` (or a processor) is saved with a model of transformers or PEFT in an
-    exported folder. `data_dir` is the data directory of the daemon, by default as for gossipctl.
-    `alone` (or GOSSIPD_ALONE=1) trains without a daemon. `has_trained`: the weights were trained on
-    this owner's records, so a run with secure aggregation must not start from them.
+    `evaluate` is a function that returns metrics of the current weights, such as {"accuracy": 0.9,
+    "loss": 0.3}. Or it returns {"outputs": logits, "targets": y} for the held-out records, from
+    which gossipd computes the metrics. It is called after exchanges, in evaluation mode and without
+    gradients.
 
-    Six arguments are for gossipd's own integrations. `privately` is for gossipd.private.
-    `in_trainer` is for the callbacks of trainers, and `found_samples` is their count of the
-    records, for a script that passes no `samples`. `whole_turns`, `fit_job` and `correction` are
-    for gossipd.flower, whose turns have no single steps.
+    Further arguments:
+    - `agree`: values that must be equal at all peers besides the model, such as {"classes": ["cat",
+      "dog"]};
+    - `tokenizer`: a tokenizer or processor, which is exported with a model of transformers or PEFT;
+    - `data_dir`: the daemon's data directory; the default is the same as for gossipctl;
+    - `alone`: train without a daemon, as with GOSSIPD_ALONE=1;
+    - `has_trained`: true if the weights were already trained on this owner's records. A run with
+      secure aggregation must not start from such weights.
 
-    Tensors that training changes and that are not exchanged are reported. `shared` adds them to the
-    exchange, `personal` says that they may differ between owners. Both list modules (a loss with
-    weights), parameters, or names in the model ("*moving_mean"), the same at all peers. A shared
-    module outside the model is attached as in `[model, module]`.
+    Six arguments are for gossipd's own integrations:
+    - `privately` is for gossipd.private;
+    - `in_trainer` is true for the callback of a trainer, such as Lightning;
+    - `found_samples` is that callback's count of the records, used if `samples` is not given;
+    - `whole_turns`, `fit_job` and `correction` are for gossipd.flower, whose turns have no single
+      steps.
+
+    gossipd warns of tensors that training changes but that are not exchanged. `shared` adds such
+    tensors to the exchange, and `personal` declares that they may differ between owners. Each is a
+    list of modules (such as a loss with weights), parameters, or names in the model
+    ("*moving_mean"), and must be the same at all peers. A shared module outside the model is
+    attached as in `[model, module]`.
 
     With torch.distributed, every process calls this after its model was wrapped.
 
@@ -149,7 +162,7 @@ def attach(
     )
     if request.follows_other_run:
         end_previous(target.socket_path)
-    place = take_place(target.socket_path)
+    peer_key = take_place(target.socket_path)
     late_reports = LateReports(target, lambda: request.welcome.run if request.welcome else "")
     peer = Peer(
         trained,
@@ -170,7 +183,7 @@ def attach(
         optimizer=script.optimizer_settings,
     )
     if not peer.finished:
-        remember(place, peer)
+        remember(peer_key, peer)
         if ranks.is_first:
             planner.name_ignored_steps(rounds=peer.rounds, run_steps=peer.steps)
     return peer
@@ -184,8 +197,10 @@ def _peer_without_daemon(
     evaluate: Callable[[], Metrics] | None,
 ) -> Peer:
     peer = Peer(trained, ranks, None, optimizers=optimizers, steps=steps, evaluate=evaluate)
-    if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:  # gossipctl compare
-        # Other weights cannot be put into a model without the script's other processes.
+    # `gossipctl compare` sets this variable, to get the script's metrics at its exit.
+    if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:
+        # The comparison loads other models into the weights. That is impossible at the exit of a
+        # script with several processes.
         weights = trained.weights if ranks.count == 1 else None
         if evaluate is not None:
             evaluate = in_evaluation_mode(trained.declared.model, evaluate)
@@ -196,13 +211,15 @@ def _peer_without_daemon(
 
 @dataclass(frozen=True)
 class _Script:
-    """What a script tells each learner that it attaches to. See `attach` for the fields."""
+    """What a script tells the learner each time that it attaches. Most fields are the arguments of
+    `attach`.
+    """
 
     trained: TrainedModel
     ranks: Ranks
     optimizers: Optimizers | None
     request: RunRequest
-    laboratory: Laboratory | None  # in place of a daemon
+    laboratory: Laboratory | None  # set if the script runs in the simulator, without a daemon
     optimizer_settings: dict[str, str]  # as they were at the call of `attach`
     samples: int
     batch_size: int
@@ -210,6 +227,7 @@ class _Script:
     agree: Mapping[str, Any] | None
     tokenizer: Any
     whole_turns: bool
+    # With `whole_turns`: why the gradients cannot be corrected by SCAFFOLD, or ''.
     why_turns_uncorrected: str
     privately: PrivateTraining | None
 
@@ -240,7 +258,9 @@ class _Script:
         return attachment
 
     def _hello(self) -> Hello:
-        """Describe the script as it is now: it may have unfrozen layers since the last time."""
+        """Build the script's first message to the learner. It is built anew for each attachment,
+        because the script may have unfrozen layers since.
+        """
         trained = self.trained
         model = trained.declared.model
         why_uncorrected = why_not_corrected(

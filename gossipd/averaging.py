@@ -1,8 +1,11 @@
-"""The client of the path `/average`: arrays and tensors to safetensors, and back (docs/average.md).
+"""Implements `Daemon.average` and `Daemon.last_mean`, which average arrays or tensors with other
+peers, outside any training job (docs/average.md). This module encodes the values as a safetensors
+file, posts it to the daemon's HTTP path `/average`, and decodes the mean.
 
-It imports neither numpy nor PyTorch: a caller that has an array or a tensor has imported them.
-Large tensors go through shared memory where that is possible (`daemon.api.tensor_body`), and all
-others through the socket. A result is always ordinary memory of this process.
+It imports neither numpy nor PyTorch, because a caller that has an array or a tensor has imported
+them already. Large tensors go to the daemon through shared memory where that is possible
+(`daemon.api.tensor_body`), and all others through the socket. The result is always in ordinary
+memory of this process.
 """
 
 from __future__ import annotations
@@ -41,7 +44,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 TIMEOUT_S = 60.0
-GRACE_S = 2.0  # several round trips around the world, and little beside a round of training
+# The default time for which further peers may still join a mean. It allows several round trips
+# around the world, and is short compared with a round of training.
+GRACE_S = 2.0
 SINGLE = "value"  # the name of a tensor that is not in a dictionary
 # The names of the types in numpy and PyTorch, and in safetensors.
 DTYPES = {
@@ -64,9 +69,14 @@ EXIT_CODES = {"timeout": TIMED_OUT, "refused": NOT_ALLOWED, "invalid": USAGE}
 
 @dataclass(frozen=True)
 class Average(Generic[T]):
-    """A weighted mean. `peers` names the members that are in it, this one included; `ids` and
-    `weights` have the same order. `number` counts the means of the key, from 1; a daemon of 0.4.0
-    does not count, and gives 0."""
+    """A weighted mean over several peers.
+
+    - `value`: the mean, in the form of the value that was passed;
+    - `peers`: the names of the peers that are in the mean, including this peer;
+    - `ids`, `weights`: the ids and weights of these peers, in the same order;
+    - `number`: counts the means with this key, from 1. A daemon of 0.4.0 does not count, and gives
+      0.
+    """
 
     value: T
     peers: list[str]
@@ -76,7 +86,7 @@ class Average(Generic[T]):
 
 
 class AverageFailed(ControlError):
-    """A call of `average` has no mean."""
+    """A call of `average` has ended without a mean."""
 
     @property
     def why(self) -> Why:
@@ -122,8 +132,10 @@ def _named(x: object) -> Mapping[str, Any]:
 
 
 def _with_longer_timeout(target: Target, timeout_s: float) -> Target:
-    """Let the connection wait longer than the call's `timeout_s`. So the daemon ends the call, and
-    can say who is missing. It also refuses a wrong timeout."""
+    """Return a target whose connection waits longer than the call's `timeout_s`. So the daemon
+    times out first, and can say which peers are missing. An invalid `timeout_s` is left for the
+    daemon to refuse.
+    """
     return target._replace(timeout_s=min(MAX_TIMEOUT_S, max(0.0, timeout_s) + target.timeout_s))
 
 
@@ -146,8 +158,9 @@ def _result(x: T, means: Mapping[str, Any], metadata: Mapping[str, str]) -> Aver
 def _post_file(
     target: Target, query: str, file: list[Any]
 ) -> Iterator[tuple[HTTPResponse, BufferedIOBase]]:
-    """Send the parts of a file. Yields the response, and where its file is read. Raises
-    ControlError."""
+    """Post a file, given as a list of parts. Yields the response, and the stream from which to read
+    the returned file: the response itself, or the shared memory. Raises ControlError.
+    """
     size_bytes = sum(map(len, file))
     if size_bytes < MIN_SHARED_BYTES:
         file = [b"".join(file)]  # the daemon then wakes once, and not for each tensor
@@ -161,7 +174,9 @@ def _post_file(
                 if response.getheader(SHARED_LENGTH):
                     yield response, stack.enter_context(memory.as_file())
                     return
-                if response.status != 404:  # from 0.4.0, or a proxy has dropped the descriptor
+                # A 404 means a daemon of 0.4.0, or a proxy that has dropped the descriptor. Then
+                # the file is sent through the socket below.
+                if response.status != 404:
                     yield response, response
                     return
     headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size_bytes)}
@@ -202,7 +217,9 @@ def _safetensors_parts(arrays: Mapping[str, Any]) -> list[Any]:
 def _read_file(
     response: BufferedIOBase, sent: Mapping[str, Any]
 ) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return new arrays like those that were `sent`, and the metadata. Raises ControlError."""
+    """Read a safetensors file into new arrays of the same kinds as those in `sent`. Returns the
+    arrays and the file's metadata. Raises ControlError.
+    """
 
     def fill(memory: Any) -> Any:
         prefer_large_pages(memoryview(memory))
@@ -276,13 +293,15 @@ def _dtype(array: Any) -> str | None:
 def _bytes_of(array: Any) -> memoryview:
     """Return the memory of a contiguous array or tensor."""
     if _is_tensor(array):
-        flat = array.as_strided([array.numel()], [1])  # one number may have had any stride
+        flat = array.as_strided([array.numel()], [1])  # a tensor with one value may have any stride
         return memoryview(flat.view(sys.modules["torch"].uint8).numpy())
     return memoryview(array.reshape(-1).view("uint8"))
 
 
 def _like(original: Any, mean: Any) -> Any:
-    """Return a mean on the device of the `original`, or as a numpy scalar if that was one."""
+    """Convert a mean to the form of the `original` value: move a tensor to the original's device,
+    and return a numpy scalar for a numpy scalar.
+    """
     if _is_tensor(original):
         return mean.to(original.device)
     return mean[()] if isinstance(original, sys.modules["numpy"].generic) else mean

@@ -1,7 +1,8 @@
 """A client of the daemon's JSON-RPC API, using the standard library only.
 
-It connects to the control socket, or to a TCP port with a bearer token. Every failure is a
-ControlError with the exit code for `gossipctl`.
+`gossipctl`, training scripts and `gossipd.connect` all use it. It connects to the daemon's local
+control socket, or to a TCP port with a bearer token. Every failure raises a ControlError, which has
+the exit code for `gossipctl`.
 
 A token is sent to another machine only over TLS and after the server's certificate was verified.
 This cannot be turned off.
@@ -22,8 +23,10 @@ from urllib.parse import SplitResult, quote, urlsplit
 from gossipd.system.folders import FIRST_FOLDER, data_folder
 from gossipd.system.names import fits_socket
 
-# `http.client` and `ssl` are imported by the functions that use them, and there are no dataclasses:
-# they would take half of the time of `gossipctl --help`.
+# `http.client` and `ssl` are imported only inside the functions that use them, and this module uses
+# no dataclasses. These imports would take half of the time of `gossipctl --help`.
+#
+# The exit codes of `gossipctl`:
 if TYPE_CHECKING:
     import ssl
     from http.client import HTTPResponse
@@ -38,7 +41,9 @@ NOT_ALLOWED = 4
 TIMED_OUT = 5
 LABORATORY = "GOSSIPD_LABORATORY"  # see `laboratory_folder`
 MAX_TIMEOUT_S = 1e6  # close to the largest timeout that a socket accepts
-PIECE_BYTES = 1 << 20  # of an upload; a daemon reads four of them after it has refused
+# An upload checks for an early refusal after each piece of this size. A daemon reads four more
+# pieces after it has refused.
+PIECE_BYTES = 1 << 20
 WHY_CLOSED = (
     "it may be ending, or have too many connections: end other clients of its control API, and try"
     " again"
@@ -57,13 +62,19 @@ class ControlError(Exception):
 
 
 class NotFound(ControlError):
-    """The daemon does not know the path of a request, or the job in it."""
+    """The daemon does not know the request's path, or the job that the path names."""
 
 
 class Target(NamedTuple):
-    """Where the daemon is: a control socket, or `http(s)://host:port` with a token file.
+    """The address of a daemon's API.
 
-    `ca_file` (PEM) has the certificates to trust for https; None: those of the operating system.
+    - `socket_path`: the local control socket, which is used if `url` is '';
+    - `url`: `http(s)://host:port`, or '';
+    - `token_file`: the file with the bearer token for `url`;
+    - `timeout_s`: the timeout of each socket operation.
+
+    `ca_file` is a PEM file with the certificates to trust for https. None trusts the certificates
+    of the operating system.
     """
 
     socket_path: Path
@@ -71,11 +82,11 @@ class Target(NamedTuple):
     token_file: Path | None = None
     ca_file: Path | None = None
     timeout_s: float = 30.0
-    job: str = ""  # the name or id of another job than the one that this peer trains
+    job: str = ""  # the name or id of the job that calls refer to; '' for the job in training
 
     @property
     def path(self) -> str:
-        """The path of the API, which says what job calls are about."""
+        """The HTTP path of the JSON-RPC API. It selects the job that calls refer to."""
         return f"/rpc/{quote(self.job, safe='')}" if self.job else "/rpc"
 
     def connect(self) -> socket.socket:
@@ -151,8 +162,9 @@ class Target(NamedTuple):
             message = f"cannot read the certificates in {self.ca_file}: {error}"
             raise ControlError(USAGE, message) from None
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        # Python 3.13 refuses authorities without all extensions of RFC 5280, as many private ones
-        # are; earlier versions refuse a server's own certificate unless it signed itself.
+        # Accept the same certificates on all versions of Python. Python 3.13 refuses authorities
+        # that lack some extensions of RFC 5280, as many private authorities do. Earlier versions
+        # refuse to trust a server's own certificate unless it is self-signed.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         return context
@@ -176,7 +188,9 @@ class Target(NamedTuple):
 
 
 def laboratory_folder() -> Path | None:
-    """Return this owner's folder if the laboratory has started the script, else None."""
+    """Return the folder of this simulated peer if the script runs in the *laboratory*, gossipd's
+    simulator; else None.
+    """
     folder = os.environ.get(LABORATORY)
     return Path(folder) if folder else None
 
@@ -191,9 +205,11 @@ def locate(
     timeout_s: float | None = None,
     job: str | None = None,
 ) -> Target:
-    """Where the daemon is, by these arguments, the GOSSIPD_* variables and the defaults, in this
-    order. Raises ControlError (usage)."""
-    if (own_folder := laboratory_folder()) is not None:  # a trial never reaches a real daemon
+    """Find the daemon's address. Each value comes from the argument, or else from its GOSSIPD_*
+    variable, or else from the default. Raises ControlError with the exit code USAGE.
+    """
+    # A simulated peer must never reach a real daemon.
+    if (own_folder := laboratory_folder()) is not None:
         return Target(own_folder / "control.sock")
     environ = os.environ
     folder = data_dir_of(data_dir)
@@ -201,10 +217,14 @@ def locate(
     from_environment = None if data_dir else environ.get("GOSSIPD_SOCKET")
     token_file = token_file or environ.get("GOSSIPD_TOKEN_FILE")
     ca_file = ca_file or environ.get("GOSSIPD_CA_FILE")
-    named = socket_path or from_environment
-    control_socket = _absolute_path(named) if named else _absolute_path(folder) / "control.sock"
-    if not fits_socket(control_socket):  # the daemon may have a shorter way, through a link
-        control_socket = Path(named or folder / "control.sock")
+    named_socket = socket_path or from_environment
+    control_socket = (
+        _absolute_path(named_socket) if named_socket else _absolute_path(folder) / "control.sock"
+    )
+    # If the absolute path is too long for a socket, use the path as it was given. It may be
+    # shorter, for example through a link.
+    if not fits_socket(control_socket):
+        control_socket = Path(named_socket or folder / "control.sock")
     return Target(
         socket_path=control_socket,
         url=url or environ.get("GOSSIPD_URL", ""),
@@ -220,8 +240,9 @@ def locate(
 def _absolute_path(path: str | os.PathLike[str]) -> Path:
     """Return a path that keeps its meaning when the program changes its working directory.
 
-    The program may have done so already. So a relative path that does not exist is also looked for
-    where the program has imported gossipd."""
+    The program may have changed its directory already. So a relative path that does not exist is
+    also looked up in the working directory at the time of `import gossipd`.
+    """
     earlier = Path(FIRST_FOLDER, path)
     if os.path.exists(earlier) and not os.path.exists(path):
         return earlier
@@ -292,8 +313,10 @@ def request(
     *,
     descriptor: int | None = None,
 ) -> Iterator[HTTPResponse]:
-    """The response to an HTTP request, with its body still to be read. A `descriptor` is passed
-    with its first bytes, which only a Unix socket can do. Raises ControlError."""
+    """Send an HTTP request, and yield the response with its body still unread. Raises ControlError.
+
+    A file `descriptor` is sent with the request's first bytes, which works only on a Unix socket.
+    """
     import http.client
 
     headers = {**(headers or {}), **target.headers()}
@@ -312,7 +335,9 @@ def request(
 
 
 class _PassingSocket:
-    """What `HTTPConnection` needs of a socket to send a request."""
+    """Wraps a socket for `HTTPConnection`, and attaches a file descriptor to the first bytes that
+    are sent.
+    """
 
     def __init__(self, sock: socket.socket, descriptor: int) -> None:
         self._socket = sock
@@ -333,9 +358,12 @@ class _PassingSocket:
 def _until_answered(
     body: Iterable[bytes], sock: socket.socket, response: HTTPResponse
 ) -> Iterator[bytes]:
-    """Yield a body in pieces, until the daemon refuses it (RFC 9112, section 9.5).
+    """Yield a request's body in pieces, and stop if the daemon answers early, which means that it
+    refuses the request (RFC 9112, section 9.5).
 
-    Sending on would reset the connection. Windows and TLS then lose the reason."""
+    Sending more would reset the connection. With Windows or TLS, the daemon's reason would then be
+    lost.
+    """
     unchecked_bytes = 0
     for part in body:
         for start in range(0, len(part), PIECE_BYTES):
@@ -349,7 +377,9 @@ def _until_answered(
 
 
 def _has_begun(response: HTTPResponse, sock: socket.socket) -> bool:
-    """Tell whether a response has arrived. `select` would also report TLS's own messages."""
+    """Check whether the first byte of a response has arrived. `select` cannot be used, because it
+    would also report TLS's own messages.
+    """
     import ssl
 
     timeout_s = sock.gettimeout()
@@ -363,8 +393,9 @@ def _has_begun(response: HTTPResponse, sock: socket.socket) -> bool:
 
 
 def text_of(target: Target, response: HTTPResponse, *, also: int = 200) -> str:
-    """The body of a response that reports success, or has the status `also`. Raises
-    ControlError."""
+    """Return the body of a successful response. The status `also` counts as a success too. Raises
+    ControlError for any other status.
+    """
     with connection_errors(target):
         text = response.read().decode(errors="replace")
     if response.status in (200, 204, also):

@@ -1,4 +1,6 @@
-"""Choose the number of threads of gossipd's child processes from the cores that they may use."""
+"""Chooses the number of threads for gossipd's child processes. In a container or a cluster job, a
+process may use only some of the machine's cores, but PyTorch would start a thread for every core.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,9 @@ THREADS = "OMP_NUM_THREADS"  # PyTorch, NumPy's BLAS and Arrow read it
 
 
 def thread_variables(processes: int = 1) -> dict[str, str]:
-    """Return the environment variables with which so many children share the usable cores."""
+    """Return the environment variables that divide the usable cores among `processes` children. The
+    result is empty if the user has set the number of threads, or if all cores are usable.
+    """
     cores = usable_cores()
     if os.environ.get(THREADS) or cores >= (os.cpu_count() or 1):
         return {}
@@ -25,8 +29,10 @@ def thread_variables(processes: int = 1) -> dict[str, str]:
 def script_thread_variables(command: Sequence[str]) -> dict[str, str]:
     """Return `thread_variables` for the command of a training script.
 
-    A command with an unknown number of processes gets none: each would take all usable cores,
-    where torchrun by itself gives each one thread."""
+    The result is empty if the command's number of processes is unknown. Otherwise each of its
+    processes would take all usable cores, whereas torchrun by default gives each process one
+    thread.
+    """
     program = Path(command[0]).name if command else ""
     if not (program.startswith(("python", "torchrun")) or program.endswith(".py")):
         return {}

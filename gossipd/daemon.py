@@ -1,4 +1,5 @@
-"""Control a daemon from Python.
+"""Defines `Daemon` and `connect`, with which a Python program controls a running daemon through its
+API.
 
 daemon = gossipd.connect()                      # the daemon of this user
 daemon.call("train.status")["round"]
@@ -34,13 +35,18 @@ class Daemon:
 
     @_typed_by_method
     def call(self, method: str, **params: Any) -> Any:
-        """The result of a method (docs/reference/api.md). Raises ControlError."""
+        """Call a method of the API, and return its result (docs/reference/api.md). Raises
+        ControlError.
+        """
         return call(self.target, method, params)
 
     def events(self, prefix: str = "", *, since: int | None = None) -> Iterator[Event]:
-        """The events whose kind begins with `prefix`, as they happen, until the daemon stops;
-        `since` is the `seq` of the last one that you have seen. An event of kind `gap` stands for
-        missing ones. Raises ControlError."""
+        """Yield the daemon's events whose kind begins with `prefix`, as they happen, until the
+        daemon stops. Raises ControlError.
+
+        To get earlier events too, pass as `since` the `seq` of the last event that you have seen.
+        If some events are no longer available, an event of the kind `gap` takes their place.
+        """
         from gossipd.events import follow  # needs wsproto, which other environments may lack
 
         return follow(self.target, prefix=prefix, since=since)
@@ -61,14 +67,20 @@ class Daemon:
     ) -> Average[T]:
         """Return the weighted mean of `x` over the members that call with the same `key`.
 
-        `x` is a numpy array, a PyTorch tensor, or a dictionary of them. Once `min_peers` have
-        called, this one included, others have `grace` seconds. `timeout` is in seconds too.
+        The call blocks until the mean is complete. Arguments:
+        - `x`: a numpy array, a PyTorch tensor, or a dictionary of them;
+        - `weight`: this peer's weight in the mean;
+        - `min_peers`: how many members must call, including this peer;
+        - `grace`: the seconds for which further members may join after that;
+        - `timeout`: the seconds after which the call fails.
 
-        Those in a mean can learn each other's tensors, unless it is `masked`. `peers` has the names
-        or ids of those that may be in it; without it, any member may (docs/average.md).
+        The members in a mean can learn each other's tensors, unless `masked` is true, which uses
+        secure aggregation. `peers` has the names or ids of the members that may take part; by
+        default, any member may (docs/average.md).
 
-        `after` is the number of the mean from which `x` was trained, 0 for none: if the key has had
-        a later one, the call is `late`. With `keep`, the daemon keeps the mean for `last_mean`.
+        `after` is the number of the mean from which `x` was trained, or 0 if there was none. If the
+        key has had a later mean, the call fails as `late`. If `keep` is true, the daemon keeps the
+        mean for `last_mean`.
 
         Raises AverageFailed, another ControlError, or TypeError for an `x` of another kind."""
         parameters = {
@@ -79,7 +91,7 @@ class Daemon:
             "grace": float(grace),
             "masked": "true" if masked else "false",
         }
-        # Only if given, because a daemon of 0.4.0 refuses them.
+        # These two are sent only if they are given, because a daemon of 0.4.0 refuses them.
         if after is not None:
             parameters["after"] = after
         if keep:
@@ -92,8 +104,8 @@ class Daemon:
         """Return the last mean of a key, from a member that has called `average` with `keep`; None
         if the key has had no mean.
 
-        The result has the form of `like`, whose values are not sent. `peers` has the names or ids
-        of those that may give it. `timeout` is in seconds.
+        The result has the same form as `like`, whose values are not sent. `peers` has the names or
+        ids of the members that may supply the mean. `timeout` is in seconds.
 
         Raises AverageFailed, another ControlError, or TypeError for a `like` of another kind."""
         parameters = {"key": str(key), "timeout": float(timeout)}
@@ -104,7 +116,8 @@ class Daemon:
         if peers is None:
             return {}
         names = [peers] if isinstance(peers, str) else list(peers)
-        # An empty list would vanish from the URL, and so admit all members.
+        # An empty list would vanish from the URL, and so admit all members. Name only this peer
+        # instead.
         return {"peers": names or [self.call("node.info")["peer"]]}
 
 
@@ -115,9 +128,11 @@ def connect(
     timeout_s: float | None = None,
     job: str | None = None,
 ) -> Daemon:
-    """The daemon with this data directory, or at `url`. Without arguments, the GOSSIPD_* variables
-    name it, as for gossipctl. Calls are about this `job`, by default the one that it trains. Raises
-    ControlError if there is no daemon."""
+    """Connect to the daemon with this data directory, or at `url`. Without arguments, the GOSSIPD_*
+    variables select the daemon, as for gossipctl. Raises ControlError if there is no daemon.
+
+    Calls refer to `job`, by default the job that the daemon trains.
+    """
     daemon = Daemon(locate(data_dir=data_dir, url=url, timeout_s=timeout_s, job=job))
     daemon.target.connect().close()
     return daemon

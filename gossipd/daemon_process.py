@@ -1,11 +1,14 @@
-"""Start a daemon in the background: for `gossipd.start`, `gossipd run`, `open` and `local`.
+"""Starts a daemon as a background process, and waits until it is ready. `gossipd.start` and the
+commands `gossipd run`, `gossipd open` and `gossipd local` use this.
 
 Rules kept here:
-- the daemon has its own session, so Ctrl-C and an interrupted cell do not reach it;
-- its flags pass through a pipe (`cli.child`). Other users could read a ticket on its command line,
-  and a job's code could read it in the environment;
-- all its output goes to the log in its data directory, also the line which says that it is ready;
-- a start that fails or is interrupted leaves no process.
+- the daemon has its own session, so neither Ctrl-C nor an interrupted notebook cell reaches it;
+- its flags are passed through a pipe (`cli.child`), because they may contain a *ticket*, the secret
+  that admits a peer to a network. Other users could read a ticket on a command line, and a job's
+  code could read it in the environment;
+- all its output goes to the log file in its data directory. That includes the *announcement*, a
+  JSON line which says that the daemon is ready;
+- a start that fails or is interrupted leaves no process behind.
 """
 
 from __future__ import annotations
@@ -30,11 +33,12 @@ from gossipd.system import processes
 from gossipd.system.private import make_private_folder, open_private
 
 LOG_NAME = "daemon.log"  # the daemon limits the size of this file
-# A daemon waits a minute for readers of its directory, and one for a ticket's issuer. Then it ends
-# with a reason, which is worth waiting for.
+# The longest wait for a start. A daemon waits up to a minute for other programs that read its data
+# directory, and another minute for the peer that issued its ticket. Then it ends with a reason,
+# which is worth waiting for.
 START_S = 180.0
 POLL_S = 0.02  # a small part of the fastest start
-SHOWN_LINES = 20  # of the log of a failed start: enough for a traceback
+SHOWN_LINES = 20  # the last lines of a failed start that are shown: enough for a traceback
 # A line of `cli.logs.TextFormatter`.
 ENTRY = re.compile(r"\d{4}-\S+ \S+ (?P<level>[A-Z]+) +(?P<logger>\S+): (?P<message>.*)")
 
@@ -43,8 +47,9 @@ class Lifetime(enum.Enum):
     """When a daemon stops by itself."""
 
     WITH_PARENT = enum.auto()  # when this process ends, however that happens
-    WITH_LAUNCHER = enum.auto()  # the same, by the locks of `cli.launcher.lifeline`
-    DETACHED = enum.auto()  # never: it outlives this process and the terminal
+    # Like WITH_PARENT, but detected by the file locks of `cli.launcher.lifeline`.
+    WITH_LAUNCHER = enum.auto()
+    DETACHED = enum.auto()  # never: the daemon outlives this process and the terminal
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,13 +69,13 @@ class DaemonLog:
     def __init__(self, path: Path, offset: int) -> None:
         self.path = path
         self.announcements: list[dict[str, Any]] = []
-        """What `gossipd start --json` has printed."""
+        """The JSON objects that `gossipd start --json` has printed when it was ready."""
         self._offset = offset
         self._other_lines: deque[str] = deque(maxlen=SHOWN_LINES)
 
     @property
     def failure(self) -> str:
-        """The last lines that were read and are no entries: why the daemon has ended, if it has."""
+        """The last lines so far that are not log entries. If the daemon has ended, they say why."""
         return "\n".join(self._other_lines)
 
     def read(self) -> list[LogWarning]:
@@ -89,11 +94,11 @@ class DaemonLog:
     def _new_lines(self) -> list[str]:
         try:
             with self.path.open("rb") as file:
-                if file.seek(0, os.SEEK_END) < self._offset:  # the daemon has shortened it
+                if file.seek(0, os.SEEK_END) < self._offset:  # the daemon has truncated its log
                     self._offset = 0
                 file.seek(self._offset)
                 lines = [line for line in file if line.endswith(b"\n")]
-        except OSError:  # the owner has moved it
+        except OSError:  # the user may have moved the file
             return []
         self._offset += sum(map(len, lines))
         return [line.decode(errors="replace").rstrip() for line in lines]
@@ -109,7 +114,9 @@ def _announcement_in(line: str) -> dict[str, Any] | None:
 
 @dataclass(frozen=True, slots=True)
 class DaemonProcess:
-    """A daemon that is ready. `facts` is what `gossipd start --json` prints."""
+    """A daemon that is ready. `facts` is its announcement, the JSON object that `gossipd start
+    --json` prints.
+    """
 
     process: subprocess.Popen[bytes]
     facts: dict[str, Any]
@@ -128,9 +135,10 @@ def start_daemon(
 ) -> DaemonProcess:
     """Run `gossipd start FLAGS`, whose data directory is `data_dir`, and wait until it is ready.
 
-    `socket_path` is its control socket, if that is not the default. `on_waiting` is called
-    regularly with the new warnings, and may raise to give up. For tests, a `wrapper` is a command
-    that stands for `gossipd`. It gets the flags on its command line, and does not end by itself.
+    `socket_path` is the daemon's control socket, if that is not the default. `on_waiting` is called
+    regularly with the new warnings from the log, and may raise to give up. `wrapper` is for tests:
+    a command that is run in place of `gossipd`. It gets the flags on its command line, and does not
+    end by itself.
 
     Raises ControlError with the reason why the daemon cannot start."""
     flags = ["--log-format=text", *flags, "--json"]
@@ -164,11 +172,12 @@ def start_daemon(
         )
     try:
         if process.stdin is not None:
-            with contextlib.suppress(OSError), process.stdin:  # then its log has the reason
+            # If the write fails, the daemon has ended, and its log has the reason.
+            with contextlib.suppress(OSError), process.stdin:
                 process.stdin.write(json.dumps(request).encode())
         return DaemonProcess(process, _await_ready(process, log, on_waiting, bool(wrapper)), log)
     except BaseException:
-        process.kill()  # it has nothing to save yet
+        process.kill()  # the daemon has nothing to save yet
         process.wait()
         raise
 
@@ -179,14 +188,18 @@ def _await_ready(
     on_waiting: Callable[[list[LogWarning]], None],
     is_wrapped: bool,
 ) -> dict[str, Any]:
-    """Return the daemon's facts. Its socket answers earlier, before its job is posted. Raises
-    ControlError."""
+    """Wait for the daemon's announcement, and return it. Raises ControlError.
+
+    Waiting for the control socket would not be enough, because it answers before the daemon has
+    submitted its job.
+    """
     deadline = time.monotonic() + START_S
     while True:
         exit_code = process.poll()
         on_waiting(log.read())
         for facts in log.announcements:
-            # Another start may have come first. A wrapper may run the daemon as its child.
+            # Check the process id, because another daemon may have started first in this directory.
+            # A wrapper may run the daemon as its child, with another id.
             if facts["pid"] == process.pid or is_wrapped:
                 return facts
         if exit_code is not None:

@@ -1,4 +1,6 @@
-"""The event stream: a websocket to /rpc, one event at a time."""
+"""Subscribes to a daemon's events, such as a member joining or a round ending, over a blocking
+websocket to its control API. `Daemon.events` and `gossipctl` use this.
+"""
 
 from __future__ import annotations
 
@@ -35,13 +37,15 @@ if TYPE_CHECKING:
     from gossipd.api.events import Event as DaemonEvent
 
 NORMAL_ENDS = (CloseReason.NORMAL_CLOSURE, CloseReason.GOING_AWAY)
+# The most bytes of an HTTP refusal's body that are shown.
 REASON_BYTES = 500
-WAKE_S = 1.0  # Windows handles Ctrl-C only between two reads
+WAKE_S = 1.0  # the timeout of one read; Windows handles Ctrl-C only between two reads
 
 
 def follow(target: Target, *, prefix: str, since: int | None) -> Iterator[DaemonEvent]:
-    """Yield the events after the number `since`, and then new ones, until the daemon stops. An
-    event of kind `gap` stands for those that are missing, whatever `prefix` is.
+    """Yield the stored events whose number is above `since`, and then new events, until the daemon
+    stops. Only events whose kind begins with `prefix` are yielded. If events are missing, an event
+    of the kind `gap` takes their place, whatever `prefix` is.
 
     Raises ControlError, also if the connection breaks or the token is revoked."""
     headers = target.headers()
@@ -98,7 +102,7 @@ class Websocket:
                     return
 
     def _on_close(self, event: CloseConnection) -> None:
-        """Answer a close frame. Raises ControlError unless the events have come to their end."""
+        """Answer a close frame. Raises ControlError unless the daemon has closed normally."""
         if self._state.state is ConnectionState.REMOTE_CLOSING:
             self._send(event.response())
         if event.code not in NORMAL_ENDS:
@@ -116,7 +120,9 @@ class Websocket:
             try:
                 data = self._socket.recv(65536)
             except TimeoutError as error:
-                if self._is_accepted and error.errno is None:  # the next event may be hours away
+                # After the handshake, a read timeout is normal, because the next event may be hours
+                # away.
+                if self._is_accepted and error.errno is None:
                     return []
                 raise
         if not data:

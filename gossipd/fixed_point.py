@@ -1,8 +1,10 @@
-"""Floats as integers, for totals that have the same bits at every site.
+"""Converts floats to integers and back, so that a sum over several peers is exact. Integer addition
+does not depend on the order of its terms, so every peer gets the same bits. `gossipd.total` and a
+study's statistics use this. A *site* is one peer of a study.
 
-A number is written as three integers, the digits of a very large base. That covers the range of
-statistics in one total, and the sites need not agree on a scale, which would reveal their largest
-values.
+A float is written as three integer *digits*, with the place values in UNITS. Together they cover
+the whole range that statistics need. So the sites need not agree on a scale, which would reveal
+their largest values.
 """
 
 from __future__ import annotations
@@ -10,8 +12,8 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-# A digit has 56 bits, so the sum over 64 sites fits an int64. The first digit has only 48, which
-# leaves room for the mark INVALID.
+# A digit has 56 bits, so the sum over 64 sites fits an int64. The first digit has only 48 bits,
+# which leaves room for the marker INVALID.
 UNITS = (2.0**40, 2.0**-16, 2.0**-72)
 LARGEST = 2.0**48 * UNITS[0]
 INVALID = 1 << 56

@@ -1,12 +1,15 @@
-"""A trainer of MONAI or Ignite as a peer:
+"""Makes a trainer of MONAI or Ignite a gossipd peer:
 
     SupervisedTrainer(…, train_handlers=[GossipHandler()])    # MONAI
     GossipHandler(model, optimizer).attach(trainer)           # any engine of Ignite
 
-The trainer's epochs set the length of a run that this peer founds. MONAI's LrScheduleHandler
-follows the run, and `run()` returns with the network's final model (`gossipd.trainers.run`). This
-handler runs before all others. So they validate and save that model after the last iteration, the
-last epoch or the whole run.
+The *run* is the training by all peers. At the peer that has submitted the job, the trainer's epochs
+set the run's length. MONAI's LrScheduleHandler follows the run's progress, and the trainer's
+`run()` returns with the *joint model*, the final model that all peers share
+(`gossipd.trainers.run`).
+
+For each event, this handler runs before all other handlers. So after the last iteration, the last
+epoch or the whole run, the other handlers validate and save the joint model.
 """
 
 from __future__ import annotations
@@ -28,18 +31,23 @@ from gossipd.trainers.schedules import Schedule, can_follow
 
 
 class GossipHandler:
-    """Attaches the model when the first epoch begins, after other handlers have loaded theirs."""
+    """Attaches the model to the daemon when the first epoch begins. By then, other handlers have
+    loaded their checkpoints.
+    """
 
     def __init__(self, model: Any = None, optimizer: Any = None, **options: Any) -> None:
-        """The arguments are those of `gossipd.attach`. MONAI's SupervisedTrainer knows its model
-        and optimizer. If another engine accumulates gradients, give its optimizer's `steps`."""
+        """The arguments are as for `gossipd.attach`. MONAI's SupervisedTrainer knows its model and
+        optimizer, so they can be left out. If another engine accumulates gradients, pass the number
+        of optimizer steps as `steps`.
+        """
         self.peer: Peer | None = None
         self._model = model
         self._optimizer = optimizer
         self._options = options
-        self._planned = 0  # the trainer's own optimizer steps; 0 if its data do not tell
-        self._iterations = 0  # and its iterations, before any were added
-        self._schedules: list[tuple[Schedule, bool]] = []  # and whether it counts epochs
+        self._planned = 0  # the trainer's optimizer steps; 0 if its data have no length
+        self._iterations = 0  # the trainer's iterations, before `_prolong` added any
+        # Each schedule, and whether it counts epochs instead of iterations.
+        self._schedules: list[tuple[Schedule, bool]] = []
         self._has_begun = False
 
     def attach(self, engine: Any) -> None:
@@ -64,7 +72,7 @@ class GossipHandler:
         self._schedules = []
 
     def _begin(self, engine: Any) -> None:
-        """Attach, and wait for the first turn."""
+        """Attach to the daemon, and wait until the first round begins."""
         if self._has_begun:
             return
         model = getattr(engine, "network", None) if self._model is None else self._model
@@ -80,12 +88,15 @@ class GossipHandler:
         resumed_at = _steps(engine, engine.state.iteration)
         defaults: dict[str, Any] = _sizes(engine)
         if "steps" not in self._options:
-            # Segmentation is often trained for a thousand epochs, which are meant as they stand.
+            # With epochs=0, a large number of epochs does not count as "endless". Segmentation
+            # models are often really trained for a thousand epochs.
             defaults["steps"] = founding_steps(
                 self._planned, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
         peer = self.peer = attach(model, optimizer, in_trainer=True, **defaults | self._options)
-        peer.step()  # from now on, exchanges wait for the losses
+        # Call `step` once now. From then on, an exchange of weights waits for the next call, which
+        # brings the loss.
+        peer.step()
         if peer.is_in_job or peer.finished:
             planned = self._options.get("steps", self._planned)
             tell_plan(peer, planned=planned, resumed_at=resumed_at, remedy="raise max_epochs")
@@ -104,8 +115,9 @@ class GossipHandler:
                 say(f"{type(scheduler).__name__} follows this trainer alone, not the run")
 
     def _follow_run(self, engine: Any) -> None:
-        """Set the learning rates that the run has reached. The trainer's own plan is stretched to
-        the run's length."""
+        """Set the learning rates for the run's current progress. The trainer's own schedule is
+        stretched to the run's length.
+        """
         if self.peer is None or not self.peer.is_in_job:
             return
         done = self.peer.steps_done * self._iterations // self.peer.steps
@@ -117,6 +129,7 @@ class GossipHandler:
         called."""
         assert self.peer is not None
         self.peer.step(loss=_loss(engine.state.output))
+        # If rounds last a fixed time, the run decides when the training ends.
         if self.peer.round_s and self.peer.is_in_job:
             _prolong(engine.state)
         if engine.state.iteration == _planned_iterations(engine.state):
@@ -153,7 +166,8 @@ class GossipHandler:
         if self.peer is not None and self.peer.is_in_job:
             self.peer.close()
             say(f"training was interrupted: {NOT_JOINT}")
-        if len(_handlers(engine)[Events.EXCEPTION_RAISED]) == 1:  # as Ignite does without handlers
+        # If this is the only handler, raise the error, as Ignite does without any handler.
+        if len(_handlers(engine)[Events.EXCEPTION_RAISED]) == 1:
             raise error
 
 
@@ -170,7 +184,7 @@ def _planned_iterations(state: Any) -> int:
 
 
 def _prolong(state: Any) -> None:
-    """Keep the trainer's limits just ahead of it, so that only the run's end stops it."""
+    """Raise the trainer's limits when it reaches them, so that only the run's end stops it."""
     if state.epoch == state.max_epochs:
         state.max_epochs += 1
     if state.iteration == getattr(state, "max_iters", None):
@@ -178,7 +192,9 @@ def _prolong(state: Any) -> None:
 
 
 def _steps(engine: Any, iterations: int) -> int:
-    """The optimizer steps in so many iterations. MONAI also takes one at the end of each epoch."""
+    """Return the number of optimizer steps in `iterations` iterations, with gradient accumulation.
+    MONAI also takes a step at the end of each epoch.
+    """
     batches: int = getattr(engine, "accumulation_steps", 1)
     length: int = engine.state.epoch_length or batches
     return iterations // length * math.ceil(length / batches) + iterations % length // batches
@@ -195,8 +211,9 @@ def _sizes(engine: Any) -> dict[str, int]:
 
 
 def _loss(output: Any) -> Any:
-    """An iteration's output if it is one number, or its "loss". MONAI repeats that for each record
-    of the batch."""
+    """Extract the loss from an iteration's output: the output itself if it is one number, or its
+    entry "loss". MONAI's output may be a list that repeats the loss for each record of the batch.
+    """
     if isinstance(output, list) and output and isinstance(output[0], Mapping):
         output = output[0]
     loss = output.get("loss") if isinstance(output, Mapping) else output

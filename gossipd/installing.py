@@ -1,10 +1,11 @@
-"""The commands that add optional libraries to this installation.
+"""Builds the pip command that installs one of gossipd's optional dependencies (an *extra*). Error
+messages show this command when a library is missing.
 
-gossipd is not on PyPI, so a command never asks for it by name. It names the clone or the wheel from
-which gossipd was installed (PEP 610), or else the libraries themselves.
+gossipd is not on PyPI, so the command never asks for gossipd by name. It names the clone or the
+wheel from which gossipd was installed (PEP 610), or else the extra's libraries themselves.
 
-A command has paths of this machine. It is for the owner, and is never sent to another peer. Making
-one reads files, so no constant has one.
+The command contains paths of this machine. So it is shown only to the local user, and is never sent
+to another peer. Building it reads files, so do not build it at import time for a constant.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ def install_command(extra: str) -> str:
     from importlib import metadata  # imported here: gossipctl should not wait for it
 
     libraries: list[str] = []
-    # A clone may also have the metadata of a build, which do not say where gossipd came from.
+    # There may be several distributions: a clone can also hold the metadata of a build, which do
+    # not say where gossipd came from.
     for package in metadata.distributions(name="gossipd"):
         if arguments := _from_origin(package.read_text("direct_url.json") or "", extra):
             return pip_command(*arguments)
@@ -36,9 +38,11 @@ def install_command(extra: str) -> str:
 
 
 def pip_command(*arguments: str) -> str:
-    """Return `pip install` for gossipd's Python. A terminal's `pip` may belong to another one."""
+    """Return a `pip install` command for the Python that runs gossipd. A plain `pip` in a terminal
+    may belong to another Python.
+    """
     python = Path(sys.executable)
-    if python.name == "pythonw.exe":  # which would show no output
+    if python.name == "pythonw.exe":  # pythonw would show no output
         python = python.with_name("python.exe")
     if importlib.util.find_spec("pip") is None:
         return shell.typed(["pip", "--python", str(python), "install", *arguments])
@@ -48,7 +52,9 @@ def pip_command(*arguments: str) -> str:
 def _from_origin(direct_url: str, extra: str) -> list[str]:
     """Return pip's arguments for the editable clone or the wheel, if it is still there.
 
-    Any other origin may have another version by now, which would replace the running one."""
+    The result is empty for any other origin. That origin may have another version by now, which
+    would replace the running version.
+    """
     from urllib.request import url2pathname  # imported here: gossipctl should not wait for it
 
     try:
@@ -68,7 +74,9 @@ def _from_origin(direct_url: str, extra: str) -> list[str]:
 
 
 def _libraries(requirements: list[str], extra: str) -> list[str]:
-    """Return the requirements of an extra, with those of the extras that it includes."""
+    """Return the requirements of an extra, including the requirements of the extras that it refers
+    to.
+    """
     libraries = []
     for line in requirements:
         requirement, _, marker = line.partition(";")

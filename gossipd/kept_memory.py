@@ -1,12 +1,13 @@
-"""The shared memory in which this program hands tensors to its daemon (`gossipd.averaging`).
+"""A pool of shared memory blocks, in which this program passes large tensors to its daemon
+(`gossipd.averaging`).
 
-New pages take three times as long to fill as used ones, so the memory is kept for the next call.
+New pages take three times as long to fill as used pages, so a block is kept for the next call.
 
 Rules kept here:
-- one call uses a memory at a time, so there are as many as there were calls at the same time;
-- after an exception the memory is not used again, because the daemon may still write to it;
-- a forked child uses none of its parent's;
-- memory is freed after IDLE_S without a call.
+- a block is used by one call at a time, so the pool grows to the number of concurrent calls;
+- after an exception, a block is not used again, because the daemon may still write to it;
+- a forked child uses none of its parent's blocks;
+- a block is freed after IDLE_S without a call.
 """
 
 from __future__ import annotations
@@ -18,16 +19,19 @@ from contextlib import contextmanager
 
 from gossipd.system.passed_memory import PassedMemory, new_memory
 
-IDLE_S = 120.0  # as long as the daemon keeps its own
+IDLE_S = 120.0  # the daemon keeps its own buffers equally long
 
-# The idle memories, by the timer that frees each. The thread that removes an entry owns its memory.
-# A removal is atomic, so there is no lock, which a fork could copy while it is held.
+# The idle blocks, by the timer that will free each. The thread that removes an entry owns that
+# block. Removal from a dict is atomic, so no lock is needed. A lock would be unsafe, because a fork
+# could copy it while it is held.
 _idle: dict[threading.Timer, PassedMemory] = {}
 
 
 @contextmanager
 def memory_with(parts: Sequence[memoryview]) -> Iterator[PassedMemory | None]:
-    """Yield memory that begins with these bytes, or None if the system gives none."""
+    """Yield a block of shared memory that begins with the bytes of `parts`, or None if the system
+    provides no such memory.
+    """
     try:
         memory = _take()
     except OSError:
@@ -48,7 +52,7 @@ def memory_with(parts: Sequence[memoryview]) -> Iterator[PassedMemory | None]:
 
 
 def _take() -> PassedMemory:
-    """Return the memory that was used last, or a new one. Raises OSError."""
+    """Take the most recently used block from the pool, or create a block. Raises OSError."""
     try:
         timer, memory = _idle.popitem()
     except KeyError:
@@ -66,6 +70,8 @@ def _fill(memory: PassedMemory, parts: Sequence[memoryview]) -> bool:
 
 
 def _keep(memory: PassedMemory) -> None:
+    """Put a block back into the pool, with a timer that frees it."""
+
     def free() -> None:
         if _idle.pop(timer, None) is not None:
             memory.free()
@@ -75,7 +81,7 @@ def _keep(memory: PassedMemory) -> None:
     _idle[timer] = memory
     try:
         timer.start()
-    except RuntimeError:  # no further thread is possible, or the program ends
+    except RuntimeError:  # no further thread can be started, or the program is ending
         free()
 
 

@@ -2,14 +2,16 @@
 
     python -P launch.py MODULE [ARGUMENT…]
 
-Many projects have a cli.py or a learner.py. With their folder on PYTHONPATH, Python would import
-that file instead of gossipd's package. So both commands and all their child processes begin here.
+Many users' projects have a cli.py or a learner.py. With their folder on PYTHONPATH, Python would
+import that file instead of gossipd's package of the same name. So the commands `gossipd` and
+`gossipctl`, and all their child processes, start through this file, which installs an import hook.
 
 Rules kept here:
 - only the names in PACKAGES are affected. For all other modules, PYTHONPATH still comes first;
-- the environment does not change, so a user's training script imports its own modules;
-- all packages come from the folder in which Python finds `gossipd`. So another release on
-  PYTHONPATH runs as a whole, and this file may use nothing else of gossipd.
+- the environment is not changed, so a user's training script imports its own modules;
+- all packages come from the folder in which Python finds `gossipd`. So if another release of
+  gossipd is on PYTHONPATH, all its packages are used. For that reason, this file must import
+  nothing else from gossipd.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ class _OwnPackages:
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if name not in PACKAGES:
             return None
-        # A confined process may not list the folder, as Python's own finder would.
+        # Test for the files directly. Python's own finder lists the folder, which a sandboxed
+        # process may not do.
         package = os.path.join(self._folder, name, "__init__.py")
         module = os.path.join(self._folder, f"{name}.py")  # a wheel has daemon.py (setup.py)
         for file in (package, module):
@@ -53,7 +56,8 @@ def prefer_own_packages() -> None:
 def has_study() -> bool:
     """Whether the package `gossipd_study` is installed. Training works without it.
 
-    The first answer stays, because a daemon chooses its application only once."""
+    The result is cached, because a daemon decides only once whether it offers studies.
+    """
     return os.path.isfile(os.path.join(_packages_folder(), "gossipd_study", "__init__.py"))
 
 
@@ -75,7 +79,9 @@ def module_command(module: str) -> list[str]:
 
 
 def run_module(module: str) -> None:
-    """Run a module as the program. `sys.modules["__main__"]` stays this file: see its end."""
+    """Run a module as the main program. `sys.modules["__main__"]` remains this file, so that
+    workers of `multiprocessing` install the import hook too (see the end of this file).
+    """
     runpy.run_module(module, run_name="__main__")
 
 

@@ -1,8 +1,12 @@
-"""A Lightning Trainer as a peer: `Trainer(…, callbacks=[GossipCallback()])`.
+"""Makes a Lightning Trainer a gossipd peer: `Trainer(…, callbacks=[GossipCallback()])`.
 
-The Trainer's epochs or `max_steps` set the length of a run that this peer founds. Its schedulers
-follow the run, and `fit()` returns with the network's final model (`gossipd.trainers.run`). With
-`max_epochs=-1`, the job says how long the run is.
+The *run* is the training by all peers. At the peer that has submitted the job, the Trainer's epochs
+or `max_steps` set the run's length. With `max_epochs=-1`, the job sets it. The Trainer's schedulers
+follow the run's progress, and `fit()` returns with the *joint model*, the final model that all
+peers share (`gossipd.trainers.run`).
+
+If the job's rounds go *by the clock*, they last a fixed time. Then the callback keeps raising the
+Trainer's limits, so that it trains until the run ends.
 """
 
 from __future__ import annotations
@@ -20,12 +24,13 @@ from gossipd.script.terminal import say
 from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
 
-BY_CLOCK = "gossipd_by_clock"  # a key in checkpoints
+BY_CLOCK = "gossipd_by_clock"  # marks a checkpoint that was saved with raised limits
 
 
 def _callback_of_both_packages() -> type:
-    """Return a base class for the callback. Lightning is installed under two names, and each
-    Trainer takes its own callbacks only."""
+    """Return a base class for the callback. Lightning can be installed under two names, and each
+    name's Trainer accepts only subclasses of its own Callback.
+    """
     bases = []
     for name in ("lightning.pytorch", "pytorch_lightning"):
         with contextlib.suppress(ModuleNotFoundError):
@@ -45,14 +50,18 @@ class GossipCallback(Callback):
     """Attaches the LightningModule when training begins."""
 
     def __init__(self, **options: Any) -> None:
-        """`options` are those of `gossipd.attach`."""
+        """`options` are passed on to `gossipd.attach`."""
         self.peer: Peer | None = None
         self._options = options
         self._planned = 0  # the Trainer's own optimizer steps; 0 if they have no end
-        self._schedules: list[tuple[Schedule, Any]] = []  # with Lightning's configuration
+        # Each schedule, with Lightning's configuration of its scheduler.
+        self._schedules: list[tuple[Schedule, Any]] = []
         self._has_begun = False
-        self._own_limits: tuple[int | None, int] | None = None  # epochs and steps, once raised
-        self._ends_in_batch = False  # whether the last checkpoint can have the joint model
+        # The Trainer's original max_epochs and max_steps; None until `_prolong` raises them.
+        self._own_limits: tuple[int | None, int] | None = None
+        # Whether the run ended within a batch, so that the Trainer's last checkpoint can have the
+        # joint model.
+        self._ends_in_batch = False
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
         """Reset the state, because a Trainer may fit several times."""
@@ -61,7 +70,7 @@ class GossipCallback(Callback):
         self._schedules = []
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
-        """Attach, and wait for the first turn."""
+        """Attach to the daemon, and wait until the first round begins."""
         data = getattr(trainer.train_dataloader, "dataset", None)
         batch = getattr(trainer.train_dataloader, "batch_size", None) or 0
         limits = self._own_limits or (trainer.max_epochs, trainer.max_steps)
@@ -83,9 +92,12 @@ class GossipCallback(Callback):
             epochs = self._planned / _epoch_steps(trainer)
             defaults["steps"] = founding_steps(self._planned, resumed_at=resumed_at, epochs=epochs)
         peer = self.peer = attach(pl_module, in_trainer=True, **defaults | self._options)
-        peer.step()  # from now on, exchanges wait for the losses
+        # Call `step` once now. From then on, an exchange of weights waits for the next call, which
+        # brings the loss.
+        peer.step()
         if peer.is_in_job or peer.finished:
-            remedy = "set max_steps={} and max_epochs=-1"  # the first limit ends the training
+            # Lightning stops at whichever limit comes first, so the advice names both.
+            remedy = "set max_steps={} and max_epochs=-1"
             tell_plan(peer, planned=self._planned, resumed_at=resumed_at, remedy=remedy)
         if peer.finished:
             _stop(trainer)
@@ -98,8 +110,9 @@ class GossipCallback(Callback):
     def on_train_batch_start(
         self, trainer: Any, pl_module: Any, batch: Any, batch_idx: int
     ) -> None:
-        """Set the learning rates that the run has reached. The Trainer's own plan is stretched to
-        the run's length."""
+        """Set the learning rates for the run's current progress. The Trainer's own schedule is
+        stretched to the run's length.
+        """
         if self.peer is None or not self.peer.is_in_job:
             return
         steps = self.peer.steps_done * (self._planned or self.peer.steps) // self.peer.steps
@@ -110,8 +123,10 @@ class GossipCallback(Callback):
     def on_train_batch_end(
         self, trainer: Any, pl_module: Any, outputs: Any, batch: Any, batch_idx: int
     ) -> None:
-        """Report each batch's loss, which Lightning has divided if it accumulates gradients. After
-        the last batch, the Trainer validates and saves the joint model."""
+        """Report the batch's loss. Lightning has divided the loss by the number of accumulated
+        batches, which is undone here. After the last batch, wait for the joint model, so that the
+        Trainer validates and saves that model.
+        """
         assert self.peer is not None
         loss = outputs.get("loss") if isinstance(outputs, Mapping) else outputs
         if loss is not None and pl_module.automatic_optimization:
@@ -139,7 +154,7 @@ class GossipCallback(Callback):
             self._prolong(trainer, checkpoint["epoch"], checkpoint["global_step"])
 
     def _prolong(self, trainer: Any, epoch: int, step: int) -> None:
-        """Keep the Trainer's limits just ahead of it, so that only the run's end stops it."""
+        """Raise the Trainer's limits when it reaches them, so that only the run's end stops it."""
         if self._own_limits is None:
             self._own_limits = (trainer.max_epochs, trainer.max_steps)
         if 0 < (trainer.max_epochs or 0) <= epoch + 1:
@@ -180,7 +195,7 @@ class GossipCallback(Callback):
 
 
 def _epoch_steps(trainer: Any) -> float:
-    """The optimizer steps of an epoch; infinite if the data do not tell."""
+    """Return the optimizer steps in an epoch; infinity if the data have no length."""
     batches = trainer.num_training_batches
     if math.isinf(batches):
         return math.inf
@@ -188,8 +203,10 @@ def _epoch_steps(trainer: Any) -> float:
 
 
 def _planned_steps(trainer: Any, max_epochs: int | None, max_steps: int) -> int:
-    """Return the optimizer steps that the Trainer plans; 0 if they have no end. `max_steps` counts
-    the steps of all optimizers, the run those of one."""
+    """Return the optimizer steps that the Trainer plans; 0 if they have no end. Lightning's
+    `max_steps` counts the steps of all optimizers, whereas gossipd counts the steps of one
+    optimizer.
+    """
     limits = [math.inf]
     if max_steps > 0:
         limits.append(max_steps // max(1, len(trainer.optimizers)))
@@ -207,5 +224,5 @@ def _stop(trainer: Any) -> None:
 
 
 def _saves_last_epoch(saver: Any) -> bool:
-    """Whether a ModelCheckpoint saves after each epoch, however good that was."""
+    """Check whether a ModelCheckpoint saves after every epoch, regardless of any metric."""
     return getattr(saver, "monitor", "") is None and getattr(saver, "every_n_epochs", 0) == 1

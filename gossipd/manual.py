@@ -1,4 +1,6 @@
-"""The pages of the manual, which the wheel carries as Markdown (see setup.py)."""
+"""Finds the pages of gossipd's manual, for the command `gossipd manual`. The pages are Markdown
+files, which a wheel includes (see setup.py). In a clone, they are in `docs/`.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +9,10 @@ from pathlib import Path
 
 INSTALLED = Path(__file__).parent / "docs"
 FOLDER = INSTALLED if INSTALLED.is_dir() else Path(__file__).parents[1] / "docs"
-TOCTREE = re.compile(r"^:caption: (.+)\n([^`]+)", re.MULTILINE)  # a part's title, and its pages
+# Matches one toctree in index.md: the title of a part of the manual, and the names of its pages.
+TOCTREE = re.compile(r"^:caption: (.+)\n([^`]+)", re.MULTILINE)
 PATTERNS = ("*.md", "guide/*.md", "reference/*.md")
-# Other topics that open a page: the guide, and names that messages or earlier releases use.
+# Further names under which a page can be opened. Messages and earlier releases use them.
 ALIASES = {
     "guide": "guide/one-machine",
     "scripts": "reference/scripts",
@@ -28,9 +31,9 @@ ALIASES = {
 def pages() -> dict[str, Path]:
     """The files by their pages' names, such as `privacy` and `reference/job`."""
     files = [file for pattern in PATTERNS for file in sorted(FOLDER.glob(pattern))]
-    named = {file.relative_to(FOLDER).with_suffix("").as_posix(): file for file in files}
-    named.pop("index", None)  # a table of contents for Sphinx
-    return named
+    files_by_name = {file.relative_to(FOLDER).with_suffix("").as_posix(): file for file in files}
+    files_by_name.pop("index", None)  # a table of contents for Sphinx
+    return files_by_name
 
 
 def find(topic: str) -> Path | None:

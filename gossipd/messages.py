@@ -1,7 +1,9 @@
-"""`Message`: a finding for the owner, with its *remedies*, which are the things that they can do.
+"""Defines `Message`, the text that tells a user about a problem, together with its *remedies*: the
+things that the user can do about it. The user is called the *owner* of the peer.
 
-An owner reads a message in a terminal or on the page, and cannot do the same things in both. So the
-code that finds a problem writes both wordings:
+An owner reads a message either in a terminal or on the *page*, gossipd's interface in the browser.
+The remedies differ: a terminal has flags, and the page has form fields. So the code that finds a
+problem writes both wordings:
 
     Message(
         "1.234 may be a fraction or a thousand",
@@ -9,9 +11,10 @@ code that finds a problem writes both wordings:
     )
 
 Rules kept here:
-- no code reads meaning out of a message, or rewords it. It may quote a column of any name. Only
-  paths are shortened, and `daemon.job_commands` adds `--job` to commands;
-- `str(message)` is the terminal's wording, which logs, events and results of the API have too;
+- no code parses a message or rewords it, because a message may quote arbitrary text, such as a
+  column's name. There are two exceptions: paths are shortened, and `daemon.job_commands` adds
+  `--job` to commands;
+- `str(message)` is the terminal's wording. Logs, events and the API's results use it too;
 - code that passes a message on uses `prefixed` and `with_remedies`, because an f-string would lose
   the page's wording;
 - any exception can carry a message as its only argument. `Message.of(error)` gets it back.
@@ -23,15 +26,19 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal
 
-# How a message is shown. "quiet" means that nothing happens, as the owner wants it.
+# The style in which a message is shown. "quiet" is for a state in which nothing happens because the
+# owner wants that.
 Tone = Literal["good", "quiet", "attention"]
 
 
 @dataclass(frozen=True, slots=True)
 class Remedy:
-    """One thing that the owner can do. A wording is '' where the owner cannot do it.
+    """One thing that the owner can do.
 
-    `field` names the input of the page with which it is done."""
+    - `terminal`: the wording for a terminal; '' if the remedy is impossible there;
+    - `page`: the wording for the page; '' if the remedy is impossible there;
+    - `field`: the name of the page's form field for this remedy, or ''.
+    """
 
     terminal: str
     page: str
@@ -45,15 +52,17 @@ class Message:
     text: str
     remedies: tuple[Remedy, ...]
     page: str  # the text as the page shows it
-    field: str  # the input of the page beside which it is shown, or ''
+    field: str  # the page's form field beside which the message is shown, or ''
 
     def __init__(
         self, text: str = "", *remedies: Remedy | str, page: str | None = None, field: str = ""
     ) -> None:
-        """A remedy that is a plain text reads the same everywhere; an empty one is skipped.
+        """A remedy may be a plain string, which is then used for both wordings. Empty remedies are
+        skipped.
 
-        `page` replaces a `text` that names a flag or a setting. Without a `field`, the message
-        belongs to the first input that a remedy names."""
+        `page` is the page's wording of `text`. Give it if `text` names a flag or a setting. If
+        `field` is '', the message is shown beside the first form field that a remedy names.
+        """
         worded = tuple(
             Remedy(remedy, page=remedy) if isinstance(remedy, str) else remedy
             for remedy in remedies
@@ -105,7 +114,7 @@ class Message:
 
 
 NO_MESSAGE = Message()
-# For the page, if the remedy needs a terminal or a file of settings.
+# The page's wording for a remedy that needs a terminal or a configuration file.
 ASK_OPERATOR = "ask the person who runs gossipd at your site"
 
 

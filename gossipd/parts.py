@@ -1,4 +1,9 @@
-"""Choose a script's part of a shared data set, when all owners run on one machine."""
+"""Implements `gossipd.part` and `gossipd.split`. They give a training script its own *part* of a
+data set when all peers run on one machine and have the same files.
+
+That happens with `gossipd local`, and in the *laboratory*, gossipd's simulator. Each simulated peer
+is called an *owner*.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +16,10 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 PART = "GOSSIPD_DATA_PART"
-SEED = "GOSSIPD_SEED"  # the laboratory sets it to the run's
+SEED = "GOSSIPD_SEED"  # the laboratory sets this variable to the run's seed
 DEFAULT_SEED = 1  # as in a job
-WITHOUT_CLASSES = ("iid", "contiguous", "quantity")  # the kinds that only count the labels
+# The kinds of split that use only the number of records, not their classes.
+WITHOUT_CLASSES = ("iid", "contiguous", "quantity")
 
 _was_asked = False
 
@@ -30,9 +36,10 @@ def part() -> tuple[int, int]:
     """Return this owner's part as `(index, count)`, with the index from 0. It needs no daemon, so
     call it before you load the data.
 
-    `gossipd local` and the laboratory give each owner a part. Elsewhere it is `(0, 1)`, unless
-    GOSSIPD_DATA_PART is set, as in `2/8` for the second of eight. Raises ValueError for another
-    text there."""
+    `gossipd local` and the laboratory give each owner a part. Elsewhere the result is `(0, 1)`,
+    unless GOSSIPD_DATA_PART is set, as in `2/8` for the second of eight parts. Raises ValueError if
+    that variable has another form.
+    """
     global _was_asked
     _was_asked = True
     text = os.environ.get(PART, "").strip()
@@ -63,11 +70,12 @@ def split(
         mine = Subset(train_set, gossipd.split(train_set.targets, "dirichlet", alpha=0.3))
 
     `labels` has one class for each record, as numbers or texts, in a list, an array or a tensor.
-    `kind`, `alpha`, `gamma` and `shards` are those of a job's [partition], and give the same parts.
-    The default `seed` is the run's in the laboratory, and 1 elsewhere. With a single part, this
-    returns all indices.
+    `kind`, `alpha`, `gamma` and `shards` mean the same as in a job's table [partition], and give
+    the same parts (`gossipd.splits`). The default `seed` is the run's seed in the laboratory, and 1
+    elsewhere. With a single part, this returns all indices.
 
-    Raises ValueError if these labels cannot be split so."""
+    Raises ValueError if these labels cannot be split in that way.
+    """
     from gossipd.splits import RULES, CannotSplit  # it loads PyTorch
 
     if kind not in RULES:

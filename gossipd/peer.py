@@ -6,11 +6,16 @@ when a turn's steps are done. The *learner* is the daemon's process that mixes t
 with those of other peers. A *private* script trains with differential privacy (`gossipd.private`).
 
 Rules kept here:
-- with the optimizer known, its steps count. Otherwise, the calls of `step` do;
-- an exchange follows a turn's last step at once. But if the script calls `step` after its steps,
-  the exchange waits for this call, which has the loss;
-- a private script asks `may_step` before each step;
-- a peer that has left its job keeps only numbers, so a model is freed when the script drops it.
+- if `attach` was given the optimizer, gossipd counts the optimizer's steps. Otherwise, it counts
+  the calls of `Peer.step`;
+- the exchange happens right after a turn's last optimizer step. But if the script calls `Peer.step`
+  after each optimizer step, the exchange waits for that call, which brings the loss;
+- a private script calls `may_step` before each step;
+- a peer that has left its job keeps no reference to the model, so the model is freed when the
+  script drops it.
+
+A *run* is one training of the job. Rounds *by the clock* last a fixed time instead of a fixed
+number of steps.
 """
 
 from __future__ import annotations
@@ -41,7 +46,8 @@ from gossipd.script.terminal import say
 from gossipd.script.turns import Turns
 from gossipd.script.unfreezing import TrainedModel
 
-# After so many skipped steps, GradScaler's scale has fallen by a factor of 10**30.
+# Warn after this many calls of `step` without an optimizer step. By then, GradScaler's scale has
+# fallen by a factor of 10**30.
 SKIPPED_CALLS = 100
 ALL_SKIPPED = (
     f"the loss is not finite, and the optimizer has taken no step in {SKIPPED_CALLS} calls of"
@@ -93,10 +99,16 @@ class Peer:
         late_reports: LateReports | None = None,
         correction: WholeTurnCorrection | None = None,
     ) -> None:
-        """`attach` connects to the learner, and raises NotRunning if there is no daemon; None to
-        train alone. `steps` is how many the script itself wants to do, 0 if it does not say.
-        `evaluate` returns metrics of the current weights. A script `in_trainer` needs no advice on
-        when to save its model. `late_reports` takes the metrics that come after the run's end."""
+        """Create the peer, and wait for its first turn.
+
+        - `attach`: connects to the learner, and raises NotRunning if there is no daemon. It is None
+          for a script that trains alone;
+        - `steps`: the number of steps that the script plans; 0 if it is unknown;
+        - `evaluate`: returns metrics of the current weights;
+        - `in_trainer`: true for a trainer's callback, which needs no advice on when to save the
+          model;
+        - `late_reports`: sends the metrics that are reported after the run's end.
+        """
         self.finished = False
         """Whether the job is finished: its rounds are done, or its owner stopped it."""
         self.reason = ""
@@ -113,7 +125,8 @@ class Peer:
         self.part, self.parts = part()
         """This peer's part of a shared data set, from 0, and the number of parts."""
         self._is_alone = attach is None
-        self._late_reports: LateReports | None = None  # while the weights may be the final ones
+        # This is set only while the script's weights may still be the run's final weights.
+        self._late_reports: LateReports | None = None
         self._end_warnings = EndWarnings(is_enabled=not (in_trainer or laboratory_folder()))
         handover = Handover(trained, optimizers, ranks, correction)
         connection = Connection(attach, ranks)
@@ -137,7 +150,8 @@ class Peer:
         self._training: _Training | None = _Training(
             trained, optimizers, handover, connection, evaluations, turns, late_edits
         )
-        # These two replace `turns` after the peer has left.
+        # After the peer has left, `turns` is gone. Then these hold the run's steps, and whether a
+        # hook notices further optimizer steps.
         self._final_steps = 0
         self._sees_later_steps = False
         # Whether the script has called `step` since the last optimizer step. For a private script's
@@ -152,7 +166,8 @@ class Peer:
         if attach is not None:
             turns.connect(attach())
             turns.warn_if_plan_is_longer(steps)
-        if not self.finished and ranks.is_first:  # the record of an earlier run stays as it is
+        # A script that attaches to a finished run must not change that run's stored metrics.
+        if not self.finished and ranks.is_first:
             self._late_reports = late_reports
         self._seen_version = turns.weights_version  # at the last call of `step`
         if optimizers is not None:
@@ -163,13 +178,16 @@ class Peer:
                 say(MAY_BE_CAPTURED)
 
     def step(self, loss: Any = None) -> bool:
-        """Call this after each optimizer step, unless `attach` was given the optimizer; then the
-        call only reports the `loss`. This is the step's training loss: a number, a tensor with one
-        value, or a dictionary of losses, whose sum counts. Returns whether the network has changed
-        the weights since the last call.
+        """Report a training step. Returns whether the network has changed the weights since the
+        last call.
 
-        Raises TypeError for another loss, and Refused if another `attach` has replaced this
-        one, or within the capture of a CUDA graph."""
+        Call this after each optimizer step. If `attach` was given the optimizer, the call is
+        optional, and only reports the loss. `loss` is the step's training loss: a number, a tensor
+        with one value, or a dictionary of losses, whose sum is used.
+
+        Raises TypeError for another kind of loss. Raises Refused if a later `attach` has replaced
+        this peer, or during the capture of a CUDA graph.
+        """
         self._refuse_if_replaced()
         if (training := self._training) is None:
             if not self._sees_later_steps:
@@ -199,8 +217,9 @@ class Peer:
         return has_changed
 
     def end_turn(self, *, loss: float | None, samples: int) -> None:
-        """For `gossipd.flower`: the whole turn is done, on so many `samples`. Returns when the
-        next one begins, also in a job with a delay."""
+        """For `gossipd.flower`: report that a whole turn was trained on `samples` records. Returns
+        when the next turn begins, even if the job would allow training during the exchange.
+        """
         self._refuse_if_replaced()
         if self.is_in_job:
             if loss is not None:
@@ -218,7 +237,9 @@ class Peer:
 
     @property
     def sends_unmasked(self) -> bool:
-        """For `gossipd.flower`: whether the next turn would leave without secure aggregation."""
+        """For `gossipd.flower`: whether the next turn's weights would be sent without secure
+        aggregation.
+        """
         attachment = None if self._training is None else self._training.connection.attachment
         return attachment is not None and not attachment.welcome.has_secure_aggregation
 
@@ -251,8 +272,9 @@ class Peer:
         return self._training is not None and not self._is_alone and not self.finished
 
     def may_step(self) -> bool:
-        """For `gossipd.private`, before a step: whether it belongs to a turn. An exchange that
-        still waits for a call of `step` happens now."""
+        """For `gossipd.private`: check whether the next step belongs to a turn, so that the daemon
+        has counted it. If an exchange still waits for a call of `step`, it happens now.
+        """
         self._refuse_if_replaced()
         if self.is_in_job and self.has_done_turn():
             self._turns.after_step()
@@ -284,7 +306,9 @@ class Peer:
             raise Refused(REPLACED)
 
     def has_done_turn(self) -> bool:
-        """Whether the next `step` exchanges the weights, unless the guard needs further steps."""
+        """Check whether the turn has all its steps. The next `step` then exchanges the weights,
+        unless gossipd needs further steps to check a suspicious loss.
+        """
         return self._training is not None and self._turns.has_done_turn()
 
     @property
@@ -299,8 +323,10 @@ class Peer:
         return 1.0 if self.finished else min(1.0, self.steps_done / (self.steps or math.inf))
 
     def report(self, **figures: float) -> None:
-        """Add metrics of this round to the network's metrics, beside loss and accuracy. After
-        the run's end, the first value of each is taken as the final model's."""
+        """Add custom metrics of this round to the network's metrics, beside loss and accuracy.
+        After the run's end, the first value that is reported for each name is stored as a metric of
+        the final model.
+        """
         if self._training is not None:
             self._turns.local.metrics.add(figures)
         elif self.finished and self._late_reports is not None:
@@ -315,7 +341,8 @@ class Peer:
     def end(self) -> None:
         """Train no further, and leave the last model to the daemon, which mixes it with those of
         the others until the job is finished. A script that ends without an error does this."""
-        if laboratory_folder() is not None:  # which needs the script for its evaluations
+        # The laboratory (gossipd's simulator) still needs the script for its evaluations.
+        if laboratory_folder() is not None:
             self.wait()
         elif self.is_in_job and self._turns.end_training(leaves=True):
             self.close()
@@ -347,7 +374,9 @@ class _MethodHider:
         hide_methods(Peer, "step", "report")
 
     def before_step(self, optimizer: Any) -> None:
-        """A script that has named no optimizer may load the compiler only after `attach`."""
+        """Hide the methods again before an optimizer steps. If `attach` got no optimizer, the
+        compiler may have been imported only afterwards.
+        """
         self.hide()
 
 

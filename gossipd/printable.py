@@ -1,8 +1,9 @@
 """Keep text from files and other peers from controlling a terminal.
 
-Cells, file names and jobs may contain escape sequences, or characters that hide or reverse text.
-A program that prints such text in many places calls `escape_output` once. Its own sequences, such
-as those of a progress line, are written to the `unescaped` stream.
+Table cells, file names and jobs may contain escape sequences, or characters that hide or reverse
+text. `printable` escapes these. A program that prints such text in many places calls
+`escape_output` once instead. It then writes its own escape sequences, such as those of a progress
+line, to `unescaped(stream)`.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any, TextIO, TypeVar, cast
 
 Answer = TypeVar("Answer")
 
+# Matches a run of characters without line ends and tabs.
 BETWEEN_SPACING = re.compile(r"[^\n\t]+")
 
 
@@ -32,20 +34,25 @@ def printable_lines(text: str) -> str:
 
 
 def escape_output() -> None:
-    """From now on, both standard outputs write `printable` text, line ends and tabs."""
+    """From now on, escape everything that is written to standard output and standard error, except
+    line ends and tabs.
+    """
     sys.stdout = escaping(sys.stdout)
     sys.stderr = escaping(sys.stderr)
     sys.excepthook = traceback.print_exception  # without the colours of Python 3.13
 
 
 def escaping(stream: TextIO | None) -> TextIO:
-    """A stream that writes `printable` text, line ends and tabs to another one. An output that was
-    closed at the program's start stays None."""
+    """Wrap a stream so that all text except line ends and tabs is escaped. None stays None; Python
+    uses it for an output that was closed at the program's start.
+    """
     return cast("TextIO", stream and _Escaping(unescaped(stream)))
 
 
 def unescaped(stream: TextIO) -> TextIO:
-    """The stream that `escaping` writes to; any other stream itself."""
+    """Return the original stream behind a result of `escaping`. Any other stream is returned
+    unchanged.
+    """
     return stream.below if isinstance(stream, _Escaping) else stream
 
 

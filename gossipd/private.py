@@ -1,17 +1,18 @@
 """Adds differential privacy (DP-SGD) to a training script: call `peer, model, optimizer, loader =
 attach(model, optimizer, loader)`, then train as usual. It needs opacus.
 
-Each record's gradient is clipped and gets noise, as the network's job says, and the daemon counts
-the steps in its ledger before they are taken (docs/privacy.md).
+Each record's gradient is clipped, and noise is added to the sum, as the network's job says. The
+daemon counts the steps against its privacy budget before they are taken (docs/privacy.md).
 
 Rules kept here:
-- an attacker who knows the random numbers can compute the records. So they come from a stream
-  cipher with a key of the operating system, which is in no file or message, and never repeat.
-  torch's own generator on the CPU has only 32 bits of a seed, which can be tried out. A GPU's
-  has 64, and is no cipher. So a GPU gets the cipher's numbers, and makes the noise from them;
-- each record is in one batch of a step only, of one process;
-- the optimizer's real steps count, whenever the script calls `peer.step`. Each is checked before it
-  is taken (`gossipd.script.private_steps`).
+- an attacker who knows the random numbers could remove the noise. So they come from a stream cipher
+  whose key comes from the operating system, and is in no file or message. torch's own generators
+  are not enough: the CPU's generator uses only 32 bits of a seed, which can be brute-forced, and a
+  GPU's generator has 64 bits but is no cipher. So a GPU gets the cipher's uniform numbers, and
+  computes the noise from them;
+- a record appears at most once in a step, so a private script must be a single process;
+- the optimizer's real steps are counted, no matter when the script calls `peer.step`. Each step is
+  checked before it is taken (`gossipd.script.private_steps`).
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from gossipd.script.step_hooks import weakly
 
 # How many normally distributed numbers are drawn at a time: 16 MB.
 PORTION = 1 << 21
-# The same on a GPU, where they take 8 MB with the intermediate results.
+# The same on a GPU, where the numbers and the intermediate results take 8 MB.
 GPU_PORTION = 1 << 18
 CPU = torch.device("cpu")
 NOT_PRIVATE = (
@@ -77,12 +78,13 @@ class Secret:
         return drawn
 
     def _renew(self) -> None:
-        # The first 4 of the 16 bytes count the stream's blocks (RFC 8439, 2.3): they begin at 0,
-        # because the cipher fails when they overflow, after 2**32 blocks of 64 bytes.
+        """Start a new ChaCha20 stream with a new random key."""
+        # The first 4 of the 16 bytes are the block counter (RFC 8439, 2.3). It starts at 0, because
+        # the cipher fails when the counter overflows, after 2**32 blocks of 64 bytes.
         key = os.urandom(32)
         start = bytes(4) + os.urandom(12)
         self._stream = Cipher(algorithms.ChaCha20(key, start), mode=None).encryptor()
-        self._left = 1 << 37  # bytes, half of that
+        self._left = 1 << 37  # the bytes until the next renewal: half of that limit
 
 
 def add_noise(
@@ -92,10 +94,15 @@ def add_noise(
     *,
     share: float = 1.0,
 ) -> None:
-    """sums ← share · sums + deviation · normal numbers, for sums [n, k], and one standard deviation
-    or [n, 1]. The result is computed in the type of the noise, and rounded once (see `Secret`).
+    """Add Gaussian noise in place: sums ← share · sums + deviation · noise.
 
-    The sums stay on their device, unless it has no float64, as Apple's GPU."""
+    `sums` is [n, k]. `deviation` is one standard deviation, or one for each row [n, 1]. The
+    function `normal` draws the standard normal numbers. The result is computed in the dtype of the
+    noise, and rounded only once (see `Secret`).
+
+    The computation stays on the device of `sums`, unless that device has no float64, like Apple's
+    GPU.
+    """
     device = sums.device if sums.is_cpu or _has_float64(sums.device) else CPU
     parts = [sums] if device == CPU else torch.split(sums, max(1, GPU_PORTION // len(sums)), dim=1)
     for part in parts:
@@ -107,7 +114,7 @@ def add_noise(
 def _has_float64(device: torch.device) -> bool:
     try:
         torch.ones(1, dtype=torch.float64, device=device).log1p()
-    except (TypeError, RuntimeError):  # of Apple's and of Intel's GPUs
+    except (TypeError, RuntimeError):  # Apple's and Intel's GPUs raise these
         return False
     return True
 
@@ -134,13 +141,16 @@ class RandomBatches(Sampler[list[int]]):
 def attach(
     model: nn.Module, optimizer: torch.optim.Optimizer, loader: DataLoader[Any], **options: Any
 ) -> tuple[Peer, nn.Module, Any, Any]:
-    """Make a script's training private, and the script a peer. Returns the peer, and what to use in
-    place of the model, the optimizer and the data loader.
+    """Make a script's training private, and attach it to the daemon. Returns the peer, and the
+    model, optimizer and data loader that the script must use from now on.
 
-    The loss must be a mean over the batch. The loader's data set must have a length, and its batch
-    size becomes the mean one. `options` are those of `gossipd.attach`. Raises NotRunning, Refused
-    (also for several processes), and opacus' errors for a model with layers such as BatchNorm. The
-    optimizer raises Refused for a step that would not be private, and does nothing after the job.
+    The loss must be a mean over the batch. The loader's data set must have a length. Batches are
+    drawn at random, and the loader's batch size becomes their mean size. `options` are passed on to
+    `gossipd.attach`.
+
+    Raises NotRunning, Refused (also for a script with several processes), and opacus' errors for a
+    model with layers such as BatchNorm. The returned optimizer raises Refused for a step that would
+    not be private, and does nothing after the job has ended.
     """
     from opacus import PrivacyEngine  # imported here: the learner only needs `Secret`
     from opacus.data_loader import DPDataLoader
@@ -163,7 +173,8 @@ def attach(
     noisy: Any = weakref.proxy(private)
 
     def add_secret_noise() -> None:
-        # opacus adds none. Afterwards the multiplier is the true one again, for its accountants.
+        # Let opacus prepare the gradients without its own noise. Then restore the true multiplier,
+        # which opacus' accountants read.
         multiplier = noisy.noise_multiplier
         noisy.noise_multiplier = 0.0
         try:
@@ -176,6 +187,7 @@ def attach(
             add_noise(weight.grad.view(1, weight.numel()), secret.normal, deviation)
 
     def on_turn(message: Message) -> None:
+        """Take the noise and the clipping norm from the daemon's message that starts a round."""
         if not message["noise"]:
             raise Refused(NOT_PRIVATE)
         private.noise_multiplier = message["noise"]

@@ -1,11 +1,14 @@
-"""One named random generator per purpose, derived from (seed, part, purpose).
+"""Derives a separate, reproducible random generator for each purpose, from three values: the job's
+`seed`, the index of the peer's *part* of the data, and a name for the *purpose*.
 
 Rules kept here:
-- the seed is a BLAKE2b digest of the three, so it is equal on every machine and in every process
-  (`hash()` is salted per process; seed + part would give one peer the seed of the next);
-- random numbers that must be equal on all peers (initial weights, the partition) use the part
-  `SHARED`;
-- each purpose has its own generator, so that an additional draw for one changes no other.
+- a generator's seed is a BLAKE2b digest of the three values, so it is equal on every machine and in
+  every process. `hash()` would differ between processes, and seed + part would give one peer the
+  numbers that its neighbour has with the next seed;
+- random numbers that must be equal at all peers, such as the initial weights and the partition of
+  the data, use the part `SHARED`;
+- each purpose has its own generator, so that an extra draw for one purpose does not change the
+  numbers of another.
 """
 
 from __future__ import annotations

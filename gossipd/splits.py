@@ -1,13 +1,14 @@
 """Splits one data set into parts, one for each simulated peer, in IID and non-IID ways.
 
-The laboratory and the daemons use them for a job's [partition], and scripts through
-`gossipd.split`.
+gossipd's simulator and its daemons use these functions for a job's table [partition], and scripts
+use them through `gossipd.split`.
 
 Rules kept here:
-- each function in RULES takes labels int64 [n], and returns the sample indices of each part, in any
-  order. Each sample is in exactly one part;
-- random numbers come from generators that are equal at all owners;
-- the caller has checked the settings. These functions check them against the data.
+- each function in RULES takes the labels, int64 [n], and returns the sample indices of each part,
+  in any order. Each sample is in exactly one part;
+- the random generators are equal at all peers, so each peer computes the same split;
+- the caller has checked the ranges of the settings. These functions only check that the settings
+  fit the data.
 """
 
 from __future__ import annotations
@@ -23,8 +24,9 @@ from torch import Tensor
 
 from gossipd.seeds import SHARED, generator, integer
 
-# A part with fewer samples could hardly fill a batch. With strong skew and many parts random draws
-# often miss this minimum; after REDRAWS draws, samples are moved from the largest parts.
+# A part with fewer samples could hardly fill a batch. With strong skew and many parts, a random
+# draw often misses this minimum. After REDRAWS attempts, samples are moved from the largest parts
+# instead.
 MINIMUM_SAMPLES = 10
 REDRAWS = 20
 
@@ -36,7 +38,13 @@ class CannotSplit(ValueError):
 
 
 class Settings(Protocol):
-    """The keys of a job's [partition] that these splits read."""
+    """The keys of a job's [partition] that these splits read.
+
+    - `parts`: the number of parts;
+    - `alpha`: the concentration of the Dirichlet distribution; smaller means more skew;
+    - `gamma`: the fraction of the samples that `gamma_similarity` splits iid;
+    - `shards`: the number of shards in each part.
+    """
 
     @property
     def parts(self) -> int: ...
@@ -69,23 +77,24 @@ def extreme(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
 def gamma_similarity(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
     """⌊gamma · n⌋ random samples are split iid, the others in blocks sorted by label.
 
-    ByzFL's `gamma_similarity_niid`; the "similarity" of Karimireddy et al. 2020 (SCAFFOLD,
-    arXiv:1910.06378, section 7). gamma 1 is iid, 0 is `extreme`. ByzFL splits the first samples
-    iid, this function random ones; ByzFL's sizes may differ by two, these by one.
+    This is ByzFL's `gamma_similarity_niid`, and the "similarity" of Karimireddy et al. 2020
+    (SCAFFOLD, arXiv:1910.06378, section 7). A gamma of 1 gives `iid`, and 0 gives `extreme`. There
+    are two differences from ByzFL. It takes the first samples for the iid portion, not random
+    samples. And the sizes of its parts may differ by two, not only by one.
     """
     order = _shuffled(labels, seed)
-    similar = int(partition.gamma * len(labels) + 1e-9)
-    alike = order[:similar].tensor_split(partition.parts)
+    iid_count = int(partition.gamma * len(labels) + 1e-9)
+    iid_blocks = order[:iid_count].tensor_split(partition.parts)
     sizes = [len(block) for block in order.tensor_split(partition.parts)]
-    rest = _by_label(labels, order[similar:].sort().values)
-    lacking = [size - len(block) for size, block in zip(sizes, alike, strict=True)]
+    rest = _by_label(labels, order[iid_count:].sort().values)
+    lacking = [size - len(block) for size, block in zip(sizes, iid_blocks, strict=True)]
     blocks = torch.split(rest, lacking)
-    return [torch.cat(both) for both in zip(alike, blocks, strict=True)]
+    return [torch.cat(both) for both in zip(iid_blocks, blocks, strict=True)]
 
 
 def shards(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
-    """Sort the samples by label, cut them into parts · shards shards, and give each part `shards`
-    random ones.
+    """Sort the samples by label, and cut them into equal shards. Each part gets `partition.shards`
+    random shards.
 
     McMahan et al. 2017 (FedAvg, arXiv:1602.05629, section 3), there with two shards per client.
     """
@@ -142,8 +151,9 @@ def label_separated(labels: Tensor, partition: Settings, seed: int) -> list[Tens
 
 
 def numpy_generator(seed: int, purpose: str) -> numpy.random.Generator:
-    """A numpy generator that is equal on all peers. Its Dirichlet sampler also works for very small
-    concentrations, for which all gamma samples underflow to zero."""
+    """Return a numpy generator that is equal at all peers. numpy is used because its Dirichlet
+    sampler also works for very small concentrations, where all gamma samples underflow to zero.
+    """
     return numpy.random.default_rng(integer(seed, SHARED, purpose))
 
 
@@ -157,8 +167,9 @@ def _by_label(labels: Tensor, indices: Tensor) -> Tensor:
 
 
 def samples_by_class(labels: Tensor, seed: int, *, classes: int = 0) -> list[Tensor]:
-    """The shuffled samples of each class, for at least `classes` classes (the last may be
-    empty)."""
+    """Return the shuffled sample indices of each class. The list has at least `classes` entries; a
+    class without samples has an empty tensor.
+    """
     order = _shuffled(labels, seed)
     return [order[labels[order] == label] for label in range(max(int(labels.max()) + 1, classes))]
 
@@ -187,8 +198,9 @@ def _draw_counts(rng: numpy.random.Generator, sizes: list[int], partition: Setti
 
 
 def split_groups(groups: list[Tensor], counts: Counts) -> list[Tensor]:
-    """The parts for the given counts, int64 [groups, parts]. Samples beyond the sum of a row are
-    unused."""
+    """Build the parts by taking `counts[g, p]` samples of group g for part p. Samples beyond the
+    sum of a group's row are left out.
+    """
     parts: list[list[Tensor]] = [[] for _ in range(counts.shape[1])]
     for members, row in zip(groups, counts, strict=True):
         pieces = torch.split(members[: int(row.sum())], row.tolist())
@@ -199,6 +211,7 @@ def split_groups(groups: list[Tensor], counts: Counts) -> list[Tensor]:
 
 def _with_minimum(parts: list[Tensor], minimum: int) -> list[Tensor]:
     """Move samples from the largest parts until every part has the minimum."""
+    # A max-heap of the parts by size, so the sizes in it are negated.
     largest = [(-len(part), index) for index, part in enumerate(parts)]
     heapq.heapify(largest)
     for index in range(len(parts)):

@@ -1,9 +1,10 @@
-"""Start a daemon from a Python program or a notebook.
+"""Implements `gossipd.start`, which starts a daemon from a Python program or a notebook, and
+returns an object that controls it. A *ticket* is the secret text that admits a peer to a network.
 
 Rules kept here:
-- the daemon ends with the program, however that ends, unless it is detached;
-- only the process that has started a daemon stops it, and a `with` block only stops a daemon that
-  did not run before.
+- the daemon ends with the program, however the program ends, unless the daemon is detached;
+- only the process that has started a daemon stops it;
+- the end of a `with` block stops the daemon only if that call of `start` has started it.
 """
 
 from __future__ import annotations
@@ -39,12 +40,14 @@ from gossipd.system import processes
 log = logging.getLogger("gossipd")
 
 STOP_S = 60.0  # enough to save a large model
-ENDING_S = 2.0  # from the end of its control API to that of its process
+ENDING_S = 2.0  # the time from the end of a daemon's API to the end of its process
 
 
 @dataclass(frozen=True, slots=True)
 class _Child:
-    """A daemon that the process `parent` has started. A fork inherits this, but not the daemon."""
+    """A daemon that the process with the id `parent` has started. A forked process inherits this
+    object, but must not stop the daemon.
+    """
 
     process: subprocess.Popen[bytes]
     target: Target
@@ -60,11 +63,13 @@ class _Child:
             )
 
 
-_children: dict[Path, _Child] = {}  # the newest of each data directory
+_children: dict[Path, _Child] = {}  # the newest daemon for each data directory
 
 
 class StartedDaemon(Daemon):
-    """The daemon that `start` returns. `is_new` is false if it ran before that call."""
+    """The daemon that `start` returns. `is_new` is false if the daemon was already running before
+    that call.
+    """
 
     def __init__(self, target: Target, child: _Child | None, *, is_new: bool) -> None:
         super().__init__(target)
@@ -108,14 +113,15 @@ def start(
     detach: bool = False,
     timeout_s: float | None = None,
 ) -> StartedDaemon:
-    """Start a daemon, and return it when it takes calls (docs/scripting.md).
+    """Start a daemon, and return it once it accepts calls (docs/scripting.md).
 
-    The arguments are the flags of `gossipd start`; `flags` has further ones, such as
-    ["--threads", "1"]. Without a ticket in `join`, a new data directory founds a network. With
+    Most arguments correspond to the flags of `gossipd start`. `flags` has further flags, such as
+    ["--threads", "1"]. Without a ticket in `join`, a new data directory founds a new network. With
     `detach`, the daemon outlives this program. `timeout_s` limits each later call.
 
-    If a daemon runs in `data_dir`, it is returned, and joins with `join`. Other arguments that it
-    may not have cause a warning. Raises ControlError with the reason why the daemon cannot start.
+    If a daemon already runs in `data_dir`, that daemon is returned, and uses the tickets in `join`.
+    It keeps its other settings, and a warning names the arguments that may have no effect. Raises
+    ControlError with the reason why the daemon cannot start.
     """
     if isinstance(flags, str):
         raise ControlError(USAGE, 'flags must be a list, such as ["--threads", "1"]')
@@ -129,7 +135,7 @@ def start(
     start_flags.extend(map(str, flags))
 
     folder = data_dir_of(data_dir).expanduser().absolute()
-    # GOSSIPD_URL and GOSSIPD_JOB are about another daemon.
+    # Ignore GOSSIPD_URL and GOSSIPD_JOB, which refer to another daemon.
     target = locate(data_dir=folder, timeout_s=timeout_s, job="")._replace(url="")
     _wait_while_stopping(target)
     settings = [*start_flags, "detach=True"] if detach else start_flags
@@ -137,7 +143,7 @@ def start(
         return _reuse(target, settings, tickets)
 
     if previous := _children.get(folder.resolve()):
-        previous.stop()  # it still runs if a cell has deleted its directory
+        previous.stop()  # it may still run if a notebook cell has deleted its directory
     process = _launch(
         target, [*start_flags, *(f"--join={ticket}" for ticket in tickets)], detach=detach
     )
@@ -200,7 +206,9 @@ def ask_to_stop(pid: int, target: Target) -> bool:
     """Ask the daemon with this process id to stop. Returns False if it is not at `target`, as when
     its directory was deleted.
 
-    This is better than SIGTERM: a scheduler may have sent one, and after two nothing is saved."""
+    This is better than SIGTERM. A scheduler may have sent one SIGTERM already, and a second makes
+    the daemon exit without saving.
+    """
     with contextlib.suppress(ControlError):
         if call(target, "node.info")["pid"] == pid:
             call(target, "node.stop")

@@ -1,4 +1,11 @@
-"""`gossipd.total`: add an array over the sites of a study (docs/totals.md)."""
+"""Implements `gossipd.total`, which adds an array over all *sites* of a study (docs/totals.md). A
+site is one participating peer, such as a hospital.
+
+Each site's script calls `total` in the same order, so the calls are matched by their running
+number. The daemons add the sites' arrays as integers. With more than two sites, they use secure
+aggregation, so no site sees another's array. Floats are converted to integers by
+`gossipd.fixed_point`.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +23,14 @@ from gossipd.printable import printable
 from gossipd.script.preemption import refuse_if_preempted
 from gossipd.script.terminal import say
 
-PIECE = 1 << 18  # integers in one call, so that they fit into a request
+PIECE = 1 << 18  # the most integers in one call to the daemon, so that they fit into a request
 
 
 @dataclass
 class _Position:
-    """The run and the number of this process's next total."""
+    """The id of the job's current run ('' before the first total), and the running number of this
+    process's next total.
+    """
 
     run: str = ""
     number: int = 0
@@ -31,11 +40,14 @@ _position = _Position()
 
 
 def total(array: Any) -> Any:
-    """The sum of `array` over all sites, with the same bits at each. It waits for all of them.
+    """Return the sum of `array` over all sites. The call waits for all sites, and each gets exactly
+    the same bits.
 
-    Integers and booleans give exact int64. Floats within ±3e26 are rounded to multiples of 2**-72,
-    added exactly, and give float64. A tensor gives a tensor on the CPU; an array, a list or a
-    number gives numpy's. Raises ValueError for other values, ControlError if the total fails."""
+    Integers and booleans give an exact int64 sum. Floats within ±3e26 are rounded to multiples of
+    2**-72, added exactly, and give float64. A tensor gives a tensor on the CPU. An array, a list or
+    a number gives a numpy value. Raises ValueError for other values, and ControlError if the total
+    fails.
+    """
     torch = sys.modules.get("torch")
     if torch is not None and isinstance(array, torch.Tensor):
         tensor = array.detach().cpu()
@@ -70,6 +82,9 @@ def _total_of_integers(values: NDArray[Any], kind: str) -> NDArray[np.int64]:
 
 
 def _ask(terms: bytes, label: str) -> bytes:
+    """Send this site's `terms` (int64 as bytes) to the daemon, and wait for the sum. `label`
+    describes the array's type and shape.
+    """
     daemon = connect()
     text = base64.b64encode(terms).decode()
     last_reason = ""

@@ -1,11 +1,15 @@
-"""Hugging Face's Trainer as a peer: `Trainer(…, callbacks=[GossipCallback()])`.
+"""Makes Hugging Face's Trainer a gossipd peer: `Trainer(…, callbacks=[GossipCallback()])`.
 
-The Trainer's epochs or `max_steps` set the length of a run that this peer founds. Its schedule
-follows the run, and `train()` returns with the network's final model (`gossipd.trainers.run`).
-Without a network (GOSSIPD_ALONE=1), the Trainer does what it would do without the callback.
+The *run* is the training by all peers, and a *turn* is the Trainer's steps in one round. At the
+peer that has submitted the job, the Trainer's epochs or `max_steps` set the run's length. The
+Trainer's schedule follows the run's progress, and `train()` returns with the *joint model*, the
+final model that all peers share (`gossipd.trainers.run`). Without a network (GOSSIPD_ALONE=1), the
+Trainer behaves as it would without the callback.
 
-The Trainer fixes its number of epochs before it tells a callback that training begins. So for
-rounds by the clock, its `max_steps` are raised when it is built, and put back at that beginning.
+If the job's rounds go *by the clock*, they last a fixed time, and the Trainer must be able to go on
+beyond its own steps. But it fixes its number of epochs before it tells a callback that training
+begins. So the callback raises `max_steps` when the Trainer is built, and restores the value when
+training begins.
 """
 
 from __future__ import annotations
@@ -28,8 +32,8 @@ from gossipd.script.terminal import say
 from gossipd.trainers.run import ENDLESS_STEPS, founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
 
-# Eleven days at ten steps a second. No more, because a scheduler that a subclass of Trainer makes
-# for this length may have to be stepped through all of it.
+# Eleven days at ten steps a second. The value is not larger, because a subclass of Trainer may make
+# a scheduler for this length, which may have to be stepped through all of it.
 MAX_STEPS_BY_CLOCK = 10 * ENDLESS_STEPS
 MAY_END_EARLY = (
     "this Trainer stops after its own {} steps, perhaps long before the run, because it was built"
@@ -42,19 +46,22 @@ class GossipCallback(TrainerCallback):
     """Attaches the Trainer's model when training begins."""
 
     def __init__(self, **options: Any) -> None:
-        """`options` are those of `gossipd.attach`."""
+        """`options` are passed on to `gossipd.attach`."""
         self.peer: Peer | None = None
         self._options = options
-        self._loss = 0.0  # the sum over a turn's steps
-        self._begins_at = 0  # the step at which that turn begins
+        self._loss = 0.0  # the sum of the losses in the current turn
+        self._begins_at = 0  # the Trainer's step at which that turn began
+        # The Trainer's step at its last log of the loss.
         self._logged_at = 0
-        self._is_due = False  # whether the weights are exchanged with the next log
+        self._is_due = False  # whether the weights are exchanged at the Trainer's next log
         self._is_joint = False  # whether this training is in a network
         self._schedule: _RunSchedule | None = None
+        # Whether `load_best_model_at_end` is switched off temporarily.
         self._holds_best_back = False
-        self._own_max_steps: int | None = None  # of the arguments, while they are raised
-        self._can_go_on = False  # beyond its own steps
-        self._has_own_scheduler = False  # one that the script gave to the Trainer
+        # The original `args.max_steps` while that argument is raised; else None.
+        self._own_max_steps: int | None = None
+        self._can_go_on = False  # whether the Trainer can go beyond its own steps
+        self._has_own_scheduler = False  # whether the script gave the Trainer a scheduler
 
     def on_init_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Raise the Trainer's limit if the job's rounds go by the clock."""
@@ -68,7 +75,7 @@ class GossipCallback(TrainerCallback):
             args.max_steps = MAX_STEPS_BY_CLOCK
 
     def on_train_begin(self, args: Any, state: Any, control: Any, **context: Any) -> None:
-        """Attach, and wait for the first turn."""
+        """Attach to the daemon, and wait for the first turn."""
         loader = context.get("train_dataloader")
         data = getattr(loader, "dataset", None)
         self._can_go_on = state.max_steps >= ENDLESS_STEPS
@@ -93,7 +100,9 @@ class GossipCallback(TrainerCallback):
                 state.max_steps, resumed_at=state.global_step, epochs=epochs
             )
         peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
-        peer.step()  # from now on, exchanges wait for the losses
+        # Call `step` once now. From then on, an exchange of weights waits for the next call, which
+        # brings the loss.
+        peer.step()
         self._logged_at = self._begins_at = state.global_step
         self._loss = 0.0
         self._is_due = False
@@ -112,7 +121,9 @@ class GossipCallback(TrainerCallback):
             say(f"{type(scheduler).__name__} follows this Trainer alone, not the run")
 
     def on_step_begin(self, args: Any, state: Any, control: Any, **context: Any) -> None:
-        """Set the learning rate that the run has reached. By the clock, plan a further step."""
+        """Set the learning rate for the run's current progress. If rounds go by the clock, also
+        keep `max_steps` ahead of the Trainer.
+        """
         if self.peer is None or not self.peer.is_in_job:
             return
         if self.peer.round_s and self._can_go_on:
@@ -127,8 +138,9 @@ class GossipCallback(TrainerCallback):
             context["model"].zero_grad(set_to_none=True)
 
     def on_step_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
-        """After each optimizer step. Only the Trainer knows the loss, so it has to log it at the
-        end of a turn, before the exchange."""
+        """Count an optimizer step. A callback sees the loss only in the Trainer's logs. So at the
+        end of a turn, this asks the Trainer to log, and `on_log` then triggers the exchange.
+        """
         assert self.peer is not None
         is_last = control.should_training_stop and self.peer.is_in_job
         self._is_due = self.peer.has_done_turn() or is_last
@@ -138,7 +150,9 @@ class GossipCallback(TrainerCallback):
             self._step(args, control, None)
 
     def on_log(self, args: Any, state: Any, control: Any, logs: Any = None, **context: Any) -> None:
-        """Report what the Trainer logs. Its loss is the mean since the last time."""
+        """Report the metrics that the Trainer logs. The logged loss is the mean since the previous
+        log.
+        """
         figures = {name: value for name, value in (logs or {}).items() if _is_number(value)}
         loss = figures.pop("loss", None)
         if self.peer is None:
@@ -169,7 +183,9 @@ class GossipCallback(TrainerCallback):
                 say("the Trainer's checkpoints are older than the joint model: call save_model()")
 
     def _step(self, args: Any, control: Any, loss: float | None) -> None:
-        """Report a step. After the last one, the Trainer evaluates and saves the joint model."""
+        """Report a step to the peer. After the last step, make the Trainer evaluate and save the
+        joint model.
+        """
         assert self.peer is not None
         self.peer.step(loss=loss)
         if control.should_training_stop:
@@ -180,8 +196,9 @@ class GossipCallback(TrainerCallback):
             control.should_save |= args.save_strategy == "steps"
 
     def _hold_best_back(self, args: Any, state: Any) -> None:
-        """Keep the Trainer from loading its best checkpoint. That is another model at each owner,
-        and most checkpoints are from between exchanges."""
+        """Keep the Trainer from loading its best checkpoint at the end. The best checkpoint differs
+        between peers, and most checkpoints were saved between two exchanges.
+        """
         if self._is_joint and args.load_best_model_at_end:
             args.load_best_model_at_end = False
             self._holds_best_back = True
@@ -193,10 +210,12 @@ class GossipCallback(TrainerCallback):
 
 
 class _RunSchedule:
-    """The Trainer's schedule over the run's steps.
+    """Adapts the Trainer's learning rate schedule to the run's number of steps.
 
-    The one that its arguments describe is made again for the run's length, so that it is the same
-    at all owners, warm-up included. One that the script has made is stretched to that length."""
+    If the schedule is *described* by the TrainingArguments, it is rebuilt for the run's length, so
+    that it is the same at all peers, warm-up included. A scheduler that the script has made itself
+    is stretched to that length.
+    """
 
     def __init__(self, scheduler: Any, args: Any, own_steps: int) -> None:
         self._scheduler = scheduler
@@ -216,7 +235,9 @@ class _RunSchedule:
         self._schedule.move_to(peer.steps_done * self._steps // peer.steps)
 
     def _described(self, steps: int) -> Any:
-        """The factor of the learning rate as a function of the step."""
+        """Build the schedule that the TrainingArguments describe, for `steps` steps. Returns the
+        function from the step to the factor of the learning rate.
+        """
         args = self._args
         rate = self._scheduler.optimizer.defaults.get("lr")
         scheduler = get_scheduler(
@@ -230,7 +251,9 @@ class _RunSchedule:
 
 
 def _return_to_own_plan(args: Any, state: Any, loader: Any) -> None:
-    """Give the state the lengths and intervals that the Trainer derives from its own arguments."""
+    """Undo the effects of the raised `max_steps` on the Trainer's state: compute its lengths and
+    intervals again from the original arguments.
+    """
     try:
         epoch_steps = max(1, math.ceil(len(loader) / args.gradient_accumulation_steps))
     except TypeError:  # a stream, for which the Trainer demands max_steps
@@ -242,7 +265,7 @@ def _return_to_own_plan(args: Any, state: Any, loader: Any) -> None:
     state.num_train_epochs = math.ceil(state.max_steps / epoch_steps)
     for name in ("logging_steps", "eval_steps", "save_steps"):
         interval = getattr(args, name)
-        if interval is not None and interval < 1:  # a share of all steps
+        if interval is not None and interval < 1:  # an interval below 1 is a fraction of all steps
             setattr(state, name, math.ceil(interval * state.max_steps))
 
 
@@ -252,7 +275,7 @@ def _is_same(rule: Any, other: Any) -> bool:
 
 
 def _tokenizer(context: dict[str, Any]) -> Any:
-    """Return the Trainer's tokenizer, or that of its collator."""
+    """Return the Trainer's tokenizer, or else the tokenizer of its data collator."""
     collator = getattr(context.get("train_dataloader"), "collate_fn", None)
     collator = getattr(collator, "data_collator", collator)  # inside the Trainer's wrapper
     candidates = context.get("processing_class"), context.get("tokenizer")

@@ -22,17 +22,22 @@ from gossipd.bases.libraries import imported
 from gossipd.bases.pin import BaseError
 from gossipd.printable import printable
 
-# All features have this Euclidean length. So one learning rate suits the heads of all bases, and no
-# statistics of any owner's records are needed to scale them.
+# All feature vectors are scaled to this Euclidean norm. So one learning rate suits the heads of all
+# bases, and no statistics of any peer's records are needed to scale the features.
 LENGTH = 5.0
+# Options for `from_pretrained`: download nothing, and run no code from the model's folder.
 LOCAL = {"local_files_only": True, "trust_remote_code": False}
-# Kernels are native code on the hub, which no job pins. Only transformers has them; timm has none.
+# transformers can download *kernels*, which are native code, from the Hugging Face Hub. A job has
+# no hashes of them, so they are forbidden. timm uses no such kernels.
 KERNELS_VARIABLE = "USE_HUB_KERNELS"
-FETCH_KERNELS = ("transformers.integrations.hub_kernels", "kernels")  # by their `get_kernel`
+# The modules whose function `get_kernel` downloads kernels.
+FETCH_KERNELS = ("transformers.integrations.hub_kernels", "kernels")
 
 
 class Body(nn.Module):
-    """From prepared inputs to features [n, width]. `network` is the library's own module."""
+    """Maps prepared inputs to features [n, width]. `network` is the module from timm or
+    transformers.
+    """
 
     def __init__(self, network: nn.Module) -> None:
         super().__init__()
@@ -48,8 +53,10 @@ class Body(nn.Module):
 
 
 def network_in(folder: Path, maker: Any, config: Any) -> Any:
-    """Load a network of transformers with all its weights, without a head. Raises BaseError."""
-    precision = "torch_dtype" if imported("transformers").__version__ < "4.56" else "dtype"
+    """Load a network of transformers from `folder`, without its head, and check that all its
+    weights were loaded. `maker` is the Auto class to use. Raises BaseError.
+    """
+    dtype_argument = "torch_dtype" if imported("transformers").__version__ < "4.56" else "dtype"
     with _without_kernels():
         network, report = maker.from_pretrained(
             folder,
@@ -57,7 +64,7 @@ def network_in(folder: Path, maker: Any, config: Any) -> Any:
             use_safetensors=True,
             output_loading_info=True,
             ignore_mismatched_sizes=True,  # they are refused below, by name
-            **{precision: torch.float32},
+            **{dtype_argument: torch.float32},
             **LOCAL,
         )
     mismatched = [key if isinstance(key, str) else key[0] for key in report["mismatched_keys"]]
@@ -74,9 +81,13 @@ def network_in(folder: Path, maker: Any, config: Any) -> Any:
 
 @contextmanager
 def _without_kernels() -> Iterator[None]:
-    """A network that is loaded in this block never asks the hub for kernels, also not later on a
-    GPU. The variable alone is not enough: YOSO, MRA and the substitute for flash attention ignore
-    it. Afterwards all is as before, because `gossipd.load` runs in other people's programs."""
+    """Keep a network that is loaded in this block from ever downloading kernels, also later on a
+    GPU.
+
+    The environment variable alone is not enough: YOSO, MRA and the substitute for flash attention
+    ignore it. All changes are undone after the block, because `gossipd.load` runs in other people's
+    programs.
+    """
 
     def refuse(*_: object, **__: object) -> NoReturn:
         raise FileNotFoundError("gossipd loads no kernels from the hub")
@@ -96,7 +107,9 @@ def _without_kernels() -> Iterator[None]:
 
 
 def _is_further_layer(network: Any, name: str) -> bool:
-    """Whether a tensor is of a layer beyond the network's last one, unlike those of a head."""
+    """Check whether the unused tensor `name` belongs to a layer beyond the network's last layer.
+    That shows a wrong config.json, whereas unused tensors of a head are expected.
+    """
     match = re.match(r"(.*?)\.(\d+)\.", name.removeprefix(f"{network.base_model_prefix}."))
     if match is None:
         return False
@@ -106,7 +119,9 @@ def _is_further_layer(network: Any, name: str) -> bool:
 
 
 def refuse_spare(names: Collection[str]) -> None:
-    """Raises BaseError if there are tensors of the body that the network would not use."""
+    """Raise BaseError if `names` is not empty. These are tensors in the base's files that the
+    network would not use.
+    """
     if names:
         raise BaseError(
             f"its weights do not fit its config.json: the network has no place for {len(names)} of"
@@ -115,7 +130,9 @@ def refuse_spare(names: Collection[str]) -> None:
 
 
 def refuse_unloaded(names: Collection[str]) -> None:
-    """Raises BaseError if there are tensors that would stay random."""
+    """Raise BaseError if `names` is not empty. These are tensors of the network that were not
+    loaded, and would stay random.
+    """
     if names:
         raise BaseError(
             f"its weights do not fit its config.json: {len(names)} of the network's tensors would"

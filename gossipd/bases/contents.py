@@ -1,10 +1,11 @@
 """Check the files of a base, and decide whether gossipd may run it. No torch.
 
-A *base* is a pretrained encoder. A job *pins* it: it lists the hashes of its files.
+A *base* is a pretrained encoder of pictures or texts. A job *pins* its base: the job lists the
+hashes of the base's files.
 
-The settings in a base come from the job's author, and timm and transformers obey them. So all
-settings that would make them import, download or unpickle something are refused here, when a base
-is pinned and again before each peer loads it.
+The base's JSON settings come from the peer that has submitted the job, and timm and transformers
+obey them. So all settings that would make these libraries import, download or unpickle something
+are refused here. The check runs when a base is pinned, and again before each peer loads it.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ INDEX = "model.safetensors.index.json"
 PICKLES = (".bin", ".pt", ".pth", ".ckpt", ".pkl")
 VOCABULARIES = ("vocab.txt", "vocab.json", "merges.txt")
 TEXT_SETTINGS = ("config.json", "tokenizer_config.json", "preprocessor_config.json", PROCESSOR)
-T5 = ("t5", "mt5", "umt5")  # their encoder is used alone
+T5 = ("t5", "mt5", "umt5")  # model types of which only the encoder half is used
 EXAMPLES = "such as timm/resnet18.a1_in1k or sentence-transformers/all-MiniLM-L6-v2"
 # Settings that name code, another model or another file of weights.
 OUTSIDE = re.compile(
@@ -31,13 +32,20 @@ OUTSIDE = re.compile(
     r"|configuration_files|gguf_file|checkpoint_path|(use_)?pretrained(_backbone)?|kernel_config"
     r"|use_kernels|trust_remote_code"
 )
-# Other values of `attn_implementation` and the like are kernels, which are code on the hub.
+# The allowed values of `attn_implementation` and similar settings. Other values name kernels, which
+# are code on the Hugging Face Hub.
 BUILT_IN = (None, "eager", "sdpa", "torch", "flash_attention_2", "grouped_mm", "batched_mm")
 
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """`files` are all that the base needs, `weights` those with the tensors of its network."""
+    """What a base's folder contains.
+
+    - `kind`: PICTURES or TEXTS;
+    - `library`: "timm" or "transformers";
+    - `files`: the names of all files that the base needs;
+    - `weights`: the names of the files with the network's tensors.
+    """
 
     kind: str
     library: str
@@ -46,7 +54,9 @@ class Contents:
 
 
 def names_in(folder: Path) -> list[str]:
-    """The files in a folder and in the folders directly in it. Raises BaseError."""
+    """List the files in a folder, and in its sub-folders with names such as `1_Pooling`, which
+    sentence-transformers writes. Raises BaseError.
+    """
     try:
         paths = [*folder.iterdir(), *folder.glob("[0-9]_*/*")]
         return sorted(path.relative_to(folder).as_posix() for path in paths if path.is_file())
@@ -55,7 +65,9 @@ def names_in(folder: Path) -> list[str]:
 
 
 def settings(folder: Path, name: str, shape: type = dict) -> Any:
-    """Read a JSON file of the base; empty if there is none. Raises BaseError."""
+    """Read a JSON file of the base, whose content must have the type `shape`. A missing file gives
+    an empty value. Raises BaseError.
+    """
     try:
         content = json.loads((folder / name).read_bytes())
     except FileNotFoundError:
@@ -68,8 +80,12 @@ def settings(folder: Path, name: str, shape: type = dict) -> Any:
 
 
 def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
-    """Describe the base in a folder. If `names` lists its files, only the JSON files have to be
-    there yet. Raises BaseError, whose message calls the base "it"."""
+    """Check the base in a folder, and describe it. Raises BaseError, whose message calls the base
+    "it".
+
+    Before a download, pass the hub's list of files as `names`. Then only the JSON files need to be
+    in the folder.
+    """
     names = names_in(folder) if names is None else names
     weights = _weights(folder, names)
     if "config.json" not in names:
@@ -90,6 +106,7 @@ def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
         return Contents(PICTURES, "transformers", tuple(sorted(files)), weights)
     for name in names:
         is_network = name.startswith(("model.", "model-")) or name in needed
+        # With tokenizer.json, the older vocabulary files are not needed.
         is_spare = "tokenizer.json" in names and (name in VOCABULARIES or name.endswith(".model"))
         if FILE_NAME.fullmatch(name) and not is_network and not is_spare and name != PROCESSOR:
             needed.append(name)
@@ -97,6 +114,7 @@ def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
 
 
 def _weights(folder: Path, names: Collection[str]) -> tuple[str, ...]:
+    """Return the names of the safetensors files with the weights. Raises BaseError."""
     if WEIGHTS in names:
         return (WEIGHTS,)
     if INDEX in names:
@@ -136,11 +154,13 @@ def _refuse_external_settings(table: dict[str, Any], file: str) -> None:
 
 
 def _all_settings(table: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield every key and value in nested JSON settings."""
     waiting: list[Any] = [table]
     while waiting:
         if isinstance(node := waiting.pop(), dict):
             for key, value in node.items():
-                if key not in ("label2id", "id2label"):  # their keys are any words
+                # The keys in these are class names, not settings.
+                if key not in ("label2id", "id2label"):
                     yield key, value
                     waiting.append(value)
         elif isinstance(node, list):
@@ -148,7 +168,7 @@ def _all_settings(table: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _image_processor(folder: Path, names: Collection[str]) -> str:
-    """The file that says how pictures are prepared, or ''."""
+    """Return the name of the file that says how pictures are prepared, or ''."""
     if "preprocessor_config.json" in names:
         return "preprocessor_config.json"
     return PROCESSOR if "image_processor" in settings(folder, PROCESSOR) else ""

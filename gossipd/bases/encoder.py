@@ -1,6 +1,9 @@
-"""Run a *base*, a pretrained encoder: pictures or texts in, features out.
+"""Runs a *base*, a pretrained encoder: it converts pictures or texts to feature vectors. Training
+and exported models use this same code.
 
-Training and exported models use the same code.
+The *body* is the base's network without its last layer. The *preparation* is the conversion of a
+record to the body's input, and has numbered versions (`gossipd.inputs.preparation`). The *pin* is
+the description of a base's files that is stored beside them.
 """
 
 from __future__ import annotations
@@ -31,8 +34,12 @@ TEXTS_SORTED_AT_ONCE = 1024
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """How much of some texts is cut off. So many `texts` have more tokens than the `limit`, and
-    lose this `share` of their tokens."""
+    """How much of some texts the base does not read.
+
+    - `limit`: the number of tokens that the base reads of a text;
+    - `texts`: the number of texts that are longer;
+    - `share`: the fraction of these texts' tokens that is cut off.
+    """
 
     limit: int
     texts: int
@@ -47,9 +54,17 @@ class Cut:
 
 
 class Encoder:
-    """A base with its weights, as float32 and in evaluation mode. Its records are Pillow images as
-    `gossipd.inputs.pictures.seen` gives them, or strings. `folder` has its files. It crops
-    pictures and cuts texts as the base's library does, unless it is `prepared_by` version 4."""
+    """A loaded base, in float32 and in evaluation mode. Its records are strings, or Pillow images
+    from `gossipd.inputs.pictures.seen`.
+
+    Attributes:
+    - `folder`: the folder with the base's files;
+    - `kind`: PICTURES or TEXTS;
+    - `width`: the number of features;
+    - `is_whole`: if false, pictures are cropped and texts are cut as the base's library does. If
+      true, the whole picture is resized, and a long text is read in several windows. `prepared_by`
+      sets it from version 4 of the preparation on.
+    """
 
     def __init__(
         self,
@@ -75,9 +90,12 @@ class Encoder:
 
     @classmethod
     def of(cls, folder: Path, *, prefix: str | None = None) -> Encoder:
-        """Load the base in a folder, usually in `bases/`. `prefix` precedes each text; by default,
-        the pin says it. This reads no other files, runs no code of the base, and leaves torch's
-        random numbers as they are. Raises BaseError."""
+        """Load the base in a folder. Raises BaseError.
+
+        `prefix` is put before each text; the default comes from the pin in the folder. This reads
+        no other files, runs no code from the base, and does not change the state of torch's random
+        generator.
+        """
         contents = contents_of(folder)
         if prefix is None:
             prefix = pinned.prefix if (pinned := pin_in(folder)) else ""
@@ -100,19 +118,26 @@ class Encoder:
             ) from error
 
     def prepared_by(self, preparation: int) -> Encoder:
-        """The same base, with the same body, for this version of the preparation."""
+        """Return a copy that prepares records by the given version of the preparation. It shares
+        the body with this encoder.
+        """
         other = copy.copy(self)
         other.is_whole = preparation >= WHOLE
         return other
 
     def cut(self, texts: Iterable[str], *, length: int | None = None) -> Cut:
-        """Measure how much of these texts `features` cuts off; with a `length`, how much `prepare`
-        does."""
+        """Measure how much of these texts `features` cuts off. With a `length`, measure how much
+        `prepare` cuts off at that length.
+        """
         limit = min(length or TEXT_TOKENS, self._tokenizer.limit)
         limit = TEXT_TOKENS if self.is_whole and not length else limit
         lengths = [*map(self._tokenizer.length, texts)]
-        beyond = [count - limit for count in lengths if count > limit]
-        return Cut(limit, len(beyond), sum(beyond) / max(1, sum(beyond) + limit * len(beyond)))
+        excess_tokens = [count - limit for count in lengths if count > limit]
+        return Cut(
+            limit,
+            len(excess_tokens),
+            sum(excess_tokens) / max(1, sum(excess_tokens) + limit * len(excess_tokens)),
+        )
 
     def prepare(self, records: Sequence[Any], *, length: int | None = None) -> Tensor:
         """Convert at least one record to the input of `body`.
@@ -125,7 +150,7 @@ class Encoder:
         return self._tokenizer(records, length)
 
     def features(self, records: Iterable[Any]) -> Tensor:
-        """Return the features, float32 [n, width] on the CPU. Each row has the length
+        """Return the features, float32 [n, width] on the CPU. Each row has the Euclidean norm
         `bodies.LENGTH`.
 
         It takes the records in small batches, so a generator of pictures needs little memory."""
@@ -153,7 +178,9 @@ class Encoder:
         return (self._prepare.whole if self.is_whole else self._prepare.published)(picture)
 
     def _window_features(self, texts: Sequence[str]) -> Tensor:
-        """The mean of the features of each text's windows, at the usual length."""
+        """Split each text into windows that the base can read, and return the mean of the windows'
+        features, scaled to the norm LENGTH.
+        """
         windows = self._tokenizer.windows(texts)
         features = self._token_features(text_bodies.padded([*itertools.chain(*windows)]))
         means = [of_text.mean(0) for of_text in torch.split(features, [*map(len, windows)])]

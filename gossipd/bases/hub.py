@@ -1,8 +1,8 @@
-"""Download from the Hugging Face Hub, and read its cache on this machine, with the hub's own
-client.
+"""Downloads pretrained models (*bases*) from the Hugging Face Hub with the library huggingface_hub,
+and finds them in that library's cache on this machine.
 
-The client follows the user's settings: HF_ENDPOINT for a mirror, HF_TOKEN, HF_HOME, HF_HUB_OFFLINE
-and proxies. A job or a model file can only name a model there, never another address.
+The library follows the user's settings: HF_ENDPOINT for a mirror, HF_TOKEN, HF_HOME, HF_HUB_OFFLINE
+and proxies. A job or a model file can only name a model on that hub, never another server.
 """
 
 from __future__ import annotations
@@ -21,23 +21,34 @@ from gossipd.bases.libraries import how_to_install
 from gossipd.bases.pin import BaseError, is_hub_name
 from gossipd.printable import printable
 
-# A firewall that drops packets would let the client wait and retry for minutes.
+# The timeout of a request for metadata. Without it, a firewall that drops packets would let the
+# library wait and retry for minutes.
 ANSWER_S = 8.0
+# The HTTP statuses after which a request is repeated.
 BUSY = (429, 503)
-WAITS_S = (1.0, 2.0, 4.0, 8.0, 16.0)  # before each new request, unless the hub asks for more
-PATIENCE_S = 330.0  # for all waits of a request: the hub counts requests over five minutes
+WAITS_S = (1.0, 2.0, 4.0, 8.0, 16.0)  # the pauses before retries, unless the hub asks for more
+# The limit for all pauses of one request together. The hub's rate limit counts requests over five
+# minutes.
+PATIENCE_S = 330.0
 
 Answer = TypeVar("Answer")
+# A function that shows a message of progress to the user, or None.
 Tell = Callable[[str], None] | None
 
 
 class Unreachable(BaseError):
-    """The hub does not answer, or this machine is set not to ask it."""
+    """The hub does not answer, or this machine is configured not to contact it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """One revision of a model on the hub."""
+    """One revision of a model on the hub.
+
+    - `revision`: the hash of the commit;
+    - `files`: the names of its files;
+    - `licence`: the licence from the model card, or '';
+    - `gated`: whether users must accept the model's terms before a download.
+    """
 
     revision: str
     files: tuple[str, ...]
@@ -46,7 +57,7 @@ class Listing:
 
 
 def address() -> str:
-    """The hub's host, or that of the user's mirror, without a password."""
+    """Return the host of the hub or of the user's mirror, without any password in the URL."""
     endpoint = os.environ.get("HF_ENDPOINT") or "huggingface.co"
     return endpoint.rpartition("://")[2].rpartition("@")[2].rstrip("/")
 
@@ -64,6 +75,7 @@ def listing(name: str, revision: str | None = None, *, say: Tell = None) -> List
             answers.put(error)
 
     def in_time() -> Any:  # no timeout of the client covers the search for a host
+        """Ask in a thread, because no timeout of the library covers the DNS lookup."""
         threading.Thread(target=ask, daemon=True).start()
         try:
             answer = answers.get(timeout=ANSWER_S)
@@ -82,7 +94,9 @@ def listing(name: str, revision: str | None = None, *, say: Tell = None) -> List
 
 
 def size(name: str, revision: str, file: str, *, say: Tell = None) -> int:
-    """The bytes of a file on the hub; not all mirrors list them. Raises Unreachable, BaseError."""
+    """Ask the hub for the size of a file in bytes; not all mirrors include sizes in a listing.
+    Raises Unreachable, BaseError.
+    """
     client = _client()
 
     def ask() -> int:
@@ -93,7 +107,9 @@ def size(name: str, revision: str, file: str, *, say: Tell = None) -> int:
 
 
 def download(name: str, revision: str, file: str, *, say: Tell = None) -> Path:
-    """One file of a model, in Hugging Face's cache. Raises Unreachable, BaseError."""
+    """Download one file of a model into Hugging Face's cache, and return its path. Raises
+    Unreachable, BaseError.
+    """
     fetch = _client().hf_hub_download
     return Path(_with_retries(lambda: fetch(name, file, revision=revision), name, say))
 
@@ -127,7 +143,9 @@ def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
 
 
 def _requested_wait_s(headers: Any) -> float:
-    """The wait that an answer asks for, in Retry-After or in a RateLimit that is used up; or 0."""
+    """Return the seconds that a response asks the client to wait, from Retry-After or from an
+    exhausted RateLimit header; else 0.
+    """
     match = re.fullmatch(r"(\d+)", headers.get("Retry-After", "").strip())
     match = match or re.search(r"\br=0;\s*t=(\d+)", headers.get("RateLimit", ""))
     return float(match[1]) if match else 0.0
@@ -142,6 +160,7 @@ def _client() -> Any:
 
 
 def _translated(error: Exception, name: str) -> BaseError:
+    """Convert an error of huggingface_hub to a BaseError that tells the user what to do."""
     causes = [cause for cause in (error, error.__cause__) if cause is not None]
     kinds = {kind.__name__ for cause in causes for kind in type(cause).__mro__}
     statuses = {getattr(getattr(cause, "response", None), "status_code", None) for cause in causes}
@@ -166,16 +185,19 @@ def _translated(error: Exception, name: str) -> BaseError:
 
 
 def cache() -> Path:
-    """Hugging Face's cache, by the client's rules, without importing it."""
-    users = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
-    home = os.environ.get("HF_HOME") or f"{users}/huggingface"
-    named = os.environ.get("HF_HUB_CACHE") or os.environ.get("HUGGINGFACE_HUB_CACHE")
-    return Path(os.path.expanduser(named or f"{home}/hub"))
+    """Return the folder of Hugging Face's cache. This follows huggingface_hub's rules without
+    importing it.
+    """
+    user_cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
+    home = os.environ.get("HF_HOME") or f"{user_cache}/huggingface"
+    hub_cache = os.environ.get("HF_HUB_CACHE") or os.environ.get("HUGGINGFACE_HUB_CACHE")
+    return Path(os.path.expanduser(hub_cache or f"{home}/hub"))
 
 
 def snapshots(name: str, root: Path | None = None) -> list[Path]:
-    """The revisions of a model in the cache, or in a copy of it at `root`; that of the main branch
-    is the first."""
+    """List the folders of a model's cached revisions, with the main branch's revision first. `root`
+    is a copy of the cache to use in place of the usual cache.
+    """
     if not is_hub_name(name):
         return []
     model = (root or cache()) / f"models--{name.replace('/', '--')}"

@@ -13,6 +13,7 @@ from typing import Any
 from gossipd.bases.pin import Base, BaseError
 from gossipd.installing import install_command
 
+# Torchvision's compiled operators that must be declared for its import to succeed.
 _SCHEMAS = (
     "nms(Tensor dets, Tensor scores, float iou_threshold) -> Tensor",
     "qnms(Tensor dets, Tensor scores, float iou_threshold) -> Tensor",
@@ -31,7 +32,9 @@ def how_to_install() -> str:
 
 
 def lacking(base: Base) -> str:
-    """Say in a sentence what must be installed before this base can run here; "" if nothing."""
+    """Return a sentence that says what must be installed before this base can run here, or '' if
+    nothing is missing.
+    """
     if is_installed(base.library):
         return ""
     command = how_to_install()
@@ -43,9 +46,9 @@ def imported(library: str) -> Any:
     if not is_installed(library):
         raise BaseError(f"this base needs {library}, which is not installed: {how_to_install()}")
     try:
-        torchvision()  # both import it
+        torchvision()  # timm and transformers both import torchvision
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # of what they use of torch
+            warnings.simplefilter("ignore")  # they warn about their own use of torch
             return importlib.import_module(library)
     except ImportError as error:
         raise BaseError(
@@ -54,14 +57,15 @@ def imported(library: str) -> Any:
 
 
 def torchvision() -> ModuleType:
-    """torchvision, also if its compiled operators do not fit the installed torch: the models do not
-    need them. Raises ImportError."""
+    """Import torchvision, even if its compiled operators do not fit the installed torch. The models
+    do not need these operators. Raises ImportError.
+    """
     try:
         return _import_torchvision()
     except RuntimeError as error:
         if "torchvision::nms does not exist" not in str(error):
             raise
-    # A second import would take half-imported modules for complete ones.
+    # Forget the half-imported modules, declare the missing operators, and import again.
     for name in [name for name in sys.modules if name.split(".")[0] == "torchvision"]:
         del sys.modules[name]
     _declared_schemas()

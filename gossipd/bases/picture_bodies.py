@@ -1,7 +1,8 @@
 """Load a *base* for pictures, a pretrained encoder of timm or transformers.
 
-Each function returns its *body*, the network without its head, and the functions that convert a
-picture to its input.
+`of_timm` and `of_transformers` each return the base's *body*, which is its network without the
+classification head, and the functions that convert a picture to the body's input.
+`gossipd.bases.encoder` calls them.
 """
 
 from __future__ import annotations
@@ -23,38 +24,44 @@ from gossipd.bases.pin import BaseError
 if TYPE_CHECKING:
     from PIL.Image import Image
 
-LOOK = ("input_size", "interpolation", "mean", "std", "crop_pct", "crop_mode")
-# The libraries enlarge the short side before they crop, which makes a thin strip huge.
+# The settings of timm that say how a picture is prepared.
+DATA_CONFIG_KEYS = ("input_size", "interpolation", "mean", "std", "crop_pct", "crop_mode")
+# A picture's long side is cut to this multiple of its short side. The libraries enlarge the short
+# side before they crop, which would make a thin strip huge.
 MAX_ASPECT = 32
 
 
 @dataclass(frozen=True, slots=True)
 class Views:
-    """Two functions that convert a picture to float32 [channels, height, width]. `published` does
-    it as the base's authors do, mostly with a crop of the middle. `whole` resizes the whole
-    picture."""
+    """Two functions that convert a picture to float32 [channels, height, width].
+
+    - `published` does it as the base's authors do, usually by cropping the middle;
+    - `whole` resizes the whole picture, without cropping.
+    """
 
     published: Callable[[Image], Tensor]
     whole: Callable[[Image], Tensor]
 
 
 def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
-    """Load a model of timm. It is built from the architecture's name, because timm's own loader
-    also takes pickles."""
+    """Load a model of timm from the safetensors files `weights`. The network is built from the
+    architecture's name, because timm's own loader would also accept pickles.
+    """
     timm = imported("timm")
     config = settings(folder, "config.json")
     name = str(config["architecture"])
     pretrained = config.get("pretrained_cfg", config)
     if ":" in name or not timm.is_model(name):
         raise BaseError(f"timm {timm.__version__} has no {name!r:.80}; run pip install -U timm")
-    data_config = {key: pretrained[key] for key in LOOK if key in pretrained}
+    data_config = {key: pretrained[key] for key in DATA_CONFIG_KEYS if key in pretrained}
     options = dict(config.get("model_args") or {})
     if "input_size" in data_config:
         data_config["input_size"] = tuple(data_config["input_size"])
         options.setdefault("in_chans", data_config["input_size"][0])
     if pooling := config.get("global_pool"):
         options.setdefault("global_pool", pooling)
-    # Some networks lose a layer before their head if they are made without one.
+    # Build the network with its head, and remove the head afterwards. Some networks would otherwise
+    # also lose the layer before the head.
     options["num_classes"] = config.get("num_classes", pretrained.get("num_classes", 0))
     network = timm.create_model(
         name, pretrained=False, pretrained_cfg_overlay=data_config, **options
@@ -86,6 +93,9 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
 
 class _PooledPictures(Body):
     def pooled(self, x: Tensor) -> Tensor:
+        """The body for a model of transformers. It uses the pooled output if there is one, else the
+        class token, else the mean over all positions.
+        """
         outputs = self.network(pixel_values=x, return_dict=True)
         if (pooled := outputs.get("pooler_output")) is not None:
             return pooled.flatten(1)  # type: ignore[no-any-return]
@@ -97,8 +107,9 @@ class _PooledPictures(Body):
 
 
 def of_transformers(folder: Path) -> tuple[Body, Views]:
-    """Load a model of transformers. Of one for pictures and texts, such as CLIP, only the half for
-    pictures is loaded."""
+    """Load a model of transformers. If the model reads both pictures and texts, as CLIP does, only
+    its half for pictures is loaded.
+    """
     transformers = imported("transformers")
     config = transformers.AutoConfig.from_pretrained(folder, **LOCAL)
     config = getattr(config, "vision_config", None) or config
@@ -121,7 +132,8 @@ def of_transformers(folder: Path) -> tuple[Body, Views]:
             " preprocessor_config.json"
         )
     scaler = copy.copy(processor)
-    scaler.do_resize = scaler.do_center_crop = False  # ConvNeXt's crops while it resizes
+    # Only normalize. Resizing is off too, because ConvNeXt's processor crops while it resizes.
+    scaler.do_resize = scaler.do_center_crop = False
 
     def whole(picture: Image) -> Tensor:
         small = picture.convert(mode).resize((shape[-1], shape[-2]), Resampling.BICUBIC)
@@ -138,7 +150,7 @@ def _mode(channels: int) -> str:
 
 
 def _bounded(picture: Image) -> Image:
-    """The picture, or the middle of a thin strip."""
+    """Crop a picture to its middle if its aspect ratio exceeds MAX_ASPECT."""
     width, height = (min(side, MAX_ASPECT * min(picture.size)) for side in picture.size)
     if (width, height) == picture.size:
         return picture

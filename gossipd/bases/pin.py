@@ -1,5 +1,6 @@
-"""The *pin* of a pretrained encoder (a *base*): its files by size and SHA-256, as in a job's
-`model.pinned`.
+"""Defines the *pin* of a *base*. A base is a pretrained encoder of pictures or texts. Its pin lists
+the size and SHA-256 of each of its files, so that all peers load the same weights. A job stores the
+pin in `model.pinned`, and an exported model stores it in its metadata.
 
 A pin comes from other peers and from model files, so reading it checks everything:
 - file names are from a fixed list: weights as safetensors, JSON and vocabularies, never code or
@@ -38,13 +39,14 @@ MAX_OTHER_BYTES = 1 << 27  # of any other file; tokenizers have up to 35 MB
 MAX_WIDTH = 1 << 16
 MAX_TEXT = 200
 PROCESSOR = "processor_config.json"  # transformers 5 saves the image processor of CLIP in it
-# A key in the pin of an exported model that reads whole records. 0.2.0 would silently crop and cut
-# them. But it refuses a pin with an unknown key, and prints the key.
+# A key in the pin of an exported model that reads whole pictures and long texts. gossipd 0.2.0
+# would silently crop and cut them. But that release refuses a pin with an unknown key, and prints
+# the key. So the key is itself the error message.
 NEEDS_UPGRADE = "this model needs gossipd 0.3.0 or later: upgrade gossipd"
 
 
 class BaseError(ValueError):
-    """A base cannot be pinned, found or used. The message has the next step."""
+    """A base cannot be pinned, found or used. The message tells the user what to do."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,9 +60,19 @@ class File:
 
 @dataclass(frozen=True, slots=True)
 class Base:
-    """A pinned base. `name` is its name on the Hugging Face Hub if it has a `revision` there, and
-    else that of the author's folder. It gives `width` features, and `prefix` precedes each text.
-    `gated`: each owner has to accept its terms, so no peer gives it to another."""
+    """The pin of a base.
+
+    - `name`: the name on the Hugging Face Hub, or the name of a folder if `revision` is '';
+    - `kind`: PICTURES or TEXTS;
+    - `library`: "timm" or "transformers";
+    - `files`: the size and hash of each file;
+    - `width`: the number of features that the base computes for a record;
+    - `licence`: the licence's name, or '' if it is unknown;
+    - `revision`: the commit on the hub, or '' for a base from a folder of the job's leader;
+    - `prefix`: a text that is put before each input text;
+    - `gated`: true if each user must accept the model's terms. Peers never send such a base to each
+      other.
+    """
 
     name: str
     kind: str
@@ -74,7 +86,9 @@ class Base:
 
     @property
     def digest(self) -> str:
-        """A SHA-256 of all that decides the features, but not of where the files came from."""
+        """A SHA-256 of everything that determines the features: the files and the prefix. It does
+        not depend on where the files came from.
+        """
         decisive = [self.prefix, [[file.name, file.size, file.sha256] for file in self.files]]
         return hashlib.sha256(json.dumps(decisive).encode()).hexdigest()
 
@@ -85,14 +99,14 @@ class Base:
 
     @property
     def origin(self) -> str:
-        """Where the job's author says that it comes from, for people."""
+        """A description for people of where the base comes from, according to the job's leader."""
         if not self.revision:
             return "a folder of the job's author"
         return f"huggingface.co/{self.name}, revision {self.revision[:12]}"
 
     @property
     def way_through_gate(self) -> str:
-        """What each owner does to get a gated base."""
+        """The instruction for a user who needs access to a gated base."""
         if not self.revision:
             return "get your own copy from its publisher"
         return f"accept its terms at huggingface.co/{self.name}, and run `hf auth login`"
@@ -103,7 +117,7 @@ class Base:
         return f"{self.name} ({megabytes(self.size)}, {licence}{gated})"
 
     def as_table(self) -> dict[str, Any]:
-        """The pin as a job and a model file have it."""
+        """Return the pin as the table that a job and a model file store."""
         optional = {"licence": self.licence, "revision": self.revision, "prefix": self.prefix}
         return {
             "name": self.name,
@@ -111,7 +125,8 @@ class Base:
             "library": self.library,
             "width": self.width,
             **{key: value for key, value in optional.items() if value},
-            # 0.2.0 would pass such a base on; it refuses a pin with this key.
+            # gossipd 0.2.0 would send a gated base to other peers. This key makes it refuse the
+            # pin.
             **({"gated": True} if self.gated else {}),
             "files": {file.name: {"size": file.size, "sha256": file.sha256} for file in self.files},
         }
@@ -177,14 +192,17 @@ def is_hub_name(text: str) -> bool:
 
 
 def is_folder(written: str) -> bool:
-    """Whether `model.base` is written as a path, which no name on the hub is."""
+    """Check whether a value of the job's setting `model.base` is a path, and not a name on the
+    hub.
+    """
     has_prefix = written.replace(os.sep, "/").startswith(("/", "./", "../", "~"))
     return has_prefix or PurePath(written).is_absolute()
 
 
 def name_of(written: str) -> str:
-    """Return the name that the pin has for a `model.base`. For a folder, that is its last
-    component."""
+    """Return the pin's name for a value of the job's setting `model.base`. For a folder, that is
+    the last component of the path, or the hub's name if the folder is in Hugging Face's cache.
+    """
     if not is_folder(written):
         return written
     path = PurePath(written)
@@ -196,5 +214,5 @@ def name_of(written: str) -> str:
 
 
 def megabytes(size: int) -> str:
-    """A number of bytes for people."""
+    """Format a number of bytes in MB, for people."""
     return f"{size / 1e6:,.0f} MB" if size >= 10_000_000 else f"{size / 1e6:.2g} MB"

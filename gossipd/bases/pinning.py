@@ -2,8 +2,8 @@
 
 A *base* is a pretrained encoder. Its *pin* lists the sizes and hashes of its files.
 
-A base is pinned only after it has computed features here, so its author learns of a fault before
-any owner is asked to approve it.
+A base is pinned only after it has computed features on this machine. So the peer that submits the
+job learns of a fault before other peers are asked to approve the job.
 """
 
 from __future__ import annotations
@@ -33,15 +33,19 @@ from gossipd.bases.storage import Say, find, pin_in, sha256_of, take, wrong_file
 from gossipd.messages import Message, Remedy
 from gossipd.printable import printable
 
-# The E5 models were trained with a prefix, and their authors ask for this one to get features.
+# The E5 models were trained with a prefix before each text. Their authors recommend E5_PREFIX for
+# computing features.
 E5 = re.compile(r"(^|[/_-])e5-(small|base|large)(?!.*instruct)", re.I)
 E5_PREFIX = "query: "
 
 
 def pin(written: str, *, bases_dir: Path | None = None, say: Say | None = None) -> Base:
-    """Pin what `model.base` names, and put it into `bases_dir`, by default the user's. Without the
-    hub, a model in Hugging Face's cache will do. Imports torch. Raises BaseError (hub.Unreachable
-    if the hub is the reason), OSError."""
+    """Pin a base, and copy its files into `bases_dir`, by default the user's cache.
+
+    `written` is the job's setting `model.base`: a name on the Hugging Face Hub, or a folder. If the
+    hub is unreachable, a copy in Hugging Face's cache is used. This imports torch. Raises BaseError
+    (hub.Unreachable if the hub is the reason), OSError.
+    """
     from gossipd.bases.encoder import Encoder
 
     try:
@@ -50,6 +54,7 @@ def pin(written: str, *, bases_dir: Path | None = None, say: Say | None = None) 
             listed = None
         else:
             folder, listed = _from_hub(written, say)
+        # The real width is known only after the base has run, below.
         base = described(folder, width=1, licence=listed.licence if listed else "")
         if listed is not None:
             base = replace(base, gated=listed.gated)
@@ -64,7 +69,9 @@ def pin(written: str, *, bases_dir: Path | None = None, say: Say | None = None) 
 
 
 def described(folder: Path, *, width: int, licence: str = "") -> Base:
-    """The pin of the files in a folder, without running them. Raises BaseError, OSError."""
+    """Build the pin of the files in a folder, without running the model. `width` is its number of
+    features. Raises BaseError, OSError.
+    """
     contents = contents_of(folder)
     path = Path(os.path.abspath(folder)).as_posix()
     name = name_of(path)
@@ -73,8 +80,9 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
     card_text = card.read_text("utf-8", "replace") if card.is_file() else ""
     prefix = _prefix(folder, name, card_text) if contents.kind == TEXTS else ""
     licence = licence or _licence(card_text)
-    # Without the hub, only the questions of the gate in the model card show that there is one.
+    # Without the hub, the only sign of a gated model is the keys `extra_gated_…` in its model card.
     gated = bool(re.search("^extra_gated_", _head(card_text), re.MULTILINE))
+    # If the folder is a copy of a stored base, keep what its pin says.
     if (earlier := pin_in(folder)) and not wrong_files(folder, earlier):
         licence = earlier.licence
         prefix = earlier.prefix
@@ -93,11 +101,13 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
         prefix=prefix,
         gated=gated,
     )
-    return Base.read(base.as_table())  # as other peers will
+    return Base.read(base.as_table())  # check the pin as other peers will
 
 
 def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
-    """The folder of a model in Hugging Face's cache, and what the hub says of it, if it answers."""
+    """Download a model into Hugging Face's cache. Returns its folder, and the hub's listing. The
+    listing is None if the hub is unreachable and a cached copy is used.
+    """
     if not is_hub_name(name):
         raise BaseError("write a name on the hub as OWNER/MODEL, and a folder as ./NAME")
     try:
@@ -116,10 +126,15 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
                 ),
             )
         ) from error
-    # The settings come first: they may show that the weights are of no use.
-    small = [file for file in listed.files if FILE_NAME.fullmatch(file) and file.endswith(".json")]
-    small = [file for file in small if file not in ("tokenizer.json", "vocab.json")]
-    paths = [hub.download(name, listed.revision, file, say=say) for file in small]
+    # Download the small JSON settings first. They may show that the base cannot be used, which
+    # saves downloading its weights.
+    settings_files = [
+        file for file in listed.files if FILE_NAME.fullmatch(file) and file.endswith(".json")
+    ]
+    settings_files = [
+        file for file in settings_files if file not in ("tokenizer.json", "vocab.json")
+    ]
+    paths = [hub.download(name, listed.revision, file, say=say) for file in settings_files]
     folder = min((path.parent for path in paths), default=hub.cache() / "nothing")
     contents = contents_of(folder, listed.files)
     if not is_installed(contents.library):
@@ -134,7 +149,7 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
 
 
 def _head(card: str) -> str:
-    """The YAML lines with which a model card begins."""
+    """Return the YAML front matter of a model card, or ''."""
     return card.split("\n---", 1)[0] if card.startswith("---") else ""
 
 
@@ -148,7 +163,7 @@ def _licence(card: str) -> str:
 
 
 def _prefix(folder: Path, name: str, card: str) -> str:
-    """What the base expects before each text."""
+    """Return the text that the base expects before each input text, or ''."""
     config = settings(folder, "config_sentence_transformers.json")
     prompts = config.get("prompts") if isinstance(config.get("prompts"), dict) else {}
     if prompt := prompts.get(str(config.get("default_prompt_name"))):

@@ -2,13 +2,14 @@
 
 A peer uses `<data dir>/bases`; programs without a daemon use `user_bases_dir()`.
 
-A *base* is a pretrained encoder. Its *pin* lists the sizes and hashes of its files.
+A *base* is a pretrained encoder. Its *pin* (the class `Base`) lists the sizes and hashes of its
+files, and its *digest* is one hash of all these. The *hub* is the Hugging Face Hub.
 
 Rules kept here:
-- a base's folder appears at once, after all its files have been checked against the pin;
-- it has copies of the pinned files and the pin itself, and nothing else: what lies beside them in
+- a base's folder appears atomically, after all its files have been checked against the pin;
+- the folder has copies of the pinned files and the pin itself, and nothing else. So other files in
   the folder that they came from cannot change the model;
-- the hub is asked only by `take` with `may_download`.
+- only `take` contacts the hub, and only if `may_download` is true.
 """
 
 from __future__ import annotations
@@ -34,33 +35,37 @@ from gossipd.system.names import inside
 BASES = "bases"  # in a data directory
 PIN_FILE = "gossipd-pin.json"
 FOLDERS_VARIABLE = "GOSSIPD_BASES"  # more folders to look in, separated as in PATH
-ABANDONED_S = 86_400  # after this time, the copies of a process that was killed are deleted
+ABANDONED_S = 86_400  # after this time, the temporary copies of a killed process are deleted
 
 Say = Callable[[str], None]
 
 
 class NotFound(BaseError):
-    """No source that may be asked has the files of a base."""
+    """The files of a base are in none of the places that may be used."""
 
 
 def folder_of(bases_dir: Path, base: Base) -> Path:
-    """Where a base is, once it is whole."""
+    """Return the folder that a base has once it is complete."""
     return bases_dir / base.digest
 
 
 def partial_of(bases_dir: Path, base: Base) -> Path:
-    """Where files are collected under their own names, until `finish`. Not created here."""
+    """Return the folder in which a base's files are collected until `finish` is called. This does
+    not create the folder.
+    """
     return bases_dir / f"{base.digest}.partial"
 
 
 def is_whole(bases_dir: Path, base: Base) -> bool:
-    """Whether all files are there with their sizes. `wrong_files` also reads them."""
+    """Check whether all files of the base exist with the right sizes. `wrong_files` also checks
+    their hashes.
+    """
     folder = folder_of(bases_dir, base)
     return all(_has_size(folder / file.name, file) for file in base.files)
 
 
 def wrong_files(folder: Path, base: Base) -> list[File]:
-    """The files of the base that a folder lacks, or has with other bytes."""
+    """List the base's files that are missing in a folder, or have other contents there."""
     return [file for file in base.files if not is_file(folder / file.name, file)]
 
 
@@ -89,8 +94,11 @@ def _has_size(path: Path, file: File) -> bool:
 
 
 def finish(bases_dir: Path, base: Base) -> Path:
-    """Check the files in `partial_of`, and make them the base's folder, which is returned. Raises
-    BaseError, after deleting the wrong ones; OSError."""
+    """Check the files in the folder `partial_of`, rename it to the base's final folder, and return
+    that.
+
+    If a file is wrong, it is deleted, and BaseError is raised. Other failures raise OSError.
+    """
     partial = partial_of(bases_dir, base)
     if wrong := wrong_files(partial, base):
         for file in wrong:
@@ -103,6 +111,7 @@ def finish(bases_dir: Path, base: Base) -> Path:
 
 
 def _publish(checked: Path, bases_dir: Path, base: Base) -> Path:
+    """Add the pin to the folder `checked`, and rename that folder to the base's final folder."""
     folder = folder_of(bases_dir, base)
     (checked / PIN_FILE).write_text(json.dumps(base.as_table(), indent=1), encoding="utf-8")
     if folder.exists() and wrong_files(folder, base):
@@ -110,7 +119,7 @@ def _publish(checked: Path, bases_dir: Path, base: Base) -> Path:
     try:
         files.replace(checked, folder)
     except OSError:
-        if not is_whole(bases_dir, base):  # else another process was faster
+        if not is_whole(bases_dir, base):  # if it is complete, another process was faster
             raise
         files.remove_tree(checked)
     return folder
@@ -126,9 +135,11 @@ def take(
 ) -> Path:
     """Put a base into `bases_dir`, and return its folder. Raises NotFound, OSError.
 
-    The files come from `sources`: the base's folder, a folder of such folders, or a data directory.
-    Else they come from the folders in $GOSSIPD_BASES, this user's bases or Hugging Face's cache,
-    and else from the hub. `say` gets a message before a download."""
+    Each file is taken from the first of these places that has it:
+    - `sources`, each of which is the base's folder, a folder of such folders, or a data directory;
+    - the folders in $GOSSIPD_BASES, this user's bases, and Hugging Face's cache;
+    - the hub, if `may_download` is true. `say` is called with a message before the download.
+    """
     if not wrong_files(folder := folder_of(bases_dir, base), base):
         return folder
     sources = [*sources]
@@ -142,7 +153,8 @@ def take(
     paths = {file: path for file, path in local_paths.items() if path is not None}
     if lacking := [file for file in base.files if file not in paths]:
         paths |= _downloaded(base, lacking, sources, may_download, say)
-    # A download that is too large gets its process killed, which would leave the copy behind.
+    # Check the sizes before copying. Copying a download that is too large could get this process
+    # killed, which would leave the partial copy behind.
     _refuse([file for file, path in paths.items() if not _has_size(path, file)], paths, base)
     with _staging_folder(bases_dir) as copies:
         for file, path in paths.items():
@@ -155,6 +167,7 @@ def take(
 
 
 def _refuse(wrong: list[File], paths: dict[File, Path], base: Base) -> None:
+    """Raise NotFound if the list of `wrong` files is not empty."""
     if wrong:
         raise NotFound(
             f"{paths[wrong[0]]} is not the pinned file of {base.name}: its SHA-256 differs."
@@ -163,7 +176,13 @@ def _refuse(wrong: list[File], paths: dict[File, Path], base: Base) -> None:
 
 
 def _downloaded(
-    base: Base, lacking: list[File], sources: list[Path], may_download: bool, say: Say | None
+    base: Base,
+    lacking: list[File],
+    sources: list[Path],
+    may_download: bool,
+    say: Say | None,
+    # Download the `lacking` files, and return their paths. Raises NotFound, with advice, if that is
+    # impossible.
 ) -> dict[File, Path]:
     reason = "may not be downloaded" if base.revision else f"is from {base.origin}"
     cause = None
@@ -202,7 +221,7 @@ def _places(base: Base, sources: list[Path]) -> Iterator[Path]:
         source = source.expanduser()
         yield from (source, source / base.digest, source / BASES / base.digest)
         for name in (base.name, base.name.rpartition("/")[2]):
-            with contextlib.suppress(ValueError):  # no folder here has a name such as D:
+            with contextlib.suppress(ValueError):  # a name such as "D:" is not valid on this system
                 yield inside(source, name)
         yield from hub.snapshots(base.name, source)
     yield folder_of(user_bases_dir(), base)
@@ -211,19 +230,21 @@ def _places(base: Base, sources: list[Path]) -> Iterator[Path]:
 
 @contextlib.contextmanager
 def _staging_folder(bases_dir: Path) -> Iterator[Path]:
-    """An empty folder in `bases_dir` for this call alone: others may take the same base."""
+    """Yield an empty temporary folder in `bases_dir`. Each call gets its own, because other
+    processes may be copying the same base.
+    """
     bases_dir.mkdir(parents=True, exist_ok=True)
     for old in bases_dir.glob(".taking-*"):
         with contextlib.suppress(OSError):
             if time.time() - old.stat().st_mtime > ABANDONED_S:
                 files.remove_tree(old)
     with tempfile.TemporaryDirectory(prefix=".taking-", dir=bases_dir) as outer:
-        (inner := Path(outer, "base")).mkdir()  # unlike the outer one, with the usual permissions
+        (inner := Path(outer, "base")).mkdir()  # unlike `outer`, it has the usual permissions
         yield inner
 
 
 def user_bases_dir() -> Path:
-    """Holds the bases of the programs that this user runs without a daemon."""
+    """Return the folder for the bases of programs that this user runs without a daemon."""
     return cache_folder() / BASES
 
 
@@ -237,8 +258,9 @@ def find(
     """Return the checked folder of a base, for a program without a daemon. Raises NotFound,
     OSError.
 
-    If none of the `bases_dirs` has it, it is copied to the user's bases, with them as the sources
-    of `take`."""
+    If the base is not stored in one of the `bases_dirs`, `take` copies it into the user's cache,
+    with `bases_dirs` as its sources.
+    """
     bases_dirs = [*bases_dirs]
     # A folder that is named by the digest may be a stored base, as `find` has returned it.
     folders = [
@@ -250,15 +272,17 @@ def find(
     try:
         user_bases_dir().mkdir(parents=True, exist_ok=True)
         files.check_writable(user_bases_dir())
-        own = user_bases_dir()
+        writable_dir = user_bases_dir()
     except OSError:  # a service without a home
-        own = _temporary_bases_dir()
-    return take(own, base, bases_dirs, may_download=may_download, say=say)
+        writable_dir = _temporary_bases_dir()
+    return take(writable_dir, base, bases_dirs, may_download=may_download, say=say)
 
 
 def _has_nothing_else(folder: Path, base: Base) -> bool:
-    there = {path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file()}
-    return there == {PIN_FILE, *(file.name for file in base.files)}
+    present_names = {
+        path.relative_to(folder).as_posix() for path in folder.rglob("*") if path.is_file()
+    }
+    return present_names == {PIN_FILE, *(file.name for file in base.files)}
 
 
 @functools.cache

@@ -1,8 +1,9 @@
-"""Load a *base* for texts, a pretrained encoder: its tokenizer, and a network that pools its
-tokens.
+"""Loads a *base* for texts, which is a pretrained text encoder of transformers. The result is a
+tokenizer and a *body*: the network, with the pooling that turns the tokens' states into one feature
+vector. `gossipd.bases.encoder` calls this.
 
-A model of sentence-transformers lists its steps in modules.json. Any other gives the mean of its
-tokens' last states, as sentence-transformers does for it.
+A model of sentence-transformers lists its pooling and later layers in modules.json. For any other
+model, the features are the mean of the tokens' last hidden states, as in sentence-transformers.
 """
 
 from __future__ import annotations
@@ -25,11 +26,14 @@ from gossipd.bases.libraries import imported
 from gossipd.bases.pin import BaseError
 from gossipd.inputs.preparation import TEXT_TOKENS
 
-PADDING = -1  # no token has this number, so one tensor has both the tokens and their mask
+PADDING = -1  # no token has this id, so one tensor holds both the tokens and their mask
 MAX_TOKENS = 8192
 USUAL_TOKENS = 512  # if the base names no limit
-CHARACTERS_A_TOKEN = 100  # more than any text has; what follows is cut before it is split
-# As sentence-transformers names them now and did earlier, in the order in which it joins them.
+# An upper bound on the characters of a token. A text is cut to this many characters for each
+# allowed token before it is tokenized.
+CHARACTERS_A_TOKEN = 100
+# The pooling modes of sentence-transformers: the current name, and the name in older configs. The
+# order is the order in which sentence-transformers concatenates them.
 POOLINGS = {
     "cls": "cls_token",
     "max": "max_tokens",
@@ -45,6 +49,9 @@ class Tokenizer:
     """Converts texts to the ids of at most `limit` tokens; see `Encoder.prepare`."""
 
     def __init__(self, split: Any, *, limit: int, prefix: str, lowers: bool) -> None:
+        """`split` is the tokenizer of transformers. `prefix` is put before each text, and `lowers`
+        is true if texts are converted to lower case.
+        """
         self._split = split
         self.limit = limit
         self._prefix = prefix
@@ -54,10 +61,14 @@ class Tokenizer:
         return padded(self._tokens(texts, min(length or self.limit, self.limit)), length)
 
     def windows(self, texts: Sequence[str]) -> list[list[list[int]]]:
-        """For each text its first TEXT_TOKENS tokens, in the fewest windows that the base can
-        read. They have about the same length, and each has the special tokens and the prefix."""
+        """Split each text into *windows*, which are lists of token ids short enough for the base.
+
+        Only the first TEXT_TOKENS tokens of a text are used. They go into as few windows as
+        possible, of about equal length. Each window has the special tokens and the prefix.
+        """
         special = self._split("a", return_special_tokens_mask=True)["special_tokens_mask"]
         prefix = self._split(self._prefix.strip(), add_special_tokens=False)["input_ids"]
+        # `before` and `after` count the tokens that every window repeats at its start and end.
         before = special.index(0) + min(len(prefix), self.limit // 2)
         after = special[::-1].index(0)
         windows = []
@@ -65,10 +76,14 @@ class Tokenizer:
             if len(row) <= self.limit:
                 windows.append([row])
                 continue
-            inner = len(row) - before - after
-            count = math.ceil(inner / (self.limit - before - after))
-            ends = pairwise(before + inner * part // count for part in range(count + 1))
-            windows.append([row[:before] + row[a:b] + row[before + inner :] for a, b in ends])
+            content_tokens = len(row) - before - after
+            window_count = math.ceil(content_tokens / (self.limit - before - after))
+            ends = pairwise(
+                before + content_tokens * part // window_count for part in range(window_count + 1)
+            )
+            windows.append(
+                [row[:before] + row[a:b] + row[before + content_tokens :] for a, b in ends]
+            )
         return windows
 
     def length(self, text: str) -> int:
@@ -89,12 +104,15 @@ def padded(rows: Sequence[list[int]], length: int | None = None) -> Tensor:
 
 
 class TextBody(Body):
-    """The network of a base for texts. It takes token ids in any dtype that holds them exactly.
+    """The network of a base for texts. It takes token ids in any dtype that holds them exactly, so
+    also as float32.
 
-    While `trims` is set, columns of only padding are dropped first. That is faster, but impossible
-    under torch.func.vmap."""
+    If the attribute `trims` is true, columns that have only padding are dropped first. That is
+    faster, but impossible under torch.func.vmap.
+    """
 
     def __init__(self, network: Any, poolings: Sequence[str], after: nn.Sequential) -> None:
+        """`poolings` are keys of POOLINGS, and `after` has the layers that follow the pooling."""
         super().__init__(network)
         self.poolings = poolings
         self.after = after
@@ -133,28 +151,33 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
     is_t5 = config.model_type in T5
     maker = transformers.AutoModelForTextEncoding if is_t5 else transformers.AutoModel
     network = network_in(folder, maker, config)
-    split = transformers.AutoTokenizer.from_pretrained(folder, **LOCAL)
-    if len(split) > (known := network.get_input_embeddings().num_embeddings):
+    library_tokenizer = transformers.AutoTokenizer.from_pretrained(folder, **LOCAL)
+    if len(library_tokenizer) > (known := network.get_input_embeddings().num_embeddings):
         raise BaseError(
-            f"its tokenizer has {len(split):,} tokens and its network {known:,}; save the model's"
-            " own tokenizer into its folder"
+            f"its tokenizer has {len(library_tokenizer):,} tokens and its network {known:,}; save"
+            " the model's own tokenizer into its folder"
         )
     sentence_config = settings(folder, "sentence_bert_config.json")
-    limit = sentence_config.get("max_seq_length") or split.model_max_length
-    if (places := getattr(config, "max_position_embeddings", 0)) > 0:
-        # RoBERTa and its kin count positions from the number of their padding token on.
+    limit = sentence_config.get("max_seq_length") or library_tokenizer.model_max_length
+    if (max_positions := getattr(config, "max_position_embeddings", 0)) > 0:
+        # RoBERTa and similar models number the positions from the id of their padding token on, so
+        # they have fewer usable positions.
         table = getattr(getattr(network, "embeddings", None), "position_embeddings", None)
         skipped = getattr(table, "padding_idx", None)
-        limit = min(limit, places - (0 if skipped is None else skipped + 1))
+        limit = min(limit, max_positions - (0 if skipped is None else skipped + 1))
+    # Transformers gives a huge number if a tokenizer has no limit.
     limit = USUAL_TOKENS if limit > 1e9 else min(int(limit), MAX_TOKENS)
     tokenizer = Tokenizer(
-        split, limit=limit, prefix=prefix, lowers=bool(sentence_config.get("do_lower_case"))
+        library_tokenizer,
+        limit=limit,
+        prefix=prefix,
+        lowers=bool(sentence_config.get("do_lower_case")),
     )
     return TextBody(network, *_steps(folder)), tokenizer
 
 
 def _steps(folder: Path) -> tuple[list[str], nn.Sequential]:
-    """How the tokens are pooled, and the layers after that."""
+    """Read modules.json, and return the pooling modes and the layers after the pooling."""
     poolings = ["mean"]
     after = nn.Sequential()
     steps = settings(folder, "modules.json", list)
@@ -165,7 +188,7 @@ def _steps(folder: Path) -> tuple[list[str], nn.Sequential]:
         if is_known and (kind, path) == ("Transformer", ""):
             continue
         if is_known and kind == "Normalize" and step is steps[-1]:
-            continue  # every body ends with it
+            continue  # `Body.forward` normalizes the features anyway
         if not (is_known and re.fullmatch(r"\d_(Pooling|Dense)", path) and path.endswith(kind)):
             raise BaseError(
                 f"gossipd does not have its step {step['type']!r:.80}; take a model {EXAMPLES}"

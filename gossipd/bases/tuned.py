@@ -1,8 +1,10 @@
-"""The network of a job that fine-tunes its *base*, a pretrained encoder (`model.trained` is
-adapters or all).
+"""Builds the network for a job that fine-tunes its *base*, a pretrained encoder. Such a job sets
+`model.trained` to "adapters" or "all". The network is the base's *body* (the base without its last
+layer), followed by a small *head*.
 
-Its inputs are prepared pictures, or the rows of a table in which each text is TOKENS numbers of
-tokens. The head gets what it gets from a frozen base: the features, in the place of each text.
+The network's inputs are prepared pictures, or rows of a table in which each text takes TOKENS
+columns of token ids. The head gets the same inputs as with a frozen base: the row, with the base's
+features in place of each text.
 """
 
 from __future__ import annotations
@@ -21,13 +23,14 @@ from gossipd.bases.pin import PICTURES
 from gossipd.bases.text_bodies import PADDING
 from gossipd.inputs import columns as rules
 
-TOKENS = 512  # a longer text is cut; the body does not compute with the padding of a shorter one
+TOKENS = 512  # A longer text is cut. A shorter text is padded, and the body skips the padding.
 EVALUATED_AT_ONCE = 16
 
 
 class Tuned(nn.Module):
-    """`head` on the features of `body`. `texts`: where each text begins in a row, () for
-    pictures."""
+    """Runs `head` on the features from `body`. `texts` has the column at which each text begins in
+    a row, and is empty if the inputs are pictures.
+    """
 
     def __init__(self, body: Body, head: nn.Module, texts: Sequence[int]) -> None:
         super().__init__()
@@ -46,25 +49,32 @@ class Tuned(nn.Module):
         return self.head(torch.cat([*parts, x[:, done:]], 1))
 
     def _features(self, tokens: Tensor) -> Tensor:
-        """A missing text is all zeros, and so are its features. The body reads one token of it."""
+        """Compute the features of one text in each row. A missing text is all zeros, and gets
+        features of zeros. The body reads only one token of such a text.
+        """
         has_text = tokens.any(1, keepdim=True)
         is_read = has_text | (torch.arange(TOKENS, device=tokens.device) == 0)
         return self._run(tokens.masked_fill(~is_read, PADDING)) * has_text
 
     def _run(self, x: Tensor) -> Tensor:
-        """The body's features. Evaluations come in batches that are too large for a base."""
+        """Run the body. Without gradients, the batch is split, because evaluations use batches that
+        are too large for a base.
+        """
         portions = [x] if torch.is_grad_enabled() else torch.split(x, EVALUATED_AT_ONCE)
         return torch.cat([self.body(portion) for portion in portions])
 
 
 def inputs(encoder: Encoder, records: Sequence[Any]) -> Tensor:
-    """What such a network takes in place of `encoder.features(records)`: float32 [n, channels,
-    height, width] of pictures, [n, TOKENS] of texts."""
+    """Convert records to the inputs of a `Tuned` network: float32 [n, channels, height, width] for
+    pictures, and token ids [n, TOKENS] for texts.
+    """
     return encoder.prepare(records, length=TOKENS).float()
 
 
 def takes_base(make: Callable[..., Any]) -> bool:
-    """Whether a job's own function has the parameter `base`, and so gets the Encoder."""
+    """Check whether a job's custom function for making the network has a parameter `base`. Such a
+    function gets the Encoder.
+    """
     try:
         return "base" in inspect.signature(make).parameters
     except (TypeError, ValueError):
@@ -74,29 +84,33 @@ def takes_base(make: Callable[..., Any]) -> bool:
 def maker(
     make: Callable[..., nn.Module], encoder: Encoder, columns: rules.Columns | None
 ) -> Callable[..., nn.Module]:
-    """Return a function (input shape, outputs, **options) that makes the network, with its own copy
-    of the base's weights. `make` makes the head, or the whole network if it `takes_base`. `columns`
-    are those of the job."""
+    """Return a function (input shape, outputs, **options) that makes the network. Each network gets
+    its own copy of the base's weights.
+
+    `make` makes the head, or the whole network if `takes_base(make)` is true. `columns` is the
+    job's `data.columns`, or None.
+    """
 
     def make_network(input_shape: tuple[int, ...], outputs: int, /, **options: Any) -> Any:
-        own = copy.copy(encoder)
-        own.body = copy.deepcopy(encoder.body).requires_grad_()
+        encoder_copy = copy.copy(encoder)
+        encoder_copy.body = copy.deepcopy(encoder.body).requires_grad_()
         if takes_base(make):
-            return make(input_shape, outputs, base=own, **options)
+            return make(input_shape, outputs, base=encoder_copy, **options)
         texts = () if encoder.kind == PICTURES else _starts(columns or {})
+        # The head's input has `encoder.width` features in place of each text's TOKENS ids.
         width = input_shape[0] + len(texts) * (encoder.width - TOKENS) if texts else encoder.width
-        return Tuned(own.body, make((width,), outputs, **options), texts)
+        return Tuned(encoder_copy.body, make((width,), outputs, **options), texts)
 
     return make_network
 
 
 def _starts(columns: rules.Columns) -> list[int]:
-    """Where each text begins in a row."""
-    wide = rules.with_features(columns, TOKENS)
+    """Return the index at which each text's token ids begin in a row of inputs."""
+    token_columns = rules.with_features(columns, TOKENS)
     starts = []
     place = 0
-    for name in rules.read_columns(wide):
+    for name in rules.read_columns(token_columns):
         if name in rules.text_columns(columns):
             starts.append(place)
-        place += rules.inputs_of(wide[name])
+        place += rules.inputs_of(token_columns[name])
     return starts

@@ -1,13 +1,17 @@
-"""The archive in which a script describes its model to its daemon, so that an export can become a
-folder that the model's library loads.
+"""Writes the zip archive that tells a daemon how a training script's library saves its model. With
+this archive, the daemon can export the trained model as a folder that the library, such as
+transformers, loads. `gossipd.exports.hugging_face` supplies the contents.
 
-It is a zip file without compression:
-- `recipe.json`: `weights`, the name of the safetensors file, and `tensors`, for each name in that
-  file [the name in the script's model, type, shape]. Or only `refused`, why there is no folder;
+The archive is not compressed, and has these members:
+- `recipe.json`, with two keys. `weights` is the name of the folder's safetensors file. `tensors`
+  maps each name in that file to [name in the script's model, dtype, shape]. If the model cannot be
+  exported as a folder, the only key is `refused`, with the reason;
 - `files/NAME`: the folder's other files, such as config.json;
-- `tensors/NAME`: the raw values of tensors that peers do not exchange, by the script's names.
+- `tensors/NAME`: the raw values of the tensors that peers do not exchange, such as frozen weights.
+  NAME is the tensor's name in the script's model.
 
-It stays on the machine of its script. Names of files are plain, and their number and size bounded.
+The archive never leaves the script's machine. File names contain no path, and the number and size
+of the files are limited.
 """
 
 from __future__ import annotations
@@ -29,7 +33,7 @@ if TYPE_CHECKING:
 RECIPE = "recipe.json"
 FILES = "files/"
 TENSORS = "tensors/"
-RESERVED = "result.json"  # the daemon sends it beside the files
+RESERVED = "result.json"  # a file of the daemon, which it sends beside the folder's files
 # The largest tokenizers have about 35 MB.
 MAX_FILES = 64
 MAX_BYTES = 256 << 20
@@ -39,9 +43,13 @@ MAX_BYTES = 256 << 20
 class Saved:
     """A model as its library saves it.
 
-    `weights` is the name of the safetensors file. `tensors` maps each name in that file to the name
-    in the script's model and the tensor. `own` has the script's names of the tensors that peers do
-    not exchange."""
+    - `weights`: the name of the safetensors file;
+    - `tensors`: for each name in that file, the tensor's name in the script's model, and the
+      tensor;
+    - `own`: the script's names of the saved tensors that peers do not exchange. The daemon does not
+      have their values, so the archive includes them;
+    - `files`: the folder's other files.
+    """
 
     weights: str
     tensors: Mapping[str, tuple[str, torch.Tensor]]
@@ -50,7 +58,9 @@ class Saved:
 
 
 def check_files(sizes: Sequence[tuple[str, int]]) -> None:
-    """Raises ValueError unless a folder may have files with these names and numbers of bytes."""
+    """Raise ValueError unless the files' names and sizes are allowed in an exported folder. `sizes`
+    has a pair (name, bytes) for each file.
+    """
     for name, _ in sizes:
         is_plain = re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,79}", name) and is_name(name)
         if not is_plain or name.lower() == RESERVED:
@@ -68,12 +78,12 @@ def write(out: IO[bytes], saved: Saved) -> None:
     import torch
 
     check_files([(saved.weights, 0), *((path.name, path.stat().st_size) for path in saved.files)])
-    described = {
+    recipe_tensors = {
         name: [source, str(tensor.dtype).removeprefix("torch."), list(tensor.shape)]
         for name, (source, tensor) in saved.tensors.items()
     }
     with zipfile.ZipFile(out, "w", strict_timestamps=False) as archive:
-        archive.writestr(RECIPE, json.dumps({"weights": saved.weights, "tensors": described}))
+        archive.writestr(RECIPE, json.dumps({"weights": saved.weights, "tensors": recipe_tensors}))
         for path in saved.files:
             archive.write(path, FILES + path.name)
         sources = dict(saved.tensors.values())
@@ -85,6 +95,8 @@ def write(out: IO[bytes], saved: Saved) -> None:
 
 
 def write_refusal(out: IO[bytes], reason: str) -> None:
-    """An archive that says why this model has no folder. Raises OSError."""
+    """Write an archive that only says why this model cannot be exported as a folder. Raises
+    OSError.
+    """
     with zipfile.ZipFile(out, "w") as archive:
         archive.writestr(RECIPE, json.dumps({"refused": reason}))

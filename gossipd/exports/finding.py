@@ -1,8 +1,10 @@
-"""Find the *base*, the pretrained encoder that an exported model names. No torch, so gossipctl can
-do it, too.
+"""Finds the files of the *base* of an exported model. A base is a pretrained encoder on which the
+model was trained, and is not included in the model's file. This module imports no torch, so
+gossipctl can use it too.
 
-A model's file may come from anybody. It gives hashes and a name on the hub, never a path or an
-address; and a download is announced, with its size and licence.
+A model's file may come from anybody. So the file only *pins* its base: it gives the hashes of the
+base's files and a name on the Hugging Face Hub, never a path or a URL. Before a download, the user
+is told its size and licence.
 """
 
 from __future__ import annotations
@@ -21,7 +23,12 @@ from gossipd.messages import ASK_OPERATOR, Message
 
 @dataclass(frozen=True, slots=True)
 class Search:
-    """A `base`, the `places` where it may be, and whether the hub may be asked."""
+    """A search for the files of one base.
+
+    - `base`: the base's name, and the hashes of its files;
+    - `places`: the folders in which to look first;
+    - `download`: whether the base may be downloaded from the hub.
+    """
 
     base: Base
     places: tuple[Path, ...]
@@ -37,21 +44,28 @@ class Search:
         download: bool,
         data_dir: str | Path | None = None,
     ) -> Search:
-        """Prepare the search for the base that a model's `file` pins. The user may name a `folder`,
-        and the `data_dir` of a peer on this machine. Raises BaseError."""
+        """Prepare the search. Raises BaseError.
+
+        `pinned` is the description of the base from the model's `file`. `folder` is a folder that
+        the user has named for the base, and `data_dir` is the data directory of a peer on this
+        machine.
+        """
         try:
             base = Base.read(pinned)
         except BaseError as error:
             raise BaseError(f"{file} is damaged: {error}; export it again") from None
-        named = [Path(os.path.expanduser(folder))] if folder else []
-        if named and not os.path.isdir(named[0]):
+        user_folders = [Path(os.path.expanduser(folder))] if folder else []
+        if user_folders and not os.path.isdir(user_folders[0]):
             raise BaseError(f"there is no folder {folder}, in which the base {base.name} should be")
-        places = (*named, file.parent, data_dir_of(data_dir) / BASES)
+        places = (*user_folders, file.parent, data_dir_of(data_dir) / BASES)
         return cls(base, tuple(place.absolute() for place in places), download)
 
     def folder(self, how: str) -> Path:
-        """The base's checked files. `how` says how the user names a folder. Raises BaseError,
-        OSError."""
+        """Find the base, check its files, and return their folder. Raises BaseError, OSError.
+
+        `how` is the argument or option with which the user can name a folder. The error message
+        shows it if the base is not found.
+        """
         if missing := lacking(self.base):
             raise BaseError(missing)
         try:

@@ -1,9 +1,17 @@
-"""Describe a script's model of transformers or PEFT to its daemon (`gossipd.exports.archive`).
+"""Tells the daemon how transformers or PEFT would save a training script's model, so that
+`gossipctl model export` can later write a folder that `from_pretrained` loads.
+
+`gossipd.attach` calls `describe_to`. That sends a zip archive (`gossipd.exports.archive`) to the
+*learner*, the daemon's process that averages the script's weights with those of other peers. The
+archive has the folder's configuration files, the names under which the library saves each tensor,
+and the values of saved tensors that peers do not exchange.
 
 Rules kept here:
-- the library decides on names and files. Nothing is asked of the hub, and the model is not changed;
-- every trained tensor is in the folder, or there is no folder and the owner is told why;
-- a model that cannot be described is trained all the same.
+- the library itself decides the names of the tensors and files. The hub is never contacted, and the
+  model is not changed;
+- the folder has every trained tensor. If that is impossible, no folder is exported, and the script
+  prints the reason;
+- a model that cannot be exported as a folder is still trained.
 """
 
 from __future__ import annotations
@@ -22,23 +30,29 @@ from gossipd.script.terminal import say
 if TYPE_CHECKING:
     import torch
 
+# Tensors by name, as in a state_dict.
 State = dict[str, "torch.Tensor"]
 MODEL = "model.safetensors"
 ADAPTER = "adapter_model.safetensors"
-IN_PEFT = "base_model.model."  # before the names of a model's own tensors
+IN_PEFT = "base_model.model."  # PEFT's prefix for the tensors of the model that it wraps
 
 
 def describe_to(channel: JsonChannel, model: Any, weights: Weights, tokenizer: Any) -> None:
-    """Send the learner the archive of a Hugging Face model; nothing for another one. Raises
-    ChannelClosed."""
+    """Send the archive of a Hugging Face model to the learner. Do nothing for other kinds of model.
+    Raises ChannelClosed.
+    """
     model = _unwrapped(model)
-    if not (_is(model, "transformers", "PreTrainedModel") or _is(model, "peft", "PeftModel")):
+    if not (
+        _is_instance_of(model, "transformers", "PreTrainedModel")
+        or _is_instance_of(model, "peft", "PeftModel")
+    ):
         return
     try:
         with tempfile.TemporaryFile() as file, tempfile.TemporaryDirectory() as folder:
             try:
                 archive.write(file, saved_as(model, weights, tokenizer, Path(folder)))
-            except Exception as error:  # of any version of the libraries, or the model's own code
+            # The libraries, and the model's own code, may raise any type of error.
+            except Exception as error:
                 reason = str(error) or type(error).__name__
                 say(f"this model cannot be exported as a folder: {reason}. Save it in the script")
                 file.seek(0)
@@ -51,44 +65,63 @@ def describe_to(channel: JsonChannel, model: Any, weights: Weights, tokenizer: A
 
 
 def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> archive.Saved:
-    """How the library saves `model`; its small files are written to the empty `folder`. Raises
-    ValueError if the exchanged tensors and the frozen ones do not make that folder."""
+    """Work out which tensors and files the library would save for `model`.
+
+    The small files, such as config.json, are written to the empty `folder`. `weights` has the names
+    of the exchanged tensors. Raises ValueError if the saved tensors cannot all be taken from the
+    model's exchanged and frozen tensors.
+    """
     import torch
 
     state = {unwrapped_name(model, k): v for k, v in model.state_dict(keep_vars=True).items()}
     state = {name: value for name, value in state.items() if isinstance(value, torch.Tensor)}
     exchanged = [name for name, _ in (*weights.parameters, *weights.buffers)]
-    # The libraries get tensors without values, so that they neither copy nor gather any.
-    firsts: dict[int, str] = {}
+    # Give the libraries tensors on the device `meta`, which have no values. So the libraries
+    # neither copy weights nor gather them from other processes. A tied tensor has several names;
+    # its canonical name is the name under which it is exchanged, or else its first name.
+    canonical_name_by_id: dict[int, str] = {}
     for name in (*exchanged, *state):
-        firsts.setdefault(id(state[name]), name)
+        canonical_name_by_id.setdefault(id(state[name]), name)
     meta_tensors = {
         key: torch.empty(state[name].shape, dtype=state[name].dtype, device="meta")
-        for key, name in firsts.items()
+        for key, name in canonical_name_by_id.items()
     }
     meta_state = {name: meta_tensors[id(tensor)] for name, tensor in state.items()}
-    has_adapter = _is(model, "peft", "PeftModel") or getattr(model, "_hf_peft_config_loaded", False)
+    has_adapter = _is_instance_of(model, "peft", "PeftModel") or getattr(
+        model, "_hf_peft_config_loaded", False
+    )
     if has_adapter:
-        named = _adapter(model, meta_state, exchanged, folder)
+        tensors_by_saved_name = _adapter_tensors(model, meta_state, exchanged, folder)
     else:
-        named = _whole(model, meta_state, folder)
-    sources = {id(meta_tensors[key]): name for key, name in firsts.items()}
-    if computed := [name for name, tensor in named.items() if id(tensor) not in sources]:
-        raise ValueError(f"its library computes {computed[0]} when it saves")
-    tensors = {name: (source := sources[id(t)], state[source]) for name, t in named.items()}
-    own = frozenset(source for source, _ in tensors.values()).difference(exchanged)
-    if sharded := [name for name in own if hasattr(state[name], "to_local")]:
-        raise ValueError(f"the frozen tensor {min(sharded)} is divided among processes")
+        tensors_by_saved_name = _whole(model, meta_state, folder)
+    model_name_by_meta_id = {
+        id(meta_tensors[key]): name for key, name in canonical_name_by_id.items()
+    }
+    if computed_names := [
+        name
+        for name, tensor in tensors_by_saved_name.items()
+        if id(tensor) not in model_name_by_meta_id
+    ]:
+        raise ValueError(f"its library computes {computed_names[0]} when it saves")
+    tensors = {
+        name: (source := model_name_by_meta_id[id(t)], state[source])
+        for name, t in tensors_by_saved_name.items()
+    }
+    frozen_names = frozenset(source for source, _ in tensors.values()).difference(exchanged)
+    if sharded_names := [name for name in frozen_names if hasattr(state[name], "to_local")]:
+        raise ValueError(f"the frozen tensor {min(sharded_names)} is divided among processes")
     if tokenizer is not None:
         tokenizer.save_pretrained(str(folder))
     files = sorted(path for path in folder.iterdir() if path.is_file())
     for path in sorted(set(folder.iterdir()).difference(files)):
         say(f"an exported folder will lack the tokenizer's folder {path.name}")
-    return archive.Saved(ADAPTER if has_adapter else MODEL, tensors, own, files)
+    return archive.Saved(ADAPTER if has_adapter else MODEL, tensors, frozen_names, files)
 
 
 def _whole(model: Any, state: State, folder: Path) -> State:
-    """The tensors that `save_pretrained` writes, and its configuration."""
+    """Return the tensors that `save_pretrained` writes for a model without an adapter, by their
+    saved names. Also write the model's configuration to `folder`.
+    """
     if getattr(model, "hf_quantizer", None) is not None:
         raise ValueError("it is quantized")
     config = copy.deepcopy(model.config)
@@ -101,62 +134,94 @@ def _whole(model: Any, state: State, folder: Path) -> State:
     config.save_pretrained(folder)
     if model.can_generate():
         model.generation_config.save_pretrained(folder)
-    # The library ties again what it has tied itself. What the script has tied needs all its names.
+    # When transformers loads a model, it ties again the weights that it has tied itself, so their
+    # duplicate names are not saved. Weights tied by the script must be saved under every name.
     tied = getattr(model, "all_tied_weights_keys", None) or {}
-    left_out = {name for name, to in tied.items() if state.get(name) is state.get(to)}
-    left_out.update(getattr(model, "_keys_to_ignore_on_save", None) or ())
-    return _as_published(model, {k: v for k, v in state.items() if k not in left_out})
+    unsaved_names = {
+        name for name, tied_to in tied.items() if state.get(name) is state.get(tied_to)
+    }
+    unsaved_names.update(getattr(model, "_keys_to_ignore_on_save", None) or ())
+    return _with_published_names(model, {k: v for k, v in state.items() if k not in unsaved_names})
 
 
-def _as_published(model: Any, state: State) -> State:
-    """transformers 5 saves the names that the model was published with, for other programs. Where
-    it also splits or joins tensors for that, the model's own names stay; it loads them as well."""
+def _with_published_names(model: Any, state: State) -> State:
+    """Rename the tensors as transformers 5 does when it saves: to the names with which the model
+    was published, which other programs expect.
+
+    If that conversion would also split or join tensors, `state` is returned unchanged. transformers
+    can load the model's internal names too.
+    """
     try:
         from transformers.core_model_loading import revert_weight_conversion
 
         published: State = revert_weight_conversion(model, dict(state))
-    except (ImportError, NotImplementedError, RuntimeError):  # version 4; or it needs the values
+    # Transformers 4 lacks the function, and some conversions fail on tensors without values.
+    except (ImportError, NotImplementedError, RuntimeError):
         return state
-    are_renamed = sorted(map(id, published.values())) == sorted(map(id, state.values()))
-    return published if are_renamed else state
+    are_only_renamed = sorted(map(id, published.values())) == sorted(map(id, state.values()))
+    return published if are_only_renamed else state
 
 
-def _adapter(model: Any, state: State, exchanged: list[str], folder: Path) -> State:
-    """The tensors that PEFT saves of the active adapter, and its configuration. PEFT leaves out
-    trained tensors of the base model, but loads them: they are added."""
+def _adapter_tensors(model: Any, state: State, exchanged: list[str], folder: Path) -> State:
+    """Return the tensors that PEFT saves for the active adapter, by their saved names. Also write
+    the adapter's configuration to `folder`.
+
+    If the script also trains tensors of the pretrained model, PEFT would not save them, although it
+    can load them. So these tensors are added.
+    """
     import peft
 
     is_wrapped = isinstance(model, peft.PeftModel)
     active = model.active_adapters if is_wrapped else model.active_adapters()
-    others = set(model.peft_config) - {active[0]}
-    if len(active) > 1 or any(others.intersection(name.split(".")) for name in exchanged):
+    inactive_adapters = set(model.peft_config) - {active[0]}
+    if len(active) > 1 or any(
+        inactive_adapters.intersection(name.split(".")) for name in exchanged
+    ):
         raise ValueError("it trains several adapters")
     base = model.get_base_model() if is_wrapped else model
     config = copy.copy(model.peft_config[active[0]])
     config.base_model_name_or_path = config.base_model_name_or_path or base.name_or_path or None
     config.inference_mode = True
-    kind = {"base_model_class": type(base).__name__, "parent_library": type(base).__module__}
-    config.save_pretrained(str(folder), auto_mapping_dict=None if config.task_type else kind)
-    named: State = peft.get_peft_model_state_dict(
+    auto_mapping = {
+        "base_model_class": type(base).__name__,
+        "parent_library": type(base).__module__,
+    }
+    config.save_pretrained(
+        str(folder), auto_mapping_dict=None if config.task_type else auto_mapping
+    )
+    tensors_by_saved_name: State = peft.get_peft_model_state_dict(
         model, dict(state), active[0], save_embedding_layers=_is_resized(base)
     )
     if config.is_prompt_learning:
+        # PEFT computes the prompt embeddings when it saves. If they correspond to a single trained
+        # tensor, save that tensor instead.
         prompts = [state[name] for name in exchanged if name.startswith("prompt_encoder.")]
-        if [prompt.shape for prompt in prompts] == [named["prompt_embeddings"].shape]:
-            named["prompt_embeddings"] = prompts[0]
-    saved = set(map(id, named.values()))
-    named |= {name: state[name] for name in exchanged if id(state[name]) not in saved}
-    return named if is_wrapped else {IN_PEFT + name: tensor for name, tensor in named.items()}
+        if [prompt.shape for prompt in prompts] == [
+            tensors_by_saved_name["prompt_embeddings"].shape
+        ]:
+            tensors_by_saved_name["prompt_embeddings"] = prompts[0]
+    saved_ids = set(map(id, tensors_by_saved_name.values()))
+    tensors_by_saved_name |= {
+        name: state[name] for name in exchanged if id(state[name]) not in saved_ids
+    }
+    return (
+        tensors_by_saved_name
+        if is_wrapped
+        else {IN_PEFT + name: tensor for name, tensor in tensors_by_saved_name.items()}
+    )
 
 
 def _is_resized(base: Any) -> bool:
-    """Whether the script has changed the size of the vocabulary. Then the embeddings are saved."""
+    """Check whether the script has changed the size of the vocabulary. If so, the embeddings must
+    be saved with the adapter.
+    """
     size = getattr(getattr(base, "config", None), "vocab_size", None)
     if not size or not base.name_or_path:
         return False
     try:
         loaded = type(base.config).from_pretrained(base.name_or_path, local_files_only=True)
-    except (OSError, ValueError):  # it is not known, and a larger file does no harm
+    # The original size is unknown. Saving the embeddings only makes the file larger.
+    except (OSError, ValueError):
         return True
     return bool(loaded.vocab_size != size)
 
@@ -164,13 +229,15 @@ def _is_resized(base: Any) -> bool:
 def _unwrapped(model: Any) -> Any:
     """The module inside wrappers such as DistributedDataParallel and torch.compile's."""
     for kind, inner in INNER_ATTRIBUTES.items():
-        if _is(model, "torch", kind) or _is(model, "deepspeed", kind):
+        if _is_instance_of(model, "torch", kind) or _is_instance_of(model, "deepspeed", kind):
             return _unwrapped(getattr(model, inner))
     return model
 
 
-def _is(model: Any, library: str, kind: str) -> bool:
-    """Whether the model is of a library's class. No library is imported for that."""
+def _is_instance_of(model: Any, library: str, kind: str) -> bool:
+    """Check whether the model is an instance of the class named `kind` from `library`, without
+    importing that library.
+    """
     return any(
         ancestor.__name__ == kind and ancestor.__module__.partition(".")[0] == library
         for ancestor in type(model).__mro__

@@ -1,4 +1,9 @@
-"""Open an exported model as the kind of `Model` that its file describes."""
+"""Implements `gossipd.load`, which opens a model that `gossipctl model export` has written.
+
+The file's metadata decide the class of the result: `Model` for an ordinary export, `ModelWithBase`
+for a model on a pretrained encoder (a *base*), and `BareModel` for an old file that has only
+weights.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +18,14 @@ from gossipd.system.files import MAPPING_HOLDS_FILE
 
 
 def load(file: str | Path, *, base: str | Path | None = None, download: bool = True) -> Model:
-    """A model that `gossipctl model export` has written. Raises OSError, and ValueError if the file
-    does not say what its inputs mean.
+    """Load a model that `gossipctl model export` has written. Raises OSError, and ValueError if the
+    file does not say what its inputs mean.
 
-    If the model has a pretrained base, that is looked for when it is first needed: in the folder
-    `base`, beside the file, and on this machine; else it is downloaded from the Hugging Face Hub,
-    unless `download` is false. Its files must have the hashes in the model's file."""
+    If the model has a pretrained base, the base is searched for when it is first needed: in the
+    folder `base`, beside the model's file, and elsewhere on this machine. Otherwise it is
+    downloaded from the Hugging Face Hub, unless `download` is false. The base's files must have the
+    hashes that the model's file lists.
+    """
     path = Path(file)
     check_model_header(path)
     try:
@@ -28,8 +35,11 @@ def load(file: str | Path, *, base: str | Path | None = None, download: bool = T
             tensors = {name: opened.get_tensor(name) for name in names}
     except safetensors.SafetensorError as error:
         raise ValueError(f"{path} is no safetensors file ({error})") from error
-    if MAPPING_HOLDS_FILE:  # the owner may export to this file again
+    # Copy the tensors out of the mapped file. Otherwise Windows could not replace that file with a
+    # new export.
+    if MAPPING_HOLDS_FILE:
         tensors = {name: tensor.clone() for name, tensor in tensors.items()}
+    # Old exports have no other metadata.
     if metadata == {"format": "pt"}:
         return BareModel(tensors)
     facts = facts_of(metadata, path)

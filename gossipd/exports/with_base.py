@@ -1,8 +1,12 @@
-"""An exported model on a *base*, a pretrained encoder. The same Encoder makes its inputs as in
-training.
+"""Makes predictions with an exported model that was trained on a *base*, a pretrained encoder of
+pictures or texts. `gossipd.load` returns this class for such a model. The inputs are prepared by
+the same `Encoder` as in training.
 
-With a frozen base, the file has only the head, whose inputs are features. With a fine-tuned one it
-also has the adapters or all weights, and the base's files give the rest.
+If the base was frozen, the model's file has only the *head*, the small network whose inputs are the
+base's features. If the base was fine-tuned, the file also has the LoRA adapters or all weights, and
+the base's own files supply the rest.
+
+`facts` is the description of the model from the file's metadata (`gossipd.inputs.model_file`).
 """
 
 from __future__ import annotations
@@ -27,12 +31,16 @@ from gossipd.inputs.pictures import PictureDamaged, each_seen, least_side
 from gossipd.inputs.preparation import WHOLE
 from gossipd.inputs.rows import is_frame
 
-AT_ONCE = 16  # records in one pass through a fine-tuned base
+AT_ONCE = 16  # the number of records in one forward pass through a fine-tuned base
 
 
 class ModelWithBase(Model):
-    """It also takes a list of pictures, rows or texts, and gives a list of answers. A text alone
-    will do for a row if the model reads no other column. In a row, a picture is a path."""
+    """A `Model` with a base. It also accepts a list of pictures, rows or texts, and then returns a
+    list of answers.
+
+    If the model reads only one column, a plain text can be given in place of a row. In a row, a
+    picture is given by its path.
+    """
 
     def __init__(
         self, facts: Mapping[str, Any], tensors: dict[str, Tensor], search: Search
@@ -44,7 +52,9 @@ class ModelWithBase(Model):
 
     @functools.cached_property
     def encoder(self) -> Encoder:
-        """The base as it was pinned. Raises BaseError (a ValueError), OSError."""
+        """The base, which is found and loaded at the first use. Raises BaseError (a ValueError),
+        OSError.
+        """
         folder = self._search.folder("gossipd.load(FILE, base=FOLDER)")
         try:
             encoder = Encoder.of(folder, prefix=self.base.prefix)
@@ -60,11 +70,13 @@ class ModelWithBase(Model):
 
     @property
     def text_width(self) -> int:
-        """How many inputs a text has."""
+        """The number of inputs for one text: features for a frozen base, else token ids."""
         return self.base.width if self._is_frozen else tuned.TOKENS
 
     def encoded(self, records: Iterable[Any]) -> Tensor:
-        """The inputs [n, …] of texts, or of pictures as `seen` gives them."""
+        """Convert texts or pictures to the network's inputs [n, …]. The pictures are results of
+        `gossipd.inputs.pictures.seen`.
+        """
         if self._is_frozen:
             return self.encoder.features(records)
         prepared = [tuned.inputs(self.encoder, [record]) for record in records]
@@ -72,8 +84,9 @@ class ModelWithBase(Model):
         return torch.cat([torch.empty(0, *shape), *prepared])
 
     def inputs(self, given: Any) -> Tensor:
-        """See `Model.inputs`; [n, …] for a list. Pictures are files or Pillow images, of any
-        size."""
+        """Convert one record or a list of records to the network's inputs [n, …]; see
+        `Model.inputs`. Pictures are files or Pillow images, of any size.
+        """
         if self.facts.get("columns"):
             return super().inputs(given)
         pictures = given if self._is_table(given) else [given]
@@ -92,12 +105,12 @@ class ModelWithBase(Model):
 
     def picture_inputs(self, files: Sequence[Any]) -> tuple[Tensor, dict[int, PictureDamaged]]:
         damaged = {}
-        look = self.facts.get("images", {})
+        image_settings = self.facts.get("images", {})
         pictures = each_seen(
             files,
             threads=torch.get_num_threads(),
-            white=look.get("white", 0.0),
-            window=look.get("window", ()),
+            white=image_settings.get("white", 0.0),
+            window=image_settings.get("window", ()),
             side=least_side(self.preparation, self.encoder.side),
         )
 
@@ -115,11 +128,11 @@ class ModelWithBase(Model):
         return is_list or (is_frame(records) and bool(self.facts.get("columns")))
 
     def _rows(self, columns: rules.Columns, records: Any) -> list[Mapping[str, Any]]:
-        read = rules.read_columns(columns)
+        input_columns = rules.read_columns(columns)
         rows = list[Mapping[str, Any]]()
         for record in records if self._is_table(records) and not is_frame(records) else [records]:
-            is_text = isinstance(record, str | Path) and len(read) == 1
-            rows += [{read[0]: record}] if is_text else super()._rows(columns, record)
+            is_text = isinstance(record, str | Path) and len(input_columns) == 1
+            rows += [{input_columns[0]: record}] if is_text else super()._rows(columns, record)
         return rows
 
     def _encoded_texts(
@@ -132,6 +145,7 @@ class ModelWithBase(Model):
                 raise PictureDamaged(f"{texts[place]!r:.200} is no path of a picture: {error}")
         else:
             x = self.encoded(texts)
+            # Models with older versions of the input preparation cut texts without a warning.
             if self.preparation >= WHOLE and (cut := self.cut(texts)).texts:
                 warnings.warn(str(cut), stacklevel=5)
         features = dict(zip(texts, x, strict=True))
@@ -145,8 +159,8 @@ class ModelWithBase(Model):
     def _built_in_inputs(self) -> tuple[tuple[int, ...], rules.Columns | None]:
         if not (columns := self.facts.get("columns")):
             return (self.base.width,), None
-        wide = rules.with_features(columns, self.base.width)
-        return (rules.width(wide),), wide
+        feature_columns = rules.with_features(columns, self.base.width)
+        return (rules.width(feature_columns),), feature_columns
 
     def _state(self, module: nn.Module) -> dict[str, Tensor]:
         if self.facts.get("model", {}).get("trained") != "adapters":

@@ -2,8 +2,8 @@
 
     parameters = gossipd.flower.run(MyClient(), rounds=20)
 
-`gossipd.flower.training` has the rules of its rounds. For a whole app with its ServerApp, see
-`python -m gossipd.flower`.
+`gossipd.flower.training` explains how the client goes through the rounds. To run a whole Flower app
+with its ServerApp, use `python -m gossipd.flower`.
 """
 
 from __future__ import annotations
@@ -51,15 +51,22 @@ def run(
     """Train until the job is finished. Returns the joint parameters as numpy arrays: a list, or a
     dictionary if `parameters` is one.
 
-    `client` is a NumPyClient or any object with its `fit`, a Client, a ClientApp or a client_fn.
-    `rounds` is the length of a run that this peer founds, unless the job says `training.rounds`.
-    Such a run weighs each peer by its number of examples; with `weighted=False`, as the job says.
-    `parameters` are the first ones, by default the client's: a list or dictionary of arrays or
-    tensors. `config` is for `fit`: a dictionary, or a function of the round (from 1) that returns
-    one. `evaluate` gets it too, unless there is an `evaluate_config`. `node_config` and
-    `run_config` are for a ClientApp's Context; the default `node_config` has "partition-id" and
-    "num-partitions" from `gossipd.part`. `samples` is the number of examples that `fit` will
-    return: with it, no fit comes before the first round. For the others, see `gossipd.attach`.
+    Arguments:
+    - `client`: a NumPyClient or any object with its `fit`, a Client, a ClientApp or a client_fn;
+    - `rounds`: the number of rounds, if this peer has submitted the job and the job does not set
+      `training.rounds`;
+    - `weighted`: if true, such a run weights each peer by its number of examples. If false, the
+      job's own weighting stays;
+    - `parameters`: the initial parameters, as a list or dictionary of arrays or tensors. The
+      default is the client's own parameters;
+    - `config`: the config for `fit`. It is a dictionary, or a function that takes the round (from
+      1) and returns a dictionary;
+    - `evaluate_config`: the config for `evaluate`; by default the same as `config`;
+    - `node_config`, `run_config`: for a ClientApp's Context. The default `node_config` has
+      "partition-id" and "num-partitions" from `gossipd.part`;
+    - `samples`: the number of examples that `fit` will return. If it is 0, `fit` is called once
+      before the first round, to learn that number;
+    - `run`, `agree`, `data_dir`, `alone`: see `gossipd.attach`.
 
     Raises what the client raises; the daemon then waits for another script. Raises NotRunning
     without a daemon, and Refused if the client's results cannot be averaged with the network's.
@@ -75,11 +82,13 @@ def run(
         key_remedy=KEY_REMEDY,
     )
     alone = alone or is_alone()
-    if not (alone or run or declared_config().values):  # a new run gets its plan from `fit_job`
+    # Adapt the current job to the client. A named run, or a run with a config, is adapted later by
+    # `fit_job` instead.
+    if not (alone or run or declared_config().values):
         plan_fits(locate(data_dir=data_dir), rounds, weighted=weighted)
 
-    first = calls.first() if parameters is None else named(parameters)
-    training = Training(calls, first, samples=samples)
+    initial_parameters = calls.first() if parameters is None else named(parameters)
+    training = Training(calls, initial_parameters, samples=samples)
     peer = training.attach(
         rounds=rounds,
         weighted=weighted,

@@ -1,4 +1,5 @@
-"""`python -m gossipd.flower FOLDER`: a Flower app as a training script.
+"""The command `python -m gossipd.flower FOLDER`. It trains the Flower app in FOLDER as a gossipd
+peer, without a Flower server. To the daemon, it looks like any training script.
 
 `gossipd run FOLDER` and `gossipd local FOLDER` start this command.
 """
@@ -41,7 +42,7 @@ def main(words: Sequence[str] | None = None) -> int:
     try:
         run_app(folder, node_config=node_config, waived=arguments.waive, corrects=arguments.correct)
     except WrongFlag:
-        raise  # which ends the program with its message, and the exit code for wrong usage
+        raise  # Uncaught, this error prints its message, and exits with the code for wrong usage.
     except (NotRunning, Refused) as error:
         say(str(error))
         return 1
@@ -70,7 +71,8 @@ def _parser() -> argparse.ArgumentParser:
         choices=(SECURE_AGGREGATION, DIFFERENTIAL_PRIVACY),
         help="train without this protection, which the app asks for; repeatable",
     )
-    add("--run-config", help=argparse.SUPPRESS)  # of `flwr run`
+    # An option of `flwr run`, accepted only to refuse it.
+    add("--run-config", help=argparse.SUPPRESS)
     return parser
 
 

@@ -1,13 +1,22 @@
-"""Train a whole Flower app as one owner: its ClientApp, with the messages of its ServerApp.
+"""Trains a whole Flower app at one peer, without a Flower server. `python -m gossipd.flower` calls
+this.
+
+Every peer runs both halves of the app. The ServerApp's strategy writes the messages for the local
+ClientApp, and gossipd's averaging between peers replaces the strategy's aggregation.
+
+In a trial on one machine, and in the *laboratory* (gossipd's simulator), the peers split one data
+set into *parts*. A real peer has its own data, which counts as the first and only part.
 
 Rules kept here:
-- every owner runs the ServerApp up to its rounds, because the strategy writes the client's config;
-- the server's evaluation, and its code after the rounds, run at each owner whose part of the data
-  is the first. So they run at all real owners, and once in a trial on one machine, whose peers
-  would write the same files. The laboratory shows no output, and skips the evaluation;
-- a failure of the server's evaluation does not end the training: a partner may lack its data;
-- gradients are corrected only on request. An app's rounds are whole epochs, and at a learning rate
-  that FedAvg hardly bears, the correction then keeps the model from learning at all.
+- every peer runs the ServerApp up to its rounds, because the strategy writes the client's config;
+- the server's evaluation, and the server's code after the rounds, run only at a peer with the first
+  part. So they run at every real peer, but only once in a trial, whose peers would otherwise write
+  the same files. The laboratory shows no output, and skips the evaluation;
+- a failure of the server's evaluation does not end the training, because some peers may lack the
+  data for it;
+- gradients are corrected (SCAFFOLD) only on request. An app's rounds are whole epochs. If the
+  learning rate is already near the limit for FedAvg, the correction then keeps the model from
+  learning at all.
 """
 
 from __future__ import annotations
@@ -34,7 +43,9 @@ from gossipd.script.process_peers import is_alone
 from gossipd.script.protocol import Refused
 from gossipd.script.terminal import say
 
-RUN_WITHOUT_CONFIG = "flower"  # only a run with a name or a config gets the plan of `fit_job`
+# The name of the run if the app has no run config. `fit_job`, which sets the number of rounds, is
+# applied only to a run that has a name or a config.
+RUN_WITHOUT_CONFIG = "flower"
 NOT_ASKED = "a Flower app does that only with --correct after its folder"
 KEY_REMEDY = (
     "if the app reads {key} from its node config, write after the folder: --node-config {key}=VALUE"
@@ -42,14 +53,19 @@ KEY_REMEDY = (
 
 
 class _EndOfOwner(BaseException):
-    """Leaves the ServerApp after its rounds."""
+    """Raised to skip the ServerApp's code after its rounds. It is no Exception, so the app's
+    `except Exception` does not catch it.
+    """
 
 
 def run_app(
     folder: AppFolder, *, node_config: Config, waived: Collection[str], corrects: bool
 ) -> None:
-    """Train until the run is finished. `node_config` adds to this owner's partition. Unless it
-    `corrects` the client's gradients, the result is FedAvg's.
+    """Train the app in `folder` until the run is finished.
+
+    - `node_config`: further values for the ClientApp's node config, besides this peer's partition;
+    - `waived`: the protections that the app may ask for, and that the owner trains without;
+    - `corrects`: whether to correct the client's gradients. If false, the result equals FedAvg's.
 
     Raises NotRunning, Refused, or what the app raises."""
     run_config = shared_run_config(folder.run_config)
@@ -71,6 +87,7 @@ def run_app(
 
 
 def _train(app: App, strategy: Strategy, protections: Protections, *, corrects: bool) -> Outcome:
+    """Attach to the daemon, and train the client for the strategy's rounds."""
     if strategy.rounds < 1:
         raise Refused(f"the ServerApp asks for {strategy.rounds} rounds; set at least 1")
     if not is_alone():
@@ -145,7 +162,9 @@ class _ServedClient:
         return result
 
     def evaluate_at_server(self, arrays: Named, round: int) -> None:
-        """Call the ServerApp's own evaluation, and print its metrics. They stay at this owner."""
+        """Call the ServerApp's own evaluation, and print its metrics. They are not sent to other
+        peers.
+        """
         if not self._evaluates_at_server:
             return
         try:

@@ -1,4 +1,9 @@
-"""Call a Flower client with its config, read its metrics, and explain its errors."""
+"""Calls the methods of a Flower client in place of Flower's server: passes each round's config,
+converts the client's metrics to numbers, and adds hints to its errors. `gossipd.flower.training`
+uses this in each round.
+
+`Named` is a dictionary of numpy arrays, the model's parameters by name.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +16,7 @@ from gossipd.flower.clients import Client, Config, Result
 from gossipd.flower.parameters import Named
 from gossipd.script.terminal import say
 
+# A config, or a function that returns the config for a round.
 Configs = Config | Callable[[int], Config]
 NO_PARAMETERS = (
     "the client has no parameters before its first fit. Give run those that Flower's server starts"
@@ -24,7 +30,10 @@ class Calls:
     def __init__(
         self, client: Client, config: Configs, evaluate_config: Configs, *, key_remedy: str
     ) -> None:
-        """`key_remedy` says how to give the client a missing `{key}`."""
+        """`config` is for `fit`, and `evaluate_config` for `evaluate`. `key_remedy` is the hint
+        that is added to a KeyError of the client. It tells the user how to supply the missing key,
+        and has the placeholder `{key}`.
+        """
         self._key_remedy = key_remedy
         self._client = client
         self._config = config
@@ -32,11 +41,13 @@ class Calls:
         self._printed: set[str] = set()
 
     def first(self) -> Named:
-        """Return the client's own parameters; none if it has none yet."""
+        """Return the client's initial parameters, or an empty dictionary if it has no parameters
+        before its first `fit`.
+        """
         try:
             with self._missing_keys_explained():
                 return self._client.first()
-        except AttributeError as error:  # also scikit-learn's NotFittedError
+        except AttributeError as error:  # scikit-learn's NotFittedError is an AttributeError too
             say(f"get_parameters fails before the first fit ({error}); fit gets no parameters")
             return {}
 
@@ -61,19 +72,23 @@ class Calls:
             )
 
     def figures(self, metrics: Mapping[str, Any]) -> dict[str, float]:
-        """Return the metrics that are numbers. If exactly one has a name such as `eval_loss`, it is
-        renamed to "loss". The same holds for "accuracy"."""
+        """Return the client's metrics that are single numbers, as floats.
+
+        If exactly one metric has a name that ends in "loss", such as `eval_loss`, it is renamed to
+        "loss". Likewise, a single name that ends in "acc" or "accuracy" becomes "accuracy".
+        """
         numbers: dict[str, float] = {}
         for name, value in metrics.items():
             if hasattr(value, "__float__") and not isinstance(value, str | bytes):
-                with contextlib.suppress(TypeError, ValueError, RuntimeError):  # several values
+                # The conversion fails for an array with several values.
+                with contextlib.suppress(TypeError, ValueError, RuntimeError):
                     numbers[str(name)] = float(value.item() if hasattr(value, "item") else value)
             if str(name) not in numbers:
                 self._say_once(f"the metric {name!r} is no number, and is not shown")
-        for usual, pattern in (("loss", "loss$"), ("accuracy", r"(^|[\W_])acc(uracy)?$")):
-            similar = [name for name in numbers if re.search(pattern, name, re.IGNORECASE)]
-            if len(similar) == 1:
-                numbers[usual] = numbers.pop(similar[0])
+        for standard_name, pattern in (("loss", "loss$"), ("accuracy", r"(^|[\W_])acc(uracy)?$")):
+            matching_names = [name for name in numbers if re.search(pattern, name, re.IGNORECASE)]
+            if len(matching_names) == 1:
+                numbers[standard_name] = numbers.pop(matching_names[0])
         return numbers
 
     @contextlib.contextmanager

@@ -1,7 +1,9 @@
-"""Flower's kinds of clients behind one interface.
+"""Wraps Flower's kinds of clients (NumPyClient, Client, ClientApp, client_fn) in one interface,
+`Client`, so that gossipd can train any of them without a Flower server.
 
 A NumPyClient is called directly, so Flower need not be installed. A ClientApp gets the messages
-that Flower's FedAvg would send it; only for these is Flower imported.
+that Flower's FedAvg would send it, and Flower is imported only to build these messages. `Named` is
+a dictionary of numpy arrays, the model's parameters by name.
 """
 
 from __future__ import annotations
@@ -18,13 +20,17 @@ from gossipd.script.protocol import Refused
 
 Config = Mapping[str, Any]
 COUNT = "num-examples"  # the metric by which Flower's strategies weigh a message
-VALID_S = 365 * 24 * 3600.0  # of a message
+VALID_S = 365 * 24 * 3600.0  # a message's time to live: one year, so it never expires
 
 
 @dataclass(frozen=True)
 class Result:
-    """The result of a fit or an evaluation on `count` examples. An evaluation has no arrays, and
-    its loss is among the metrics."""
+    """The result of a client's `fit` or `evaluate`.
+
+    - `arrays`: the parameters after `fit`; empty after `evaluate`;
+    - `count`: the number of examples that were used;
+    - `metrics`: the client's metrics. After `evaluate`, they include the loss.
+    """
 
     arrays: Named
     count: int
@@ -37,7 +43,7 @@ class Client(Protocol):
     The methods raise what the client raises, and Refused for a result of another form."""
 
     def first(self) -> Named:
-        """The client's own parameters; none if it does not tell them."""
+        """Return the client's initial parameters; an empty dictionary if it provides none."""
 
     def fit(self, arrays: Named, config: Config, round: int) -> Result:
         """Train from `arrays`."""
@@ -67,7 +73,7 @@ def client_of(client: Any, *, node_config: Config, run_config: Config) -> Client
 
 
 class Direct:
-    """An object with the methods of a NumPyClient."""
+    """A `Client` that directly calls an object with the methods of a NumPyClient."""
 
     def __init__(self, client: Any) -> None:
         self._client = client
@@ -99,7 +105,9 @@ class Request:
 
 
 class App:
-    """A ClientApp, with `client_fn` or with functions for messages."""
+    """A `Client` that sends messages to a ClientApp. The app has either a `client_fn`, or functions
+    that handle messages.
+    """
 
     def __init__(self, app: Any, node_config: Config, run_config: Config) -> None:
         from flwr.app import Context, RecordDict
@@ -207,8 +215,10 @@ def array_record(arrays: Named) -> Any:
 
 
 def _has_client_fn(app: Any) -> bool:
-    """Check whether a ClientApp has a `client_fn`. Such an app refuses to make a decorator. In any
-    other app, an unused decorator changes nothing."""
+    """Check whether a ClientApp was made from a `client_fn`. Such an app raises ValueError when
+    asked for the decorator `train()`. Any other app returns the decorator, which has no effect
+    unless it is used.
+    """
     try:
         app.train()
     except ValueError:
@@ -224,6 +234,9 @@ def _arrays(reply: Any) -> Named:
 
 
 def _checked_triple(returned: Any, method: str, first: str) -> tuple[Any, int, Mapping[str, Any]]:
+    """Check that the client's `method` has returned (value, number of examples, metrics). `first`
+    names the value in the error message.
+    """
     is_three = isinstance(returned, tuple | list) and len(returned) == 3
     if not is_three or not isinstance(returned[2], Mapping):
         raise Refused(

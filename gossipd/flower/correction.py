@@ -1,16 +1,22 @@
-"""Correct the gradients of a Flower client whose `fit` builds its own model and optimizer.
+"""Applies the algorithm SCAFFOLD to a Flower client whose `fit` builds its own model and optimizer.
 
-Theory of operation. torch's hook for all optimizers shows the one that steps during `fit`. Each of
-its weights is *matched* to the exchanged array that has its values before the first step, and
-whose result has its values after the last one. The second test tells equal arrays apart, such as
-biases of zeros. The early fit (`gossipd.flower.training`) finds the matches, and later fits are
-corrected by `gossipd.script.correction` as any script is.
+SCAFFOLD adds a *correction* to each gradient, and shifts the weights once a round by a *lookahead*.
+The *learner*, the daemon's process that averages the models, computes both from the peers' mean
+gradients, and sends them at the start of each *turn* (one call of `fit`). The difficulty is that
+gossipd sees only the client's arrays, not its optimizer.
+
+Theory of operation. torch's global optimizer hook reveals the optimizer that steps during `fit`.
+Each weight of that optimizer is *matched* to one of the exchanged arrays. The array must equal the
+weight before the first step, and the array that `fit` returns in that position must equal the
+weight after the last step. The second test tells equal arrays apart, such as biases of zeros. The
+matches are found in the *early fit*, which runs before the first round (`gossipd.flower.training`).
+Later fits are corrected by `gossipd.script.correction`, like any training script.
 
 Rules kept here:
 - a fit is corrected only if its optimizer starts from the matched arrays;
-- its mean gradient is sent only if it returns the optimizer's weights unchanged. So the gradient
-  never shows what a mod has hidden by clipping or noise;
-- a fit that fails a test is only averaged, and the owner reads why.
+- a fit's mean gradient is sent only if the fit returns the optimizer's weights unchanged. So the
+  gradient never reveals what a Flower mod has hidden by clipping or noise;
+- the result of a fit that fails a test is only averaged, and the reason is printed.
 """
 
 from __future__ import annotations
@@ -47,8 +53,12 @@ AMBIGUOUS = "several arrays have the values of one weight, as with tied weights"
 
 @dataclass
 class _Steps:
-    """What is known of a fit's optimizer. `candidates` has, for each of its `weights`, the
-    positions of the arrays that it may be."""
+    """What is known about the optimizer of the current fit.
+
+    - `weights`: the tensors that the optimizer trains;
+    - `candidates`: for each weight, the positions of the exchanged arrays that may match it;
+    - `correction`: the object that corrects the optimizer's gradients.
+    """
 
     optimizer: Any
     weights: list[Tensor]
@@ -57,21 +67,30 @@ class _Steps:
 
 
 class FitCorrection:
-    """The `WholeTurnCorrection` of a client."""
+    """Corrects the fits of one client. It implements
+    `gossipd.script.correction.WholeTurnCorrection`.
+    """
 
     def __init__(self, *, why_off: str = "") -> None:
-        """With a reason `why_off`, no fit is watched."""
+        """`why_off` is the reason why the correction is switched off, or '' if it is on."""
         self.why_uncorrected = why_off or NO_EXAMPLES
-        """Empty once the early fit has matched all weights. The learner tells the owner."""
-        self._matches: list[int | None] | None = None  # by weight; None for one that never moves
+        """Why the gradients cannot be corrected; '' once the early fit has matched all weights. The
+        learner shows this reason to the peer's owner.
+        """
+        # For each weight, the position of its array. None stands for a weight that never moves.
+        self._matches: list[int | None] | None = None
         self._is_early = not why_off
-        self._is_wanted = False  # by the learner, for this turn
-        self._shared: Array | None = None  # correction and lookahead, bfloat16 as uint16 [2, all]
-        self._mean: Array | None = None  # of the last fit's gradients, float32 [all]
+        self._is_wanted = False  # whether the learner has asked to correct this turn
+        # The correction and the lookahead, [2, values]. They are bfloat16, viewed as uint16.
+        self._shared: Array | None = None
+        self._mean: Array | None = None  # the last fit's mean gradient, float32 [values]
+        # The reasons that were printed already.
         self._reasons: set[str] = set()
         # Within a fit:
+        # The arrays from which the current fit starts; None between fits.
         self._start: list[Array] | None = None
         self._steps: _Steps | None = None
+        # Why the current fit cannot be corrected, or ''.
         self._obstacle = ""
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
@@ -109,11 +128,13 @@ class FitCorrection:
         finally:
             self._is_early = False
             self._start = None
-            self._steps = None  # which frees the client's model, and ends the hooks
+            self._steps = None  # this frees the client's model, and ends the hooks
         return result
 
     def before_step(self, optimizer: Any) -> None:
-        """Some optimizer of this process begins a step."""
+        """Begin to correct the first optimizer that steps during a fit. This is called before the
+        step of every optimizer in the process.
+        """
         if self._start is None or self._obstacle:
             return
         if self._steps is None:
@@ -139,13 +160,14 @@ class FitCorrection:
             candidates = [[] if match is None else [match] for match in self._matches]
         if len(candidates) != len(weights):
             return OTHER_START
-        equal = _equal_arrays(weights, candidates, start)
-        if any(before and not after for before, after in zip(candidates, equal, strict=True)):
+        matching = _equal_arrays(weights, candidates, start)
+        # Give up if a weight has lost all its candidates.
+        if any(before and not after for before, after in zip(candidates, matching, strict=True)):
             return OTHER_START
         correction = GradientCorrection(optimizers, lambda: weights, current_ranks())
         correction.begin_turn(self._correction_of(weights, start))
         correction.join_step(optimizer)
-        self._steps = _Steps(optimizer, weights, equal, correction)
+        self._steps = _Steps(optimizer, weights, matching, correction)
         return ""
 
     def _correction_of(self, weights: list[Tensor], start: list[Array]) -> memoryview | None:
@@ -162,7 +184,9 @@ class FitCorrection:
         return np.concatenate(parts, axis=1).reshape(-1).data
 
     def _end_fit(self, returned: list[Array]) -> None:
-        """Keep the mean gradient of a fit that has `returned` these arrays, or say why not."""
+        """Keep the mean gradient of a fit, or report why it cannot be used. `returned` has the
+        arrays that the fit has returned.
+        """
         reason = self._obstacle or self._keep_mean(returned)
         if self._is_early:
             self.why_uncorrected = reason
@@ -171,6 +195,9 @@ class FitCorrection:
             say(f"this round's model is only averaged, as by FedAvg, because {reason}")
 
     def _keep_mean(self, returned: list[Array]) -> str:
+        """Match the weights to the `returned` arrays, and store the mean gradient in the arrays'
+        order. Returns the reason if that fails, else ''.
+        """
         steps = self._steps
         start = self._start
         if steps is None or start is None:
@@ -206,7 +233,9 @@ class FitCorrection:
 def _equal_arrays(
     weights: list[Tensor], candidates: list[list[int]], arrays: list[Array]
 ) -> list[list[int]]:
-    """Keep for each weight those of its candidates whose array has its shape and values."""
+    """For each weight, keep only the candidate positions whose array has the weight's shape and
+    values.
+    """
     equal = []
     for weight, positions in zip(weights, candidates, strict=True):
         values = weight.detach().cpu().float().numpy()

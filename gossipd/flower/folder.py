@@ -1,4 +1,6 @@
-"""Read the pyproject.toml of a Flower app, and share its run config. Flower is not imported."""
+"""Reads the pyproject.toml of a Flower app, and makes all peers use the same values for the app's
+run config. Flower itself is not imported.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ NAME_AN_APP = "name the folder of a Flower app, or a training script (.py)"
 
 
 class NoFlowerApp(Refused):
-    """A folder cannot be run."""
+    """A folder has no usable Flower app. `finding` says what is wrong, and `hint` what to do."""
 
     def __init__(self, finding: str, hint: str) -> None:
         super().__init__(f"{finding}; {hint}")
@@ -31,8 +33,13 @@ class NoFlowerApp(Refused):
 
 @dataclass(frozen=True)
 class AppFolder:
-    """`server_app` and `client_app` are references such as "package.module:app". The keys of
-    `run_config` have dots between the names of nested tables, as in Flower."""
+    """A Flower app, as its pyproject.toml describes it.
+
+    - `path`: the app's folder;
+    - `server_app`, `client_app`: references such as "package.module:app";
+    - `run_config`: the default values from [tool.flwr.app.config]. As in Flower, a key has dots
+      between the names of nested tables.
+    """
 
     path: Path
     server_app: str
@@ -81,8 +88,11 @@ def read_folder(path: Path) -> AppFolder:
 
 
 def shared_run_config(defaults: Config) -> Config:
-    """Return an app's run config with the values of the experiment: those of `--set` at the
-    founder, and the founder's at a partner. Raises Refused."""
+    """Return the app's run config with the values that all peers use. Raises Refused.
+
+    The leader, the peer that has submitted the job, uses its `defaults` and its flags `--set`.
+    Every other peer gets the leader's values through `gossipd.config`.
+    """
     declared: Config = {}
     names: dict[str, str] = {}  # Flower's name of each declared key
     for name, value in defaults.items():
@@ -112,6 +122,7 @@ def _table(project: Mapping[str, Any], name: str) -> Mapping[str, Any]:
 
 
 def _flat(table: Mapping[str, Any], prefix: str = "") -> Config:
+    """Flatten nested tables into one dictionary with dotted keys."""
     values: Config = {}
     for key, value in table.items():
         if isinstance(value, dict):

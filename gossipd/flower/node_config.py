@@ -1,4 +1,7 @@
-"""Read the *node config* of a ClientApp: the values that differ between owners and stay local."""
+"""Builds the *node config* of a Flower ClientApp: the values that differ between peers and stay
+local, such as the path of the data. `python -m gossipd.flower` takes them from the option
+`--node-config`.
+"""
 
 from __future__ import annotations
 
@@ -9,18 +12,25 @@ from gossipd.parts import part
 from gossipd.script.config_values import Config, Value
 
 PARTITION_ID = "partition-id"
+# One KEY=VALUE pair. The value is in double quotes, in single quotes, or a word without spaces.
 PAIR = re.compile(r"""\s*([^\s=]+)=("(?:[^"\\]|\\.)*"|'[^']*'|[^\s"']\S*)\s*""")
 
 
 def partition_config() -> Config:
-    """Return this owner's part of the data, under the keys of Flower's simulation."""
+    """Return the index of this peer's part of the data and the number of parts, under the keys that
+    Flower's simulation uses.
+    """
     index, count = part()
     return {PARTITION_ID: index, "num-partitions": count}
 
 
 def parse_node_config(text: str) -> Config:
-    """Read pairs as `flower-supernode --node-config` does: 'path="a b" size=3'. A text without
-    spaces needs no quotes, and "{partition-id}" in it stands for that number. Raises ValueError."""
+    """Parse KEY=VALUE pairs as `flower-supernode --node-config` does: 'path="a b" size=3'. Raises
+    ValueError.
+
+    A value without spaces needs no quotes. "{partition-id}" in a value is replaced by the index of
+    this peer's part of the data.
+    """
     config: Config = {}
     position = 0
     while position < len(text):
@@ -35,7 +45,8 @@ def _value_of(text: str) -> Value:
     try:
         value = tomllib.loads(f"value = {text}")["value"]
     except tomllib.TOMLDecodeError:
-        value = text.strip('"')  # also a Windows path, whose backslashes are no escapes
+        # Use the text as it is. It may be a Windows path, whose backslashes are not escapes.
+        value = text.strip('"')
     if isinstance(value, bool | int | float):
         return value
     value = value if isinstance(value, str) else text  # TOML has read a date or a list

@@ -1,9 +1,11 @@
-"""A Flower client's parameters as the arrays that a script exchanges.
+"""Converts a Flower client's parameters to the floating-point arrays that gossipd averages between
+peers, and back.
 
 Rules kept here:
-- the client gets copies, and its results are copied: both may be changed in place later;
-- the client gets each array in the type that it has last returned. Whole numbers, such as
-  BatchNorm's counters, are averaged like the others and then rounded.
+- the client gets copies of the arrays, and its results are copied too, because either side may
+  later change its arrays in place;
+- the client gets each array in the dtype in which it has last returned that array. Integers, such
+  as BatchNorm's counters, are averaged as floats and then rounded.
 """
 
 from __future__ import annotations
@@ -16,13 +18,16 @@ import numpy as np
 from gossipd.script.protocol import Refused
 
 Array = np.ndarray[Any, np.dtype[Any]]
+# A model's parameters by name.
 Named = dict[str, Array]
-LARGEST_WHOLE = 2**24  # float32, which peers exchange, has all whole numbers up to this one
+# Peers exchange float32, which represents all integers exactly up to this value.
+LARGEST_WHOLE = 2**24
 
 
 def named(parameters: Any) -> Named:
-    """Copy a list or dictionary of arrays or tensors into named arrays. Those of a list have their
-    positions as names. Raises Refused for anything but real numbers."""
+    """Copy a list or dictionary of arrays or tensors into a dictionary of numpy arrays. The arrays
+    of a list are named by their positions. Raises Refused for anything but real numbers.
+    """
     if not isinstance(parameters, Mapping | list | tuple):
         raise Refused(
             f"parameters are a list or dictionary of arrays, not {type(parameters).__name__}"
@@ -55,12 +60,16 @@ class Parameters:
 
     def __init__(self, first: Named) -> None:
         self.exchanged: Named = dict(first)
-        """For `attach`: floating-point arrays, which the network changes in place."""
+        """The floating-point arrays that are given to `gossipd.attach`. The averaging changes them
+        in place.
+        """
         self._types: list[np.dtype[Any]] = []
         self.take(first)
 
     def take(self, arrays: Named) -> None:
-        """Continue from these arrays, in their order. Raises Refused for other shapes."""
+        """Make `arrays` the current parameters. They are matched by their order, not by their
+        names. Raises Refused if their number or a shape differs.
+        """
         if len(arrays) != len(self.exchanged):
             raise Refused(f"fit has returned {len(arrays)} arrays, not {len(self.exchanged)}")
         for (name, old), new in zip(self.exchanged.items(), arrays.values(), strict=True):
@@ -80,7 +89,9 @@ class Parameters:
         }
 
     def are(self, arrays: Named) -> bool:
-        """Whether these are the current parameters, as far as an exchange keeps them."""
+        """Check whether `arrays` equal the current parameters in float32, the precision that peers
+        exchange.
+        """
         return shapes(arrays) == shapes(self.exchanged) and all(
             np.array_equal(new.astype(np.float32), current.astype(np.float32))
             for new, current in zip(arrays.values(), self.exchanged.values(), strict=True)

@@ -1,9 +1,16 @@
-"""Keep an app that asks for secure aggregation or a server's noise from training without them.
+"""Stops a Flower app from silently training without a privacy protection that it asks for.
+
+gossipd has no server, so it runs neither Flower's secure aggregation (SecAgg, SecAgg+) nor the
+noise that a server adds for differential privacy. An app that uses one of them is refused, unless
+the job replaces the protection, or the peer's owner *waives* it with `--waive`.
 
 Rules kept here:
-- the job's secure aggregation takes the place of SecAgg+. Nothing takes that of a server's noise;
-- each owner waives for itself, on its own command line. The founder cannot do so for a partner;
-- an app is refused before any of its updates leaves, and at the founder before the run begins.
+- gossipd's own secure aggregation, if the job has it, replaces SecAgg+. Nothing replaces a server's
+  noise;
+- each owner waives only for its own peer, on its own command line. The leader, who has submitted
+  the job, cannot waive for other peers;
+- an app is refused before any of its updates is sent. At the leader, it is refused before the run
+  begins.
 """
 
 from __future__ import annotations
@@ -33,7 +40,7 @@ NOT_PRIVATE = (
 
 
 class Protections:
-    """What one app asks for, and what its owner has `waived`."""
+    """The protections that one app asks for, and the names of those that its owner has waived."""
 
     def __init__(self, waived: Collection[str]) -> None:
         self._waived = waived
@@ -41,13 +48,15 @@ class Protections:
         self._has_warned = False
 
     def note_secure_aggregation(self) -> None:
-        """The app has shown that it uses SecAgg or SecAgg+."""
+        """Record that the app uses SecAgg or SecAgg+."""
         self._uses_secure_aggregation = True
 
     @contextlib.contextmanager
     def replacing_secure_mods(self) -> Iterator[None]:
-        """An app that is imported in this block gets mods for SecAgg that pass each message on.
-        Flower's own would answer only the messages of its protocol."""
+        """Within this block, replace Flower's SecAgg mods by mods that pass each message on
+        unchanged. Import the app inside the block. Flower's own mods would answer only the messages
+        of the SecAgg protocol.
+        """
         from flwr.client import mod
 
         def pass_on(message: Any, context: Any, call_next: Callable[[Any, Any], Any]) -> Any:
@@ -62,7 +71,10 @@ class Protections:
             vars(mod).update(originals)
 
     def check_noise(self, wrapper: str) -> None:
-        """Raise Refused if the app's strategy has a `wrapper` for differential privacy."""
+        """Raise Refused if the app's server adds noise, and the owner has not waived that.
+        `wrapper` is the name of the strategy class that adds the noise, or '' if there is no such
+        class.
+        """
         if not wrapper:
             return
         if DIFFERENTIAL_PRIVACY not in self._waived:
@@ -70,7 +82,9 @@ class Protections:
         say(f"as waived, {wrapper} adds no noise: the model has no differential privacy from it")
 
     def check_unmasked(self) -> None:
-        """Raise Refused unless this owner's updates may leave without secure aggregation."""
+        """Raise Refused if the app uses SecAgg, and the owner has not waived it. Call this before
+        an update is sent without secure aggregation.
+        """
         if not self._uses_secure_aggregation or self._has_warned:
             return
         if SECURE_AGGREGATION not in self._waived:

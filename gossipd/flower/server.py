@@ -1,12 +1,14 @@
 """Run a ServerApp, with gossipd's training in place of its loop over the rounds.
 
-Theory of operation. A ServerApp builds the first weights and a strategy, starts the rounds, and
-then saves the result. Flower has three public methods that run the rounds: `Strategy.start`,
-`Server.fit` for a `server_fn`, and the call of a `DefaultWorkflow`. While the app runs, they are
-replaced by functions that call `train`, and return its outcome in Flower's form. So the app's own
-code before and after them runs as it is.
+Theory of operation. A Flower ServerApp builds the first weights and a strategy, starts the rounds,
+and then saves the result. Flower has three public methods that run the rounds: `Strategy.start`,
+`Server.fit` for a `server_fn`, and the call of a `DefaultWorkflow`. While the app runs, these
+methods are replaced. Each replacement calls the function `train` of `ServerRun`, which trains with
+the other gossipd peers, and returns the outcome in Flower's form. So the app's own code before and
+after the rounds runs unchanged.
 
-The Grid has only ids of nodes, from which strategies can sample. It delivers no message.
+The app gets a fake Grid. It has only node ids, from which strategies can sample, and delivers no
+message.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ from gossipd.flower.strategies import (
 from gossipd.script.protocol import Refused
 from gossipd.script.terminal import say
 
-MIN_NODES = 100  # so that code which waits for some nodes goes on
+MIN_NODES = 100  # the fake nodes, enough for an app that waits for some nodes
 USE_A_STRATEGY = (
     "gossipd runs apps that train one model with a strategy, such as FedAvg().start(…). For"
     " another client, call gossipd.flower.run in a script (gossipd manual flower)"
@@ -53,7 +55,12 @@ MetricsByRound = dict[int, Mapping[str, Any]]
 
 @dataclass
 class Outcome:
-    """The joint `arrays`, the metrics of this owner's client, and those of the server."""
+    """The result of the training. The metrics are by round.
+
+    - `arrays`: the final parameters, which all peers share;
+    - `train_metrics`, `evaluate_metrics`: the metrics from this peer's client;
+    - `server_metrics`: the metrics from the ServerApp's own evaluation.
+    """
 
     arrays: Named = field(default_factory=dict)
     train_metrics: MetricsByRound = field(default_factory=dict)
@@ -62,7 +69,9 @@ class Outcome:
 
 
 class _SendsMessages(BaseException):
-    """The app has a loop of its own. Its `except Exception` must not hide that."""
+    """The app has tried to send messages, so it has its own loop over the rounds. This is no
+    Exception, so that the app's `except Exception` cannot hide it.
+    """
 
 
 class _Grid(Grid):  # type: ignore[misc]
@@ -72,7 +81,7 @@ class _Grid(Grid):  # type: ignore[misc]
         self._nodes = MIN_NODES
 
     def provide_for(self, strategy: Any) -> None:
-        """Have as many nodes as a strategy waits for."""
+        """Raise the number of fake nodes to the number that the strategy waits for."""
         for layer in with_wrapped(strategy):
             for name, value in vars(layer).items():
                 if name.startswith("min_") and name.endswith(("_nodes", "_clients")):
@@ -86,7 +95,7 @@ class _Grid(Grid):  # type: ignore[misc]
         """There is only one run."""
 
     def get_node_ids(self) -> list[int]:
-        return list(range(2, self._nodes + 2))  # 1 is the server's
+        return list(range(2, self._nodes + 2))  # the id 1 belongs to the server
 
     def _refuse(self, *arguments: Any, **options: Any) -> NoReturn:
         raise _SendsMessages
@@ -111,7 +120,9 @@ class ServerRun:
         self._history = History()  # of a legacy strategy, after the training
 
     def run(self, app: Any, run_config: Config) -> None:
-        """Raises Refused for an app without a strategy, and what the app or `train` raises."""
+        """Run the ServerApp. Raises Refused for an app without a strategy, and whatever the app or
+        `train` raises.
+        """
         context = Context(0, 1, {}, RecordDict(), dict(run_config))
         self._enable_messages(context)
         with contextlib.ExitStack() as stack:
@@ -128,8 +139,10 @@ class ServerRun:
             raise Refused(f"the ServerApp has ended without training. {USE_A_STRATEGY}")
 
     def _enable_messages(self, context: Context) -> None:
-        """Newer releases of Flower make no Message before their runtime has named the sender. The
-        public way to that is to run a ServerApp with a `server_fn`."""
+        """Initialize Flower's runtime by running an empty ServerApp. Newer releases of Flower
+        cannot create a Message before their runtime knows the sender, and running a ServerApp with
+        a `server_fn` is the public way to set the sender.
+        """
         server = Server(client_manager=SimpleClientManager())
         with without_flower_s_log(), _replaced(Server, "fit", lambda *_, **__: (History(), 0.0)):
             ServerApp(server_fn=lambda _: ServerAppComponents(server=server))(self._grid, context)
@@ -141,8 +154,11 @@ class ServerRun:
         return self._train(strategy)
 
     def _start_for(self, kind: type[FlowerStrategy]) -> Callable[..., Any]:
-        """Return the replacement of a class's `start`. That of a derived class runs until it calls
-        the base class or sends a message, because it may prepare its strategy."""
+        """Return the replacement for the method `start` of the strategy class `kind`.
+
+        A subclass's own `start` may prepare the strategy. So it still runs, until it calls the base
+        class's `start` or tries to send a message.
+        """
         start = kind.start
 
         def replacement(strategy: Any, *arguments: Any, **options: Any) -> Any:
@@ -170,7 +186,9 @@ class ServerRun:
         return replacement
 
     def _fit(self, server: Any, num_rounds: int, timeout: float | None) -> tuple[History, float]:
-        """In place of `Server.fit`."""
+        """Replace `Server.fit`: train with gossipd, and return Flower's History and the elapsed
+        seconds.
+        """
         if type(server).fit_round is not Server.fit_round:
             say(f"gossipd runs the rounds, and does not call {type(server).__name__}.fit_round")
         self._grid.provide_for(server.strategy)
@@ -182,7 +200,9 @@ class ServerRun:
         return self._history, time.monotonic() - began
 
     def _run_workflow(self, workflow: Any, grid: Any, context: Any) -> None:
-        """In place of the call of a `DefaultWorkflow`, with its LegacyContext."""
+        """Replace the call of a `DefaultWorkflow`: train with the strategy in the LegacyContext,
+        and store the results in that context.
+        """
         fit_workflow = workflow.fit_workflow
         if isinstance(fit_workflow, SecAggPlusWorkflow):
             self._on_secure_aggregation()

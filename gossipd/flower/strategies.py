@@ -1,7 +1,10 @@
-"""Flower's two kinds of strategies behind one interface, and what gossipd leaves out of them.
+"""Wraps Flower's two kinds of strategies in one interface, `Strategy`, and lists the features of a
+strategy that gossipd does not run. `gossipd.flower.app` uses this to train a Flower app without a
+server.
 
-A strategy still writes each round's messages and evaluates centrally. Its aggregation is never
-called: the network's exchange takes that place.
+A strategy still writes each round's messages for the client, and runs the server's evaluation. Its
+aggregation is never called, because gossipd averages the models between the peers. `Named` is a
+dictionary of numpy arrays, the model's parameters by name.
 """
 
 from __future__ import annotations
@@ -21,7 +24,8 @@ from gossipd.flower.clients import COUNT, App, Request, array_record
 from gossipd.flower.parameters import Named, named
 from gossipd.parts import part
 
-# The beginnings of the names of Flower's classes.
+# The prefixes of the names of Flower's strategy classes for differential privacy, and for robust
+# aggregation.
 PRIVATE_STRATEGIES = ("DifferentialPrivacy", "DPFedAvg")
 ROBUST_STRATEGIES = ("Bulyan", "FedMedian", "FedTrimmedAvg", "Krum", "MultiKrum")
 
@@ -32,26 +36,32 @@ class Strategy(Protocol):
     flower_strategy: Any
     rounds: int
     count_key: str
-    """The metric of a reply that is its weight."""
+    """The name of the metric by which the strategy weights a client's reply."""
 
     def first(self) -> Named:
-        """The first parameters; none if the client has to give them."""
+        """Return the initial parameters; an empty dictionary if the client has to provide them."""
 
     def train_request(self, app: App, arrays: Named, round: int) -> Request | None:
-        """The message for this owner; None if the strategy sends none."""
+        """Return the training message for this peer's client; None if the strategy sends no
+        message.
+        """
 
     def evaluate_request(self, app: App, arrays: Named, round: int) -> Request | None:
-        """As `train_request`."""
+        """Return the evaluation message for this peer's client; None if the strategy sends no
+        message.
+        """
 
     def evaluate(self, arrays: Named, round: int) -> Mapping[str, Any] | None:
-        """The metrics of the server's own evaluation; None if it has none."""
+        """Run the server's own evaluation, and return its metrics; None if the app has no such
+        evaluation.
+        """
 
 
 class MessageStrategy:
     """A strategy of `flwr.serverapp.strategy`."""
 
     def __init__(self, strategy: Any, grid: Any, arguments: Mapping[str, Any]) -> None:
-        """`arguments` are those of its method `start`."""
+        """`arguments` are the arguments with which the app has called the strategy's `start`."""
         self.flower_strategy = strategy
         self.rounds = int(arguments["num_rounds"])
         self.count_key: str = getattr(with_wrapped(strategy)[-1], "weighted_by_key", COUNT)
@@ -59,7 +69,8 @@ class MessageStrategy:
         self._first = arguments["initial_arrays"]
         self._evaluate_fn: Callable[[int, Any], Any] | None = arguments.get("evaluate_fn")
         self._evaluate_config = copy.deepcopy(arguments.get("evaluate_config") or ConfigRecord())
-        # As each round finds it. Strategies change it in place, such as for a schedule.
+        # The training config at the start of each round. Strategies change the config in place, for
+        # example for a learning rate schedule.
         self._train_configs = [copy.deepcopy(arguments.get("train_config") or ConfigRecord())]
 
     def first(self) -> Named:
@@ -67,7 +78,8 @@ class MessageStrategy:
 
     def train_request(self, app: App, arrays: Named, round: int) -> Request | None:
         configure = self.flower_strategy.configure_train
-        # A peer may repeat a round, or join in a later one.
+        # A peer may repeat a round, or join in a later round. So replay the strategy's changes from
+        # the last round whose config is known.
         for number in range(min(round, len(self._train_configs)), round + 1):
             config = copy.deepcopy(self._train_configs[number - 1])
             request = self._request(configure, arrays, config, number)
@@ -88,6 +100,8 @@ class MessageStrategy:
             messages = list(configure(round, array_record(arrays), config, self._grid))
         if not messages:
             return None
+        # The strategy writes a message for each sampled node. Choose one by the index of this
+        # peer's part of the data.
         message = messages[part()[0] % len(messages)]
         return Request(message.metadata.message_type, copy.deepcopy(message.content))
 
@@ -138,7 +152,9 @@ def legacy_parameters(arrays: Named) -> Any:
 
 @contextlib.contextmanager
 def without_flower_s_log() -> Iterator[None]:
-    """Hide Flower's lines below warnings, which would count nodes that do not exist."""
+    """Hide Flower's log lines below the level WARNING, because they would count nodes that do not
+    exist.
+    """
     logger = logging.getLogger("flwr")
     level = logger.level
     logger.setLevel(logging.WARNING)
@@ -149,7 +165,7 @@ def without_flower_s_log() -> Iterator[None]:
 
 
 def with_wrapped(strategy: Any) -> list[Any]:
-    """List a strategy and those that it wraps, the innermost last."""
+    """List a strategy and the strategies that it wraps, the innermost last."""
     kinds = (flwr.serverapp.strategy.Strategy, flwr.server.strategy.Strategy)
     strategies = [strategy]
     while isinstance(inner := getattr(strategies[-1], "strategy", None), kinds):
@@ -164,7 +180,9 @@ def private_wrapper(strategy: Any) -> str:
 
 
 def left_out(strategy: Any) -> list[str]:
-    """Name what a strategy does under Flower and not under gossipd, apart from privacy."""
+    """Return a warning for each thing that the strategy does under Flower but not under gossipd.
+    `gossipd.flower.protections` deals with privacy.
+    """
     findings = []
     for layer in with_wrapped(strategy):
         name = type(layer).__name__

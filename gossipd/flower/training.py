@@ -1,14 +1,17 @@
 """Take a Flower client through the rounds of a run.
 
-A *turn* is the script's local training in one round.
+A *run* is one training of a job. In each round, the client's `fit` is called once, and the daemon
+then averages the parameters with those of other peers. gossipd calls the local training of one
+round a *turn*.
 
 Rules kept here:
-- one `fit` is a whole turn, whatever the job's `training.local_steps` and `delay` are. So a job
-  with `training.round_s` refuses the client;
-- peers need each other's weights before the first exchange, and only `fit` tells them. So the
-  client fits once before it attaches. That *early fit* is its first round if the network starts
-  from the same parameters, and is dropped otherwise;
-- the parameters of a fit on no examples are dropped.
+- one `fit` is a whole turn, whatever the job's `training.local_steps` and `delay` are. A `fit`
+  cannot be stopped after a fixed time, so a job with `training.round_s` refuses the client;
+- the average is weighted by the peers' numbers of examples. Peers need these numbers before the
+  first exchange, and only `fit` returns them. So the client fits once before it attaches to the
+  daemon. That *early fit* counts as the first round if the network starts from the same parameters,
+  and is dropped otherwise;
+- the parameters from a fit on no examples are dropped.
 """
 
 from __future__ import annotations
@@ -32,8 +35,10 @@ from gossipd.script.protocol import Refused
 from gossipd.script.record_count import CountedMetrics
 from gossipd.script.terminal import say
 
-SIGN_S = 2.0  # a daemon reports a stall after 5 s without a step
-BUSY = 0.01  # the share of a core above which a process is not idle; a guess
+# The seconds between two reports of activity. A daemon reports a stall after 5 s without a step.
+SIGN_S = 2.0
+# A process counts as working if it uses more than this fraction of a core. This is a guess.
+BUSY = 0.01
 
 
 class Training:
@@ -48,12 +53,19 @@ class Training:
         correction: FitCorrection | None = None,
         on_dropped_fit: Callable[[], None] = lambda: None,
     ) -> None:
-        """Fits once, unless the `first` parameters and the `samples` are known. Raises Refused."""
+        """Prepare the training, and run the early fit unless both `first` and `samples` are known.
+        Raises Refused.
+
+        - `first`: the initial parameters; empty if they are unknown;
+        - `samples`: the client's number of examples; 0 if it is unknown;
+        - `correction`: corrects the client's gradients for SCAFFOLD, or None;
+        - `on_dropped_fit`: called if the early fit is dropped.
+        """
         self._calls = calls
         self._first = first
         self._correction = correction
         self._on_dropped_fit = on_dropped_fit
-        self._round = 0  # the last one in which the client has fitted
+        self._round = 0  # the last round in which the client has fitted
         self._early_fit: Result | None = None
         self._samples = samples
         self._starts_from_fit = False
@@ -80,8 +92,9 @@ class Training:
         agree: Mapping[str, Any] | None = None,
         data_dir: str | os.PathLike[str] | None = None,
     ) -> Peer:
-        """Join the network, and say where its job differs from `rounds` and `weighted`. See
-        `gossipd.attach` for the other arguments and the errors."""
+        """Attach to the daemon, and print a note if the job's rounds or weighting differ from
+        `rounds` and `weighted`. See `gossipd.attach` for the other arguments and the errors.
+        """
         peer = attach(
             self.parameters.exchanged,
             found_samples=self._samples,
@@ -103,7 +116,9 @@ class Training:
         return peer
 
     def fit(self, peer: Peer, round: int) -> None:
-        """Fit once, and return with the parameters from which the next round starts."""
+        """Train one round, and wait for the averaging. Afterwards `parameters` has the start of the
+        next round.
+        """
         self._round = round
         result = self._early_fit
         self._early_fit = None
@@ -130,8 +145,9 @@ class Training:
 
 
 def rounds_of(peer: Peer, *, rounds_alone: int) -> Iterator[int]:
-    """Yield each round in which the client has to fit. Without a network, there are
-    `rounds_alone`, or the usual number for 0."""
+    """Yield the number of each round in which the client has to fit. A peer that trains alone has
+    `rounds_alone` rounds, or USUAL_ROUNDS if that is 0.
+    """
     if not peer.is_in_job and not peer.finished:
         yield from range(1, (rounds_alone or USUAL_ROUNDS) + 1)
         return
@@ -143,7 +159,9 @@ def rounds_of(peer: Peer, *, rounds_alone: int) -> Iterator[int]:
 def signs_of_work(peer: Peer) -> Iterator[None]:
     """Report activity to the neighbours during the block, as long as this process uses the CPU.
 
-    A fit may take longer than neighbours wait for a step. A process that hangs reports nothing."""
+    A fit may take longer than other peers wait for a step. A process that hangs uses no CPU, and so
+    reports nothing.
+    """
     is_done = threading.Event()
 
     def watch() -> None:
@@ -165,7 +183,7 @@ def signs_of_work(peer: Peer) -> Iterator[None]:
 
 def _end_round(peer: Peer, count: int, figures: dict[str, float]) -> None:
     loss = figures.pop("loss", None)
-    if "accuracy" in figures:  # that name is for held-out records
+    if "accuracy" in figures:  # "accuracy" is reserved for the evaluation on held-out records
         figures["train_accuracy"] = figures.pop("accuracy")
     peer.report(**figures)
     peer.end_turn(loss=loss, samples=count)

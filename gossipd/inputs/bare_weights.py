@@ -1,8 +1,10 @@
-"""Exported models that have weights only, as gossipd wrote them up to protocol version 12.
+"""Loads an exported model whose file has only weights and no metadata, as gossipd wrote it up to
+protocol version 12. `gossipd.load` returns a `BareModel` for such a file.
 
-Such a file names neither its network nor its inputs. The built-in networks are recognised by the
-names and shapes of their tensors. The shape of an input is that of the records that are given, and
-they are prepared as these releases did.
+Newer files have *facts*: metadata that name the network and describe its inputs. Here the facts are
+guessed. gossipd's built-in networks (linear, mlp, cnn) are recognised by the names and shapes of
+their tensors. The shape of an input is taken from the records that the caller passes, and records
+are prepared as those old releases did.
 """
 
 from __future__ import annotations
@@ -24,8 +26,11 @@ WEIGHTS_ONLY = "this file has only weights"
 
 
 class BareModel(Model):
-    """A model whose `facts` are guessed from its tensors. If a built-in network has several
-    outputs, they are taken for classes; `facts["target"] = "value"` or `"labels"` corrects that."""
+    """A model whose `facts` are guessed from its tensors.
+
+    If a built-in network has several outputs, they are assumed to be classes. To correct that, set
+    `facts["target"]` to "value" or "labels".
+    """
 
     def __init__(self, tensors: dict[str, Tensor]) -> None:
         facts = {"model": {"name": "", "options": {}}, "preparation": AS_STORED}
@@ -33,8 +38,11 @@ class BareModel(Model):
         self.facts: dict[str, Any]
 
     def inputs(self, given: Any) -> Tensor:
-        """See `Model.inputs`. Raises ValueError for a row or a picture, unless `facts` has the
-        names of the `inputs`, or the size of the `images`."""
+        """Convert one record to the network's input; see `Model.inputs`.
+
+        Raises ValueError for a table's row unless `facts["inputs"]` has the names of the columns,
+        and for a picture unless `facts["images"]` has its size.
+        """
         is_picture = isinstance(given, str | Path) or hasattr(given, "convert")
         if is_picture or isinstance(given, Mapping):
             if ("images" if is_picture else "inputs") not in self.facts:
@@ -69,36 +77,41 @@ class BareModel(Model):
 
 
 def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
-    """The facts of the built-in network that has such tensors, {} if there is none."""
+    """Guess the facts of a built-in network from its tensors; {} if no built-in network has such
+    tensors.
+    """
     layers = (name.removesuffix(".weight") for name in tensors)
-    places = sorted({int(layer) for layer in layers if layer.isdecimal()})
-    if not places or tensors.keys() != {
-        f"{p}.{kind}" for p in places for kind in ("weight", "bias")
+    # The built-in networks are `nn.Sequential`s, so their tensors have names such as "1.weight".
+    layer_indices = sorted({int(layer) for layer in layers if layer.isdecimal()})
+    if not layer_indices or tensors.keys() != {
+        f"{p}.{kind}" for p in layer_indices for kind in ("weight", "bias")
     }:
         return {}
-    shapes = [tuple(tensors[f"{place}.weight"].shape) for place in places]
-    ranks = [len(shape) for shape in shapes]
-    gaps = {b - a for a, b in itertools.pairwise(places)}
+    shapes = [tuple(tensors[f"{place}.weight"].shape) for place in layer_indices]
+    dimensions = [len(shape) for shape in shapes]
+    gaps = {b - a for a, b in itertools.pairwise(layer_indices)}
     if not all(math.prod(shape) for shape in shapes):
         return {}
-    # Dropout does nothing in a trained model, but it shifts the numbers of the later layers.
-    if places[0] == 1 and set(ranks) == {2} and gaps in (set(), {2}, {3}):
+    # Linear layers are 2 indices apart, or 3 with dropout. Dropout does nothing in a trained model,
+    # but it must be rebuilt so that the later layers get the right indices.
+    if layer_indices[0] == 1 and set(dimensions) == {2} and gaps in (set(), {2}, {3}):
         options = {
             "hidden": [shape[0] for shape in shapes[:-1]],
             "dropout": 0.5 if 3 in gaps else 0.0,
         }
         model = {"name": "mlp", "options": options} if gaps else {"name": "linear", "options": {}}
         facts = {"model": model, "shape": shapes[0][1:]}
+        # If the number of inputs is 3·side², assume square colour pictures.
         if 3 * (side := math.isqrt(shapes[0][1] // 3)) ** 2 == shapes[0][1]:
             facts["images"] = {"size": side}
-    elif places in ([0, 2, 6, 8], [0, 2, 7, 10]) and ranks == [4, 4, 2, 2]:
+    elif layer_indices in ([0, 2, 6, 8], [0, 2, 7, 10]) and dimensions == [4, 4, 2, 2]:
         first, second, hidden, _ = (shape[0] for shape in shapes)
         options = {
             "channels": [first, second],
             "hidden": hidden,
-            "dropout": 0.5 if 7 in places else 0.0,
+            "dropout": 0.5 if 7 in layer_indices else 0.0,
         }
-        side = 2 * math.isqrt(shapes[2][1] // second) + 4  # or one more
+        side = 2 * math.isqrt(shapes[2][1] // second) + 4  # the side may also be one pixel longer
         facts = {"model": {"name": "cnn", "options": options}, "shape": (shapes[0][1], side, side)}
     else:
         return {}

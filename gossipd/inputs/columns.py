@@ -1,20 +1,26 @@
-"""Convert one row of a table to the inputs of a model, by the meaning of its columns.
+"""Converts one row of a table to the numeric inputs of a model. Training and `gossipd.load` use
+this same code, so a model always gets the inputs that it was trained on.
 
-Training and `gossipd.load` use the same rules:
-- the inputs are in the order of the columns' names, whatever the order in a file is;
-- a number is scaled by the job's `typical` and `spread`, and limited to ±LIMIT. With `log_around`
-  its logarithm is. A date is the number of days from 2000;
-- a category has an input for each of its values, less the value's share in `shares`. Another value
-  has one of its `buckets`, if there are any;
-- a text has an input for each of its `buckets`: 1 if one of its words falls into it. With a
-  pretrained base, the text's features stand in their place (`with_features`);
-- a picture is the path of a file, and has a base's features. Texts beside it keep their buckets;
-- yes is 1 and no is −1; with `shares` they are 1 and 0, less the share of yes;
-- what is missing gives 0, which is a typical number, or none of a category's values. With `flag`,
-  one more input follows, which is 1 then.
+The job describes each column with a dictionary of settings, such as `kind`, `typical` and `spread`
+(see `learner.job.columns.Column`). The inputs are in the order of the columns' names, whatever
+their order in a file is. The rules by kind of column:
+- a number becomes (number − `typical`) / `spread`, limited to ±LIMIT. If the column has
+  `log_around`, the number's logarithm is scaled instead;
+- a date becomes its number of days since 1 January 2000, scaled like a number;
+- a category is one-hot encoded over its listed `values`, and each input is centred by subtracting
+  the value's frequency in `shares`. An unlisted value is hashed into one of the column's `buckets`,
+  if it has any;
+- a text has one input for each of its `buckets`, which is 1 if a word of the text is hashed into
+  that bucket. If the job has a *base* (a pretrained encoder), the base's features of the text
+  replace the buckets (`with_features`);
+- a picture is the path of a file, and its inputs are the base's features. Texts in the same table
+  then keep their buckets;
+- yes is 1 and no is −1. With `shares`, they are 1 and 0, minus the frequency of yes.
 
-Columns are tables with the keys of `learner.job.columns.Column`. Plain Python, without
-numpy.
+A missing value gives 0, which stands for the typical number, or for none of a category's values. If
+the column has `flag`, one more input follows, which is 1 if the value is missing.
+
+This module is plain Python, without numpy.
 """
 
 from __future__ import annotations
@@ -36,52 +42,59 @@ UNSEEN = ("group", "left out")  # the kinds of columns that a model does not rea
 SCALED = ("number", "date")  # the kinds that have `typical` and `spread`
 WRITTEN = ("text", "picture")  # the kinds whose inputs are made of the cell's text
 LIMIT = 10.0
-# The logarithm of an amount is about linear below this share of `log_around`, so 0 is no outlier.
+# With `log_around`, the transformation is about linear below this fraction of `log_around`. So a
+# value of 0 is not an outlier.
 KNEE = 0.25
-# A model has hardly seen numbers that are more spreads than this from the typical one.
+# A number that is more than this many spreads from the typical number causes a warning, because the
+# model has hardly seen such numbers.
 UNUSUAL = 5.0
-# A category with so many buckets expects values that the job does not list.
+# A category with at least this many buckets expects unlisted values, so they cause no warning.
 MANY_BUCKETS = 64
 ORIGIN = datetime.date(2000, 1, 1)
 YES = frozenset(
     {"yes", "true", "y", "t", "ja", "j", "wahr", "oui", "vrai", "si", "sí", "sim", "checked"}
 )
 NO = frozenset({"no", "false", "n", "f", "nein", "falsch", "non", "faux", "não", "unchecked"})
-TICKS = frozenset({"x", "✓", "✔"})  # yes, in a checkbox
+TICKS = frozenset({"x", "✓", "✔"})  # these mean yes in a column of checkboxes
 # What people and programs write into a cell without a value.
 MISSING = frozenset({
     "", "na", "n/a", "n.a.", "nan", "<na>", "null", "nil", "nat", ".", "-", "--", "–", "—", "?",
     "k.a.", "\\n",
 })  # fmt: skip
-# The same, but in a column of texts it can be a value: no complication.
+# "None" also means missing, except in a column of categories, where it can be a real value
+# ("complication: none").
 NONE = "none"
 # #REF!, #DIV/0!, #N/A and their translations, such as #BEZUG! and #NV.
 SHEET_ERROR = re.compile(r"#(N/?[ADV]|[^\W_][\w/]*[!?])")
 NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 ISO_DATE = re.compile(r"(\d{4}-\d\d-\d\d)([ T].*)?")
 COMPACT_DATE = re.compile(r"((?:19|20)\d{6})(\.0*)?")  # 20240321
-# Days as spreadsheets count them, perhaps with a time of day; and their 1 January 2000.
+# A date as spreadsheets store it: a count of days, perhaps with a fraction for the time.
+# SERIAL_ORIGIN is that count for 1 January 2000.
 SERIAL = re.compile(r"([1-7]\d{4})(\.\d*)?")
 SERIAL_ORIGIN = 36526
 SAS_DATE = re.compile(r"(\d\d?)([a-z]{3})(\d{4})([: ]\d.*)?")  # 12nov2023
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
-EXACT_DIGITS = 15  # of a float
+EXACT_DIGITS = 15  # the decimal digits that a float keeps exactly
 UNIT = BRACKETS  # in a column's name: "weight (kg)"
 SIGNS = "%€$£¥"
-LIMITS = "<>≤≥"  # of detection: "<0.1"
+LIMITS = "<>≤≥"  # the signs of a detection limit, as in "<0.1"
 
 Columns = Mapping[str, Mapping[str, Any]]
-Features = Callable[[str], Sequence[float]]  # of a text
+Features = Callable[[str], Sequence[float]]  # computes a base's features of a text or picture path
 
 
 def is_missing(text: str) -> bool:
-    """Whether a cell has no value, also because the formula in it failed."""
+    """Check whether a cell has no value. A spreadsheet's error, such as #DIV/0!, counts as
+    missing.
+    """
     return text.lower() in MISSING or SHEET_ERROR.fullmatch(text) is not None
 
 
 def number(text: str, unit: str = "") -> float | None:
-    """The number in a cell, None if there is none. Its decimal mark is a point. It may have its
-    unit, a currency or % beside it, or be a limit of detection (<0.1 is 0.1)."""
+    """Parse the number in a cell, or return None. The decimal mark must be a point. The cell may
+    also have the `unit`, a currency sign or %, or be a detection limit (<0.1 gives 0.1).
+    """
     if NUMBER.fullmatch(text) is None:
         text = text.replace("−", "-").strip(f"{SIGNS} ").lstrip(f"{LIMITS}= ")
         text = text.removesuffix(unit).strip() if unit else text
@@ -92,8 +105,9 @@ def number(text: str, unit: str = "") -> float | None:
 
 
 def days(text: str) -> float | None:
-    """The days from 2000 to a date such as 2024-03-21, 20240321 or 21MAR2024, or to the number
-    that spreadsheets store for it, 45372. None if it is none."""
+    """Parse a date, and return its days since 1 January 2000, or None if the text is not a date.
+    Accepted forms: 2024-03-21, 20240321, 21MAR2024, and a spreadsheet's 45372.
+    """
     if match := SERIAL.fullmatch(text):
         return float(match[1]) - SERIAL_ORIGIN
     if (match := SAS_DATE.fullmatch(text.lower())) and match[2] in MONTHS:
@@ -146,31 +160,39 @@ def one_line(name: str) -> str:
 
 
 def matched(wanted: Iterable[str], present: Iterable[str]) -> dict[str, str]:
-    """Map each of the `wanted` names to the one of the `present` names that means it.
+    """Match column names: map each of the `wanted` names to the name in `present` that means the
+    same column.
 
-    Equal names are matched first, then those that differ only in capitals and separators, then also
-    in their brackets. A name that fits two is left out, and "Death (5 years)" is not "Death (30
-    days)"."""
+    Equal names are matched first. Next come names that differ only in capitals and separators, and
+    last names that also differ in a part in brackets. An ambiguous name is left out. Different
+    remarks in brackets never match: "Death (5 years)" is not "Death (30 days)".
+    """
     wanted = list(wanted)
     present = dict.fromkeys(present)
     pairs = {name: name for name in wanted if name in present}
-    for simple in (one_line, _letters, plain):
+    for normalize in (one_line, _letters, plain):
         used = set(pairs.values())
-        rest = _by_simple_name((name for name in present if name not in used), simple)
-        asked = _by_simple_name((name for name in wanted if name not in pairs), simple)
-        for word, names in asked.items():
-            if len(names) == len(rest.get(word, ())) == 1 and not _differ(names[0], rest[word][0]):
-                pairs[names[0]] = rest[word][0]
+        free_names = _by_simple_name((name for name in present if name not in used), normalize)
+        unmatched_names = _by_simple_name((name for name in wanted if name not in pairs), normalize)
+        for word, names in unmatched_names.items():
+            if len(names) == len(free_names.get(word, ())) == 1 and not _differ(
+                names[0], free_names[word][0]
+            ):
+                pairs[names[0]] = free_names[word][0]
     return pairs
 
 
 def _letters(name: str) -> str:
-    """Like `plain`, with what the brackets hold."""
+    """Normalize a name like `plain`, but keep a remark in brackets. A unit in brackets is still
+    dropped.
+    """
     return plain(f"{name}_") if remark_in(name) else plain(name)
 
 
 def _differ(name: str, other: str) -> bool:
-    """Whether both names have brackets, and these say different things that are not both units."""
+    """Check whether both names end in brackets with different contents, of which at least one is
+    not a unit.
+    """
     brackets = [BRACKETS.search(text) for text in (name, other)]
     remarks = {re.sub(r"[\s_-]", "", match[1].casefold()) for match in brackets if match}
     return len(remarks) == 2 and bool(remark_in(name) or remark_in(other))
@@ -228,18 +250,22 @@ def picture_columns(columns: Columns) -> list[str]:
 
 
 def base_columns(columns: Columns) -> list[str]:
-    """The names of the columns that a job's base reads: the pictures, or else the texts."""
+    """The names of the columns that the job's pretrained base reads: the picture columns, or the
+    text columns if there are no pictures.
+    """
     return picture_columns(columns) or text_columns(columns)
 
 
 def with_features(columns: Columns, features: int) -> Columns:
-    """The columns for a base that makes so many `features` of each text or picture."""
+    """Return the columns for a model with a base: each column that the base reads gets `features`
+    inputs.
+    """
     texts = base_columns(columns)
     return {**columns, **{name: {**columns[name], "buckets": features} for name in texts}}
 
 
 def features_in(columns: Columns, inputs: int) -> int:
-    """How many features each text has, if a model with a base has so many `inputs`."""
+    """Compute the base's number of features from the model's total number of `inputs`."""
     others = width(with_features(columns, 1))
     return 1 + (inputs - others) // max(1, len(base_columns(columns)))
 
@@ -257,7 +283,7 @@ def continuous(columns: Columns) -> list[int]:
 
 
 def scaled(value: float, column: Mapping[str, Any]) -> float:
-    """A number as the model sees it."""
+    """Scale a number to the model's input, by the column's settings."""
     if not (spread := column.get("spread", 1.0)):
         return 0.0
     if around := column.get("log_around"):
@@ -273,7 +299,7 @@ def yes_and_no(column: Mapping[str, Any]) -> tuple[float, float]:
 
 
 def texts_in(columns: Columns, row: Mapping[str, Any]) -> list[str]:
-    """The texts or paths of a row whose features `row_inputs` asks for."""
+    """List the texts or picture paths in a row for which `row_inputs` needs the base's features."""
     pairs = matched(columns, row)
     cells = (row.get(pairs.get(name, "")) for name in base_columns(columns))
     return [text for cell in cells if cell is not None and _has_value(text := str(cell).strip())]
@@ -282,16 +308,20 @@ def texts_in(columns: Columns, row: Mapping[str, Any]) -> list[str]:
 def row_inputs(
     columns: Columns, row: Mapping[str, Any], features: Features | None = None
 ) -> list[float]:
-    """The inputs for one row, whose cells are texts, numbers, dates, or True and False. With a
-    base's `features`, the columns are those of `with_features`.
+    """Convert one row to the model's inputs. The cells are texts, numbers, dates, or True and
+    False. With a base, pass its function `features`, and the columns from `with_features`.
 
     Columns that the row lacks are missing values. Raises ValueError for a name that is not in the
     job, and for a cell that cannot be read.
     """
     pairs = matched(columns, row)
     if unknown := sorted(row.keys() - set(pairs.values())):
-        near = difflib.get_close_matches(unknown[0], columns, n=1)
-        hint = f"did you mean {near[0]!r}?" if near else f"known: {', '.join(sorted(columns))}"
+        close_matches = difflib.get_close_matches(unknown[0], columns, n=1)
+        hint = (
+            f"did you mean {close_matches[0]!r}?"
+            if close_matches
+            else f"known: {', '.join(sorted(columns))}"
+        )
         raise ValueError(f"the model has no column {unknown[0]!r} ({hint:.300})")
     inputs: list[float] = []
     by_base = base_columns(columns) if features else []
@@ -303,14 +333,18 @@ def row_inputs(
 
 
 def doubts(columns: Columns, row: Mapping[str, Any], source: str = "the job") -> Iterator[str]:
-    """Yield a warning for each cell of a row that can be read, but is unlike those of training. The
-    warnings quote no cell, because they end up in logs. Raises ValueError as `row_inputs` does."""
+    """Yield a warning for each cell that can be read, but is unlike the values in training.
+    `source` names the origin of the column settings in the warnings.
+
+    The warnings never quote a cell, because they end up in logs. Raises ValueError as `row_inputs`
+    does.
+    """
     pairs = matched(columns, row)
     for name in read_columns(columns):
         column = columns[name]
         cell = row.get(pairs.get(name, ""))
         text = _cell_text(cell, columns[name])
-        seen = _cell_inputs(name, column, text)
+        cell_inputs = _cell_inputs(name, column, text)
         if column.get("kind") == "category":
             values = column.get("values", ())
             is_other = not _is_unknown(text, column) and _place(text, column) is None
@@ -318,7 +352,7 @@ def doubts(columns: Columns, row: Mapping[str, Any], source: str = "the job") ->
                 yield f"{name} has codes whose zeros count; give them as texts, not as numbers"
             if is_other and column.get("buckets", 0) < MANY_BUCKETS:
                 yield f"{name} is none of {source}'s values: {', '.join(values):.300}"
-        elif abs(seen[0]) > UNUSUAL:
+        elif abs(cell_inputs[0]) > UNUSUAL:
             yield f"{name} is far from {usual(column, source)}"
         elif len(levels := column.get("levels", ())) == 2 and number(text) not in (*levels, None):
             yield f"{name} is neither {levels[0]:g} nor {levels[1]:g}, as in {source}"
@@ -341,8 +375,10 @@ def usual_numbers(column: Mapping[str, Any]) -> str:
 
 
 def row_numbers(names: Iterable[str], row: Mapping[str, Any]) -> list[float]:
-    """The inputs for one row of a table without `Columns`: its numbers in the order of `names`,
-    which are `plain`. Raises ValueError for a name or a number that is missing."""
+    """Convert one row for a model that has no column settings: return the row's numbers in the
+    order of `names`. The names must be normalized by `plain`. Raises ValueError if a column or a
+    number is missing.
+    """
     cells = {plain(name): cell for name, cell in row.items()}
     names = list(names)
     if not names:
@@ -356,7 +392,9 @@ def row_numbers(names: Iterable[str], row: Mapping[str, Any]) -> list[float]:
 
 
 def _cell_text(cell: Any, column: Mapping[str, Any]) -> str:
-    """Return a program's value as a table has it. As a number, a duration counts days."""
+    """Convert a Python value to the text that a table's cell would have. In a column of numbers, a
+    duration becomes its number of days.
+    """
     if column.get("kind", "number") == "number":
         if type(cell).__name__ == "timedelta64":  # of numpy, which this module does not import
             cell = cell.astype("timedelta64[us]").item()
@@ -379,7 +417,11 @@ def _is_unknown(text: str, column: Mapping[str, Any]) -> bool:
 
 
 def _cell_inputs(
-    name: str, column: Mapping[str, Any], text: str, features: Features | None = None
+    name: str,
+    column: Mapping[str, Any],
+    text: str,
+    features: Features | None = None,
+    # Return the inputs for one cell, by the rules at the top of this module.
 ) -> list[float]:
     kind = column.get("kind", "number")
     inputs = [0.0] * inputs_of(column)
@@ -407,6 +449,7 @@ def _cell_inputs(
 
 
 def _place(text: str, column: Mapping[str, Any]) -> int | None:
+    """Return the index of a text among the category's listed values, or None."""
     exact = column.get("exact", False)
     return _places(tuple(column.get("values", ())), exact).get(folded(text, exact=exact))
 

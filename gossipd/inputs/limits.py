@@ -1,11 +1,13 @@
-"""The limits that several kinds of input share. docs/reference/limits.md lists all limits.
+"""Size limits that keep a data file or model file from exhausting this machine's memory. The
+readers of several file formats share them. docs/reference/limits.md lists all limits.
 
 Rules kept here:
-- a size is checked before memory is taken for it;
-- what grows with an owner's data is limited by this machine's memory, not by a fixed number;
-- a small file cannot ask for all of that memory: see `unpacked_limit`.
+- a size is checked before memory is allocated for it;
+- what grows with the amount of data is limited by this machine's memory, not by a fixed number;
+- a small compressed file cannot claim all of that memory: see `unpacked_limit`.
 
-A check returns the reason as words, or '', because each caller has its own type of error.
+The functions `beyond_…` return the reason for a refusal, or '' if the size is allowed. They do not
+raise, because each caller has its own type of error.
 """
 
 from __future__ import annotations
@@ -15,13 +17,14 @@ from pathlib import Path
 
 from gossipd.system.machine import usable_memory_bytes
 
-# Any file may unpack to so much; a larger one to EXPANSION times its size. Tables of measurements
-# are compressed 3 to 30 times, a file of one repeated line 300 to 1,000 times.
+# A compressed file may unpack to UNPACKED_BYTES, or to EXPANSION times its size if that is more.
+# Tables of measurements compress 3 to 30 times, and a file of one repeated line 300 to 1,000 times.
 UNPACKED_BYTES = 256 << 20
 EXPANSION = 200
-# The header of a model file has the meaning of all columns, with every default written out.
+# The header of a model file can be large, because it has the settings of all columns, with every
+# default written out.
 MAX_MODEL_HEADER_BYTES = 32 << 20
-# A job can ask for the data source two-moons in any size.
+# Limits for the synthetic data set "two moons", which a job could otherwise request in any size.
 MAX_MOON_PEERS = 100_000
 MAX_MOON_SAMPLES = 20_000_000
 
@@ -58,7 +61,8 @@ def check_model_header(path: Path) -> None:
     """Refuse a safetensors file whose header is too large to parse. Raises ValueError, OSError."""
     with path.open("rb") as file:
         claimed = int.from_bytes(file.read(8), "little")
-    # A header beyond the file's end is no safetensors file, which its library says.
+    # If the header would extend beyond the file's end, this is no safetensors file, and the library
+    # safetensors reports that.
     if MAX_MODEL_HEADER_BYTES < claimed < path.stat().st_size:
         raise ValueError(
             f"{path} has a header of {amount(claimed)}, and the limit is"

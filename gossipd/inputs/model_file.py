@@ -1,10 +1,16 @@
-"""Use an exported model on new data: `gossipd.load(FILE)`.
+"""Defines `Model`, which makes predictions on new data with a model that `gossipctl model export`
+has written. `gossipd.load(FILE)` returns it.
 
-The file is plain safetensors: the weights under the names of the module's state_dict. Its metadata
-`gossipd.inputs` say what the inputs and outputs mean, and where the model comes from.
+The file is plain safetensors, with the weights under the names of the module's state_dict. Its
+metadata entry `gossipd.inputs` holds the model's *facts* as JSON. They say what the inputs and
+outputs mean, and where the model comes from.
 
-Nothing that a file names is imported, apart from the networks of gossipd and torchvision, and
-code inside it is never run.
+Terms: a *record* is one example, such as a table's row or a picture. An *answer* is the prediction
+for a record, as numbers by name. A *site* is one participant of a study, such as a hospital. The
+*preparation* is the numbered version of the code that converts files to inputs.
+
+No module that a file names is imported, except for the networks of gossipd and torchvision. Code
+inside a file is never run.
 """
 
 from __future__ import annotations
@@ -32,16 +38,28 @@ from gossipd.printable import printable, printable_lines
 from gossipd.tasks import task_named
 from gossipd.tasks.scoring import Scoring
 
+# The most tensor names that an error message lists.
 MAX_NAMED = 20
-SPARE_WEIGHTS = 10_000_000  # a smaller difference is named layer by layer
+# A file may describe a network with twice its own weights plus this many. Such a network is built,
+# so that the error can name the wrong layers. A larger network is refused at once.
+SPARE_WEIGHTS = 10_000_000
 BY_SCRIPT = "a training script made this model"
 UNSURE = "the answer may be wrong (give the job's words and units: gossipd.toml is not read here)"
 
 
 class Model:
-    """An exported model. `facts` has what its file says: `model`, `classes`, `target`, `shape` of
-    an input, `columns` or `images`; and `job`, `run`, `round`, `versions`, and `figures` on the
-    held-out records, which files of earlier versions lack."""
+    """An exported model. `tensors` has its weights, and `facts` has the file's metadata:
+
+    - `model`: the network's name and options;
+    - `target`: the task, such as "class" or "value";
+    - `classes`: the names of the classes or labels;
+    - `shape`: the shape of one input. It is missing if a training script made the model;
+    - `columns` or `images`: how a table's row or a picture becomes an input;
+    - `job`, `run`, `round`, `versions`: where the model comes from;
+    - `figures`: its metrics on the held-out records.
+
+    Files of earlier versions lack the last two groups.
+    """
 
     def __init__(self, facts: Mapping[str, Any], tensors: dict[str, Tensor]) -> None:
         self.facts = facts
@@ -51,31 +69,34 @@ class Model:
 
     @property
     def sites(self) -> tuple[str, ...]:
-        """The sites that have trained an intercept of their own; see `assume_site`."""
+        """The names of the sites that have trained their own intercept; see `assume_site`."""
         return tuple(name for name, row in self._intercepts().items() if row.any())
 
     @property
     def site(self) -> str:
-        """The site for which the model answers, '' for a new one."""
+        """The site for which the model predicts; '' for a new site."""
         return self._site
 
     def assume_site(self, site: str) -> None:
-        """Answer with the base rate of one of the `sites`. At first, and with '', the model answers
-        for a new site, with the median of their intercepts. Risks by a time are always those of
-        the site that exported the model. Raises ValueError."""
+        """Predict for one of the `sites` from now on, with that site's intercept, which reflects
+        how frequent the outcome is there. Raises ValueError.
+
+        By default, and with '', the model predicts for a new site, with the median of all
+        intercepts. A survival model's risks are always for the site that exported the model.
+        """
         known = {name.casefold(): name for name in self.sites}
         if site.casefold() == str(self.facts.get("site_without_intercept", "")).casefold():
             site = ""  # the exporting site had too few records, and has trained with the median
         if site and "baseline" in self.facts:
-            if not (own := str(self.facts.get("figures_at", ""))):
+            if not (exporting_site := str(self.facts.get("figures_at", ""))):
                 raise ValueError(
                     "this file gives the risks at the site that exported it, which it does not"
                     " name; if these are the risks that you want, name no site"
                 )
-            if site.casefold() != own.casefold():
+            if site.casefold() != exporting_site.casefold():
                 raise ValueError(
-                    f"this file gives the risks at {printable(own)} only; if {site!r} is another"
-                    " site of the study, use the file that was exported there"
+                    f"this file gives the risks at {printable(exporting_site)} only; if {site!r} is"
+                    " another site of the study, use the file that was exported there"
                 )
         elif site and site.casefold() not in known:
             remedy = "name no site"
@@ -100,15 +121,19 @@ class Model:
 
     @property
     def classes(self) -> tuple[str, ...]:
-        """The names of the classes or labels, () for numbers."""
+        """The names of the classes or labels; empty if the model predicts numbers."""
         return tuple(self.facts.get("classes") or ())
 
     def inputs(self, given: Any) -> Tensor:
-        """What the network takes for one record, float32 [1, …]: for a table a row such as
-        `{"age": 61, "smoker": "yes"}` or one of pandas, for images a file or an opened Pillow
-        image, otherwise an array like those of the training data. For a DataFrame it is [n, …].
-        Raises ValueError if it cannot be read, and warns of cells that are unlike those of
-        training."""
+        """Convert one record to the network's input, float32 [1, …]. A DataFrame gives [n, …].
+
+        For a model of tables, the record is a row, such as `{"age": 61, "smoker": "yes"}` or a row
+        of pandas. For a model of pictures, it is a file or an opened Pillow image. Otherwise it is
+        an array like the training data.
+
+        Raises ValueError if the record cannot be read. Warns about cells that are unlike the values
+        in training.
+        """
         if "shape" not in self.facts:
             raise ValueError(f"{BY_SCRIPT}: prepare its inputs as the script does")
         shape = tuple(self.facts["shape"])
@@ -119,14 +144,15 @@ class Model:
             return torch.tensor([rules.row_numbers(names, row) for row in rows]).reshape(
                 -1, len(names)
             )
-        look = self.facts.get("images")
+        image_settings = self.facts.get("images")
         if isinstance(given, (str, Path)) or hasattr(given, "convert"):
-            if not look:
+            if not image_settings:
                 raise ValueError("the model does not know how pictures become its inputs: give an"
                                  " array like those of the training data")  # fmt: skip
-            seen = pixels(given, **look, preparation=self.preparation)
-            return self._normal(torch.from_numpy(seen)[None].float() / 255)
-        # A copy, because torch does not accept arrays that cannot be written to, as of pictures.
+            pixel_array = pixels(given, **image_settings, preparation=self.preparation)
+            return self._normal(torch.from_numpy(pixel_array)[None].float() / 255)
+        # `numpy.array` makes a copy, because torch does not accept read-only arrays, such as those
+        # from pictures.
         x = given if isinstance(given, Tensor) else torch.from_numpy(numpy.array(given))
         are_pixels = x.dtype == torch.uint8 or self.facts.get("have_pixels")
         x = self._normal(x.float() / 255) if are_pixels else x
@@ -139,16 +165,19 @@ class Model:
         return x[None].float()
 
     def picture_inputs(self, files: Sequence[Any]) -> tuple[Tensor, dict[int, PictureDamaged]]:
-        """The inputs [n, …] of the pictures that can be read, and by their place what is wrong with
-        the others."""
-        read = []
+        """Convert pictures to inputs. Returns the inputs [n, …] of the readable pictures, and the
+        error for each other picture by its index in `files`.
+        """
+        readable_inputs = []
         damaged = {}
         for place, file in enumerate(files):
             try:
-                read.append(self.inputs(file))
+                readable_inputs.append(self.inputs(file))
             except PictureDamaged as error:
-                damaged[place] = PictureDamaged(str(error))  # without its frames' pixels
-        return torch.cat(read) if read else torch.empty(0), damaged
+                # Make a new error, because the traceback of the original would keep the pixels in
+                # memory.
+                damaged[place] = PictureDamaged(str(error))
+        return torch.cat(readable_inputs) if readable_inputs else torch.empty(0), damaged
 
     def _rows(self, columns: rules.Columns, records: Any) -> list[Mapping[str, Any]]:
         if (rows := rows_of(records, rules.read_columns(columns))) is None:
@@ -160,18 +189,20 @@ class Model:
     def _encoded_texts(
         self, columns: rules.Columns, rows: Sequence[Mapping[str, Any]]
     ) -> tuple[rules.Columns, rules.Features | None]:
-        """Return the columns and the text features for `row_inputs`. Without features, it hashes
-        the words."""
+        """Return the columns and the function for text features that `row_inputs` needs. Here the
+        function is None, so the words of texts are hashed. A model with a pretrained encoder
+        overrides this.
+        """
         return columns, None
 
     def _table_inputs(self, columns: rules.Columns, records: Any) -> Tensor:
         rows = self._rows(columns, records)
-        wide, features = self._encoded_texts(columns, rows)
-        x = torch.empty(len(rows), rules.width(wide))
+        input_columns, features = self._encoded_texts(columns, rows)
+        x = torch.empty(len(rows), rules.width(input_columns))
         doubts = dict[str, None]()
         for place, row in enumerate(rows):
             try:
-                x[place] = torch.tensor(rules.row_inputs(wide, row, features))
+                x[place] = torch.tensor(rules.row_inputs(input_columns, row, features))
             except ValueError as error:
                 problem = str(error)
                 if self._is_table(records):
@@ -183,8 +214,9 @@ class Model:
         return x
 
     def _named_rows(self, records: Any) -> list[Mapping[str, Any]] | None:
-        """Return the rows for a model of plain numbers, or None for an array. A Series without the
-        inputs' names counts as an array."""
+        """Return the records as rows with named cells, for a model without column settings. Returns
+        None if the records are an array. A Series without the inputs' names counts as an array.
+        """
         if not isinstance(records, Mapping) and not self.facts.get("inputs"):
             return None
         try:
@@ -195,7 +227,9 @@ class Model:
             return None
 
     def _is_table(self, records: Any) -> bool:
-        """Whether these are the records of a DataFrame, which get a list of answers."""
+        """Check whether the records are a DataFrame, for which `predict` returns a list of
+        answers.
+        """
         return is_frame(records) and bool(self.facts.get("columns") or self.facts.get("inputs"))
 
     @property
@@ -204,15 +238,17 @@ class Model:
         return int(self.facts.get("preparation", UNNAMED))
 
     def _normal(self, x: Tensor) -> Tensor:
-        """Pixels from 0 to 1 as the network was trained on them."""
+        """Normalize pixels from 0 to 1 with the mean and deviation that were used in training."""
         mean, deviation = self.facts.get("normal") or (0.0, 1.0)
         return (x - mean) / deviation
 
     def network(self, factory: Callable[..., nn.Module] | nn.Module | None = None) -> nn.Module:
-        """The network with its weights, in evaluation mode.
+        """Return the network with its weights loaded, in evaluation mode. Raises ValueError.
 
-        A model of own code needs the function that the job names, and that of a training script the
-        script's module, which keeps its frozen weights. Raises ValueError."""
+        A built-in network needs no `factory`. If the job had custom code, pass the function that
+        made the network. If a training script made the model, pass the script's module; its frozen
+        weights are kept.
+        """
         if factory is None and self._network is not None:
             return self._network
         if isinstance(factory, nn.Module):
@@ -226,6 +262,7 @@ class Model:
         return self._network
 
     def _maker(self, factory: Callable[..., nn.Module] | None) -> Callable[..., nn.Module]:
+        """Return the function that builds the network, without its weights."""
         name = self.facts.get("model", {}).get("name", "")
         if "shape" not in self.facts:
             raise ValueError(f"{BY_SCRIPT}: give the script's module, model.network(module)")
@@ -234,9 +271,11 @@ class Model:
         if name in BUILT_IN:
             shape, columns = self._built_in_inputs()
             options = self.facts["model"].get("options", {})
-            in_file = sum(tensor.numel() for tensor in self.tensors.values())
-            wanted = count_weights(name, shape, self.facts.get("outputs", 1), options)
-            if wanted > 2 * in_file + SPARE_WEIGHTS:  # making it could take all memory
+            weights_in_file = sum(tensor.numel() for tensor in self.tensors.values())
+            weights_described = count_weights(name, shape, self.facts.get("outputs", 1), options)
+            if (
+                weights_described > 2 * weights_in_file + SPARE_WEIGHTS
+            ):  # making it could take all memory
                 raise ValueError(
                     "the weights are not of this network: the file describes a larger one than it"
                     " has; export it again"
@@ -256,20 +295,21 @@ class Model:
         return tuple(self.facts["shape"]), self.facts.get("columns")
 
     def _state(self, module: nn.Module) -> dict[str, Tensor]:
-        """The file's weights for the module. Raises ValueError."""
+        """Return the state_dict to load into the module. A subclass may raise ValueError."""
         return self.tensors
 
     def _fill(self, module: nn.Module, state: dict[str, Tensor]) -> None:
-        """Load the weights. Frozen ones may be missing, because training scripts do not send
-        them. Raises ValueError."""
+        """Load `state` into the module. Raises ValueError. In a training script's model, frozen
+        weights may be missing, because peers do not exchange them.
+        """
         try:
             report = module.load_state_dict(state, strict=False)
         except RuntimeError as error:
             reason = printable_lines(str(error).replace("\t", ""))
             raise ValueError(f"the weights are not of this network: {reason}") from None
         trained = {name for name, weight in module.named_parameters() if weight.requires_grad}
-        is_whole = "shape" in self.facts
-        missing = [name for name in report.missing_keys if is_whole or name in trained]
+        needs_all_weights = "shape" in self.facts
+        missing = [name for name in report.missing_keys if needs_all_weights or name in trained]
         if wrong := [*missing, *report.unexpected_keys]:
             named = ", ".join(wrong[:MAX_NAMED])
             if len(wrong) > MAX_NAMED:
@@ -279,16 +319,19 @@ class Model:
             )
 
     def answers(self, outputs: Tensor) -> list[dict[str, float]]:
-        """What the network's outputs [n, k] say of n records: the probability of each class or
-        label, the predicted numbers in their units, or a hazard ratio and the risks by some times.
-        Of a script's model, the outputs. Raises ValueError if this version does not know the
-        model's task."""
+        """Convert the network's outputs [n, k] to an answer for each of the n records.
+
+        Depending on the task, an answer has the probability of each class or label, the predicted
+        numbers in their units, or a hazard ratio and the risks by certain times. For a training
+        script's model, it has the raw outputs. Raises ValueError if this version of gossipd does
+        not know the model's task.
+        """
         columns = self.answer_columns(outputs)
         rows = torch.stack([*columns.values()], 1).tolist()
         return [dict(zip(columns, row, strict=True)) for row in rows]
 
     def answer_columns(self, outputs: Tensor) -> dict[str, Tensor]:
-        """Like `answers`, but with a float64 [n] for each name."""
+        """Like `answers`, but return one float64 tensor [n] for each name."""
         values = outputs.detach().float().cpu()
         names: Sequence[str] = self.classes
         if "target" in self.facts:
@@ -306,7 +349,9 @@ class Model:
         return self.answers(outputs.reshape(1, -1))[0]
 
     def predict(self, given: Any) -> Any:
-        """The answer for one record, see `inputs` and `answer`; for a DataFrame, a list of them."""
+        """Return the answer for one record, or a list of answers for a DataFrame. See `inputs` for
+        the forms of a record, and `answers` for the result.
+        """
         x = self.inputs(given)
         with torch.no_grad():
             if self._is_table(given):
@@ -318,9 +363,12 @@ class Model:
         return outputs
 
     def decide(self, given: Any, *, threshold: float | None = None, event: str = "") -> Any:
-        """The class of one record, or its labels. Of two classes it is the `event` (by default the
-        job's) if the probability of that is above the `threshold` (0.5). For a DataFrame, a list
-        of them. Raises ValueError."""
+        """Return the predicted class of one record, or the labels that apply to it. For a
+        DataFrame, return a list. Raises ValueError.
+
+        With two classes, `event` names the positive class; the default comes from the job. That
+        class is chosen if its probability is above `threshold`, by default 0.5.
+        """
         scoring = self.scoring(threshold=threshold, event=event)
         if not len(x := self.inputs(given)):
             return []
@@ -331,8 +379,10 @@ class Model:
         return decisions if self._is_table(given) else decisions[0]
 
     def scoring(self, *, threshold: float | None = None, event: str = "") -> Scoring:
-        """How the model decides, see `decide`; `event_name` is the class that a threshold is for.
-        Raises ValueError for a threshold or an event that the model cannot have."""
+        """Return the settings with which `decide` turns probabilities into classes. The result's
+        `event_name` is the class to which the threshold applies. Raises ValueError for a threshold
+        or an event that does not fit the model.
+        """
         if "target" not in self.facts:
             raise ValueError(f"{BY_SCRIPT}: only the script knows what its outputs mean")
         task = task_named(self.facts["target"])

@@ -1,6 +1,9 @@
-"""The built-in networks, and the functions that rebuild the network of an exported model.
+"""Builds the networks that a job can name in `model.name` without any code: linear, mlp, table,
+cnn, convnet, and torchvision's classifiers. Training and `gossipd.load` both use these functions.
 
-A wrong option raises ValueError.
+Each function takes the shape of one input, the number of outputs (`classes`), and the job's
+`model.options`. A wrong option raises ValueError, and so does a network too large for this
+machine's memory.
 """
 
 from __future__ import annotations
@@ -21,12 +24,17 @@ from gossipd.inputs.limits import beyond_memory
 from gossipd.inputs.table_network import Bends, Beside, bends_of
 
 Shape = tuple[int, ...]
-# A weight as float32, and its gradient or its copy in a file. Training needs more.
+# The minimum memory for one weight: its float32 value, and its gradient or its copy in a file.
+# Training needs more.
 WEIGHT_BYTES = 8
+# The default hidden width of `mlp` and `cnn`.
 HIDDEN = 128
+# The default channels of `cnn`.
 CHANNELS = (32, 64)
 TABLE_HIDDEN = 64
+# The default channels of `convnet`.
 BLOCKS = (16, 32, 64, 64)
+# The number of groups in the GroupNorm layers of `convnet`.
 GROUPS = 4
 
 
@@ -57,11 +65,16 @@ def table(
     hidden: int = TABLE_HIDDEN,
     bends: bool = True,
 ) -> nn.Module:
-    """A linear path beside a layer of `hidden` units (0: none), on the inputs and the `bends` of
-    those at the positions `numbers` (None: all); see `gossipd.inputs.table_network`.
+    """Build the network for tables: a linear model, plus a hidden layer of `hidden` units in
+    parallel (0 for no hidden layer).
 
-    The linear path begins at 0 and the units' outputs are small, so the first answers are nearly
-    constant."""
+    If `bends` is true, the continuous inputs also get piecewise linear features
+    (`gossipd.inputs.table_network`). `numbers` has the positions of the continuous inputs; None
+    means all inputs.
+
+    The linear weights start at 0 and the hidden units' output weights are small, so the first
+    predictions are nearly constant.
+    """
     if len(input_shape) != 1:
         raise ValueError(f"table needs rows, but the data is {input_shape}; take mlp or cnn")
     if type(hidden) is not int or hidden < 0:
@@ -127,8 +140,10 @@ def cnn(
 
 
 def convnet(input_shape: Shape, classes: int, *, channels: Any = BLOCKS) -> nn.Module:
-    """Centres pixels from 0 to 1. For each of `channels`, a 3x3 convolution halves the image, with
-    group normalisation and ReLU. A linear layer then sees the mean of each channel.
+    """Build a small convolutional network for images with pixels from 0 to 1.
+
+    It first centres the pixels. For each entry of `channels`, a 3x3 convolution halves the image,
+    followed by group normalisation and ReLU. A linear layer then gets the mean of each channel.
 
     So the number of weights does not depend on the images' size. Unlike BatchNorm, the
     normalisation keeps no statistics of the records.
@@ -154,8 +169,9 @@ def convnet(input_shape: Shape, classes: int, *, channels: Any = BLOCKS) -> nn.M
 
 def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[str, Any]) -> int:
     """Count the weights of a built-in network, without making it. Returns 0 for other networks, and
-    for options that the network refuses. The count for `table` leaves out the bends, which are
-    limited."""
+    for options that the network refuses. The count for `table` leaves out the piecewise linear
+    features, whose number is limited.
+    """
     widths = [math.prod(input_shape)]
     filters = 0
     try:
@@ -184,15 +200,17 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
 
 
 def check_weights(count: int) -> None:
-    """Raises ValueError if so many weights do not fit into the memory."""
+    """Raise ValueError if `count` weights do not fit into this machine's memory."""
     if lack := beyond_memory(count * WEIGHT_BYTES):
         raise ValueError(f"its weights need {lack}: take smaller layers or inputs")
 
 
 @contextmanager
 def _counting_weights() -> Iterator[None]:
-    """Checks the weights that this thread's modules register. They do so before they fill them,
-    and memory that was never written costs nothing."""
+    """Within this block, raise ValueError as soon as the modules that this thread creates have too
+    many weights. A module registers a weight before it initializes the values, and memory that was
+    never written costs nothing. So the check comes in time.
+    """
     thread = threading.get_ident()
     count = 0
 
@@ -243,11 +261,12 @@ def built_in(name: str, columns: Columns | None) -> Callable[..., nn.Module]:
 
 
 def of_torchvision(models: Any, name: str) -> Callable[..., nn.Module]:
-    """The function that makes the classifier `name` of `models`, torchvision's module, with new
-    weights."""
+    """Return the function that makes torchvision's classifier `name` with random weights. `models`
+    is the module `torchvision.models`.
+    """
     # By default these two networks return a tuple of outputs in training mode, and warn.
-    plain = {"aux_logits": False, "init_weights": True}
-    defaults = plain if name in ("googlenet", "inception_v3") else {}
+    single_output = {"aux_logits": False, "init_weights": True}
+    defaults = single_output if name in ("googlenet", "inception_v3") else {}
 
     def make(input_shape: Shape, classes: int, **options: Any) -> nn.Module:
         options = {**defaults, **options}
@@ -262,7 +281,9 @@ def of_torchvision(models: Any, name: str) -> Callable[..., nn.Module]:
 
 
 def _counts(option: str, values: Any) -> list[int]:
-    """A list of whole numbers ≥ 1. Raises ValueError with the option's name otherwise."""
+    """Check that an option is a list of integers of at least 1, and return it. Raises ValueError
+    with the option's name otherwise.
+    """
     listed = isinstance(values, (list, tuple))
     if not listed or not all(type(value) is int and value >= 1 for value in values):
         raise ValueError(

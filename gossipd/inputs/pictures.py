@@ -1,13 +1,19 @@
-"""Convert a picture to the inputs of a model, in the same way for training and for exported models.
+"""Converts a picture file to the inputs of a model, in the same way for training and for exported
+models.
 
-The *preparation* is this conversion; it has versions (`gossipd.inputs.preparation`). A *ground* is
-the background behind a transparent picture.
+This conversion is called the *preparation*. It has numbered versions, because a model must always
+get the inputs that it was trained on (`gossipd.inputs.preparation`):
+- version 1 (AS_STORED) takes the pixels as they are stored. Pillow makes every value above 255
+  white;
+- version 2 (AS_SEEN) rotates a picture as its EXIF data say. If a picture has more than 8 bits, a
+  fixed value stands for white, whatever the file's brightest pixel is;
+- version 3 (BY_RECORD) adds DICOM, HEIC, colour profiles, and a background behind transparent
+  pictures. It refuses files with several pages (`gossipd.inputs.picture_files`);
+- version 5 (REDUCED) lets the JPEG decoder leave out the detail that resizing would remove.
 
-It is turned as its EXIF data say. With more than 8 bits, the same number is white in all pictures,
-whatever the brightest pixel of a file is. Version 1 of the preparation does neither: there, Pillow
-makes everything above 255 white. Version 3 adds DICOM, HEIC, colour profiles and a ground behind
-transparent pictures, and refuses files with several pages (`picture_files`). Version 5 lets the
-JPEG decoder leave out the detail that resizing would remove.
+Several functions take these settings of the job:
+- `white`: the value that stands for white in pictures of more than 8 bits; 0 for the default;
+- `window`: the centre and width of the CT window in Hounsfield units; empty for the file's own.
 """
 
 from __future__ import annotations
@@ -38,25 +44,29 @@ if TYPE_CHECKING:
 Pixels = numpy.ndarray[tuple[int, ...], numpy.dtype[numpy.uint8]]
 MODES = {"rgb": "RGB", "grey": "L"}
 ORIENTATION = 0x0112  # the EXIF tag
+# A picture with more pixels than this is converted in strips, to save memory.
 LARGE_PIXELS = 1 << 24
-MIN_SIDE = 256  # of a reduced JPEG; part of version 5
+MIN_SIDE = 256  # a JPEG is never decoded smaller than this; part of version 5
 # What Pillow and its plugins raise for damaged files.
 DAMAGE = (OSError, ValueError, SyntaxError, EOFError, RuntimeError, TypeError, IndexError, KeyError)
 
 
 def least_side(preparation: int, needed: int = 0) -> int:
-    """The `side` for `seen`, for a model that takes so many pixels a side."""
+    """Return the argument `side` for `seen`, for a model that takes pictures of `needed` pixels a
+    side. It is 0 before version 5, which means full size.
+    """
     return max(MIN_SIDE, needed) if preparation >= REDUCED else 0
 
 
 def seen(
     file: Path | str | Any, *, white: float = 0.0, window: Sequence[float] = (), side: int = 0
 ) -> Image:
-    """Return a file, or an opened Pillow image, as people see it: RGB or L, upright, and on a
-    ground if it is transparent. Raises PictureDamaged.
+    """Return a file, or an opened Pillow image, as a viewer would show it: RGB or L, upright, and
+    on a background if it is transparent. Raises PictureDamaged.
 
-    It has its full size. Only a JPEG file is decoded at a smaller one, if that keeps `side` pixels
-    in both directions."""
+    The result has the picture's full size, with one exception. If `side` is not 0, a JPEG file is
+    decoded at a smaller size that keeps at least `side` pixels in both directions.
+    """
     with opened(file, white=white, window=window, side=side) as image:
         return _shown(image, white)
 
@@ -64,12 +74,14 @@ def seen(
 def each_seen(
     files: Sequence[Any], *, threads: int, white: float, window: Sequence[float], side: int
 ) -> Iterator[Image | PictureDamaged]:
-    """Yield `seen` of each file, or what is wrong with it.
+    """Yield the result of `seen` for each file, or the error if the file cannot be read.
 
-    Each of the `threads` reads one file, and waits while the caller works. Large pictures are read
-    one at a time, because of their memory."""
+    The files are read in batches, one file for each of the `threads`. Nothing is read while the
+    caller works. Large pictures are read one at a time, because of their memory.
+    """
 
     def read(file: Any, is_alone: bool = False) -> Image | PictureDamaged | None:
+        """Return None if the file has to be read again alone, outside the pool of threads."""
         if not is_alone and not isinstance(file, (str, Path)):
             return None  # the same opened image may be given twice
         try:
@@ -77,7 +89,9 @@ def each_seen(
                 is_small = image.width * image.height <= LARGE_PIXELS
                 return _shown(image, white) if is_alone or is_small else None
         except PictureDamaged as error:
-            return PictureDamaged(Message.of(error))  # without its frames' pixels
+            # Make a new error, because the traceback of the original would keep the pixels in
+            # memory.
+            return PictureDamaged(Message.of(error))
 
     with ThreadPoolExecutor(threads) as pool:
         for start in range(0, len(files), threads):
@@ -96,7 +110,8 @@ def _shown(image: Image, white: float) -> Image:
     colours = Colours.of(image, white)
     if upright.width * upright.height <= LARGE_PIXELS:
         shown = colours.shown(upright)
-        return shown.copy() if shown is image else shown  # which is closed with its file
+        # Copy the opened image itself, because it is closed with its file.
+        return shown.copy() if shown is image else shown
     whole = Image.new("L" if upright.mode in GREY else "RGB", upright.size)
     for top, strip in strips(upright):
         whole.paste(colours.shown(strip), (0, top))
@@ -112,22 +127,22 @@ def pixels(
     preparation: int = NEWEST,
     window: Sequence[float] = (),
 ) -> Pixels:
-    """uint8 [channels, size, size] of a file, or of an opened Pillow image; 255 is white, or the
-    number `white` in pictures of more than 8 bits. `window`: the centre and width for CT, in HU.
-    Raises PictureDamaged."""
+    """Convert a file, or an opened Pillow image, to uint8 [channels, size, size], where 255 is
+    white. `colours` is "rgb" or "grey". Raises PictureDamaged.
+    """
     side = least_side(preparation, size)
     with opened(file, white=white, window=window, preparation=preparation, side=side) as image:
         upright = _upright(image) if preparation >= AS_SEEN else image
-        own = Colours.of(image, white) if preparation >= BY_RECORD else Colours(white)
+        conversion = Colours.of(image, white) if preparation >= BY_RECORD else Colours(white)
 
         def converted(part: Image) -> Image:
             if preparation >= BY_RECORD or (preparation >= AS_SEEN and part.mode in WHITE):
-                part = own.shown(part)
+                part = conversion.shown(part)
             if colours == "grey" and part.mode not in ("L", "1"):
                 part = part.convert("RGB")  # also for palettes
             return part.convert(MODES[colours])
 
-        small = _resized(upright, size, converted, is_plain=own.are_as_stored)
+        small = _resized(upright, size, converted, is_plain=conversion.are_as_stored)
     array = numpy.array(small)
     return array[None] if array.ndim == 2 else numpy.ascontiguousarray(array.transpose(2, 0, 1))
 
@@ -159,12 +174,16 @@ def opened(
     preparation: int = NEWEST,
     side: int = 0,
 ) -> Iterator[Image]:
-    """The picture in a file, or an opened one, before its pixels are read; DICOM is read at once.
-    `side`: see `seen`. Raises PictureDamaged, also for what fails in the block, and its subclass
-    PictureRefused."""
+    """Open a picture, and check its size before its pixels are read. DICOM is read at once. `file`
+    may also be an opened image, and `side` is explained in `seen`.
+
+    Raises PictureDamaged or its subclass PictureRefused. Pillow's errors inside the block are
+    converted to PictureDamaged too.
+    """
     from PIL import Image
 
-    # Pillow warns from 89 million pixels on, which cameras have, and refuses twice as many.
+    # Pillow warns from 89 million pixels on, although cameras make such pictures. It refuses twice
+    # as many. `check_size` applies gossipd's own limit.
     warnings.filterwarnings("ignore", category=Image.DecompressionBombWarning, append=True)
     try:
         source: Any = file
@@ -205,7 +224,8 @@ def _open(file: Path, white: float, window: Sequence[float], preparation: int) -
     if form == formats.DICOM:
         return dicom.picture(file, white, window)
     if form == formats.HEIC:
-        from pillow_heif import HeifImageFile  # not registered, which would change all of Pillow
+        # Use the class directly. Registering the plugin would change Pillow for the whole program.
+        from pillow_heif import HeifImageFile
 
         image: Image = HeifImageFile(file)
         return image
@@ -215,16 +235,19 @@ def _open(file: Path, white: float, window: Sequence[float], preparation: int) -
 def _upright(image: Image) -> Image:
     from PIL import ImageOps
 
-    image.load()  # a TIFF turns itself here
+    image.load()  # Pillow rotates a TIFF while it loads
     return image if image.getexif().get(ORIENTATION, 1) == 1 else ImageOps.exif_transpose(image)
 
 
 def _resized(
     image: Image, size: int, converted: Callable[[Image], Image], *, is_plain: bool
 ) -> Image:
-    """The converted picture as a square. A large one is converted in strips, one channel at a time,
-    which takes one more byte for each pixel instead of up to twelve. The result is the same.
-    `is_plain`: converting changes only the mode."""
+    """Apply the function `converted` to the picture, and resize the result to a square of `size`
+    pixels. `is_plain` is true if `converted` changes only the mode.
+
+    A large picture is converted in strips, one channel at a time. That needs one extra byte for
+    each pixel instead of up to twelve, and gives the same result.
+    """
     from PIL import Image
 
     square = (size, size), Image.Resampling.BILINEAR

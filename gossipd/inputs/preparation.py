@@ -1,8 +1,11 @@
 """The versions of the preparation of data: how files become the inputs of a model.
 
-A model is of no use with other inputs than those it was trained on. So a version never changes once
-it is released; a new way of reading gets a new number, and `tests/releases` compares each version
-with the release that brought it.
+A model is useless with other inputs than it was trained on. So a version never changes once it is
+released, and a new way of reading files gets a new number. A job and an exported model name their
+version. `tests/releases` compares each version with the release that introduced it.
+
+VERSIONS describes each version. In its texts, a *ground* is the background behind a transparent
+picture, a *base* is a pretrained encoder, and *windows* are the pieces of a long text.
 """
 
 from __future__ import annotations
@@ -23,12 +26,12 @@ VERSIONS = {
     REDUCED: "as 4, and a large JPEG is decoded at a half, a quarter or an eighth of its size",
     SPACED: "as 5, and a table's numbers may have any kind of space between their thousands",
 }
-TEXT_TOKENS = 8192  # that version 4 reads of a text: about 6,000 English words
-# For each version, the first version that makes the same inputs of a record. There are three
+TEXT_TOKENS = 8192  # the most tokens that version 4 reads of a text: about 6,000 English words
+# For each version, the earliest version that converts a record to the same inputs. There are three
 # exceptions. Version 3 differs for pictures that are transparent or have a colour profile, version
-# 4 for the records of a base, and version 5 for large JPEG files.
+# 4 for records that a pretrained encoder reads, and version 5 for large JPEG files.
 SAME_INPUTS = {version: min(version, AS_SEEN) for version in VERSIONS}
 NEWEST = max(VERSIONS)
-# The version of jobs and exported models that name none. Peers of protocol version 17 cannot name
-# one and prepare like this, so this never changes.
+# The version that is assumed if a job or an exported model names no version. Peers of protocol
+# version 17 cannot name a version and always use this one, so this constant never changes.
 UNNAMED = AS_SEEN

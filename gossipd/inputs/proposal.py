@@ -1,4 +1,9 @@
-"""The match between an owner's table and a job's columns that `gossipd data check` proposes."""
+"""The result of matching a peer's own table to the columns that a job expects. `gossipd data check`
+computes it, and proposes it to the peer's *owner*, the person who is responsible for the data.
+
+The owner's table may use other headings, codes and units than the job. A *matching* is the owner's
+saved translation between the two. A *codebook* is the owner's documentation of the table's columns.
+"""
 
 from __future__ import annotations
 
@@ -9,40 +14,55 @@ from gossipd.messages import Message
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """One column of the job beside the owner's. The texts are not escaped."""
+    """How one column of the job corresponds to a column of the owner's table. The texts are not
+    escaped for display.
+    """
 
+    # The column's name in the job.
     column: str
     meaning: str
-    """What the job says of it: description, unit and values."""
+    """What the job says about the column: its description, unit and values."""
     heading: str = ""
-    """The owner's column, '' if none was found."""
+    """The heading of the owner's column; '' if no column was found."""
     own_meaning: str = ""
-    """What the owner's codebook and cells say of that."""
+    """What the owner's codebook and cells say about that column."""
     is_renamed: bool = False
-    """Whether the `heading` is proposed, and not found by the job's name or a setting."""
+    """True if `heading` is only a proposal. False if it was found by the job's name or by a
+    setting.
+    """
     values: dict[str, str | list[str]] = field(default_factory=dict)
-    """The proposed words of the owner, by the job's values."""
+    """For each of the job's values, the owner's word or words that are proposed to mean it."""
     factor: float | None = None
-    """By what the owner's numbers are proposed to be multiplied."""
+    """The proposed factor from the owner's unit to the job's unit; None for no conversion."""
     doubts: tuple[Message, ...] = ()
     """Questions that only the owner can answer, each with the way to answer it."""
     is_misread: bool = False
-    """Whether units or labels show that the column is read wrongly without what is proposed."""
+    """True if units or labels show that the column would be read wrongly without the proposed
+    changes.
+    """
     unit: str = ""
     """The unit that the owner's heading, codebook or cells state."""
     needs_answer: str = ""
-    """What the owner must settle before the table fits: the "heading", the "values", or ''."""
+    """What the owner must decide before the table can be used: "heading", "values", or '' for
+    nothing.
+    """
     spelling_doubts: tuple[Message, ...] = ()
-    """Questions about second spellings, for a terminal. The page has buttons for them."""
+    """Questions about values that may be other spellings of a known value. They are for a terminal;
+    the browser's page shows buttons instead.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """A match for each column that the job uses, and the owner's `spare` columns."""
+    """The proposal for a whole table. `matches` has an entry for each column that the job uses, and
+    `spare` has the headings of the owner's other columns.
+    """
 
     matches: tuple[Match, ...] = ()
     spare: tuple[str, ...] = ()
     keeps_matching: bool = True
-    """Whether it adds to the owner's matching; if not, that is for another table."""
+    """True if the proposal adds to the owner's saved matching. False if that matching was made for
+    another table.
+    """
     outdated: dict[str, str] = field(default_factory=dict)
-    """Why that matching no longer holds for some columns, by the job's name."""
+    """By the job's name of a column: why the saved matching no longer holds for it."""

@@ -1,6 +1,8 @@
-"""Read the rows of a table from a program's objects: dictionaries, named tuples and pandas'.
+"""Converts the records that a program passes to an exported model's `predict` into rows, which are
+dictionaries from column names to cells. A record may be a dictionary, a named tuple, or a Series or
+DataFrame of pandas.
 
-pandas is not imported: its objects are known by their methods.
+pandas is not imported: its objects are recognised by their methods.
 """
 
 from __future__ import annotations
@@ -11,7 +13,9 @@ from typing import Any
 
 from gossipd.inputs.columns import matched
 
-RENAMED = re.compile(r"_\d+")  # by itertuples, for a name such as "weight (kg)"
+# The name that pandas' `itertuples` gives to a column whose name is no identifier, such as "weight
+# (kg)".
+RENAMED = re.compile(r"_\d+")
 
 
 def is_frame(table: Any) -> bool:
@@ -23,8 +27,10 @@ def rows_of(table: Any, wanted: Collection[str]) -> list[Mapping[str, Any]] | No
     """Return the rows of a DataFrame, or the single row of a dictionary, a Series or a named tuple.
     Returns None for anything else. Raises ValueError.
 
-    A table has more columns than a model reads, so they are dropped if all `wanted` ones are there.
-    A dictionary is written by hand, so its extra keys stay and count as mistakes."""
+    `wanted` has the names of the columns that the model reads. A table often has more columns, so
+    the extra columns are dropped, and a missing column raises ValueError. A dictionary is usually
+    written by hand, so its extra keys are kept, and are later reported as mistakes.
+    """
     if isinstance(table, Mapping):
         return [table]
     if is_frame(table):
@@ -45,7 +51,7 @@ def rows_of(table: Any, wanted: Collection[str]) -> list[Mapping[str, Any]] | No
         if any(map(RENAMED.fullmatch, names)):
             hint = "itertuples renames columns: give the DataFrame itself"
         raise ValueError(f"the table has no column {absent[0]!r}; {hint}")
-    if twice := [here for here in pairs.values() if names.count(here) > 1]:
-        raise ValueError(f"the table has several columns {twice[0]!r}; rename them")
-    places = {here: names.index(here) for here in pairs.values()}
-    return [{here: row[place] for here, place in places.items()} for row in rows]
+    if duplicate_headings := [heading for heading in pairs.values() if names.count(heading) > 1]:
+        raise ValueError(f"the table has several columns {duplicate_headings[0]!r}; rename them")
+    index_by_heading = {heading: names.index(heading) for heading in pairs.values()}
+    return [{heading: row[place] for heading, place in index_by_heading.items()} for row in rows]

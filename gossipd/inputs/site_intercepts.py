@@ -1,9 +1,12 @@
-"""An intercept for each site of a study, as the last layer of a built-in network.
+"""Adds a last layer to a built-in network that has one intercept (bias) for each *site*. A site is
+a participant of a study, such as a hospital.
 
-Sites differ in how frequent an outcome is. With one intercept, a model explains that by whatever
-else differs between them. Here each site trains its own row, and all rows are averaged like other
-weights. A new site gets the median of the trained rows, because one site at which nearly all are
-ill would move their mean far.
+Sites differ in how frequent an outcome is. With a single intercept, a model would explain that
+difference by whatever else differs between the sites. Here each site trains its own row of
+intercepts, and all rows are averaged between peers like other weights.
+
+A new site gets the median of the trained rows. The mean would be pulled far by a single site at
+which nearly all patients are ill.
 """
 
 from __future__ import annotations
@@ -19,7 +22,9 @@ TENSOR = f"{LAYER}.intercepts"
 
 
 class SiteIntercepts(nn.Module):
-    """Adds the intercept of `site` to outputs [..., k]. Any name outside `names` is a new site."""
+    """Adds the intercept of the current `site` to outputs [..., k]. A site that is not in `names`
+    counts as new.
+    """
 
     def __init__(self, names: Sequence[str], outputs: int) -> None:
         super().__init__()
@@ -31,10 +36,13 @@ class SiteIntercepts(nn.Module):
         return x + self.chosen(self.intercepts)
 
     def chosen(self, rows: Tensor) -> Tensor:
-        """The site's intercept [..., k], of the rows [..., sites, k]."""
+        """Select the current site's intercept [..., k] from all sites' `rows` [..., sites, k]."""
         if self.site in self.names:
             return rows[..., self.names.index(self.site), :]
+        # A row of zeros was never trained, so it is left out of the median.
         trained = rows.detach().where(rows.any(-1, keepdim=True), torch.nan)
+        # `nanmedian` returns the lower of two middle values. Negating the values gives the upper
+        # one.
         lower, upper = (sign * (sign * trained).nanmedian(-2).values for sign in (1, -1))
         return ((lower + upper) / 2).nan_to_num()
 
@@ -42,7 +50,9 @@ class SiteIntercepts(nn.Module):
 def with_intercepts(
     make: Callable[..., nn.Module], names: Sequence[str]
 ) -> Callable[..., nn.Module]:
-    """The function that makes a built-in network, followed by intercepts for these sites."""
+    """Wrap the function `make`, which builds a network, so that the network ends with intercepts
+    for the sites in `names`. Without names, return `make` itself.
+    """
 
     def make_network(input_shape: tuple[int, ...], outputs: int, /, **options: Any) -> nn.Module:
         layers = make(input_shape, outputs, **options)
@@ -53,7 +63,7 @@ def with_intercepts(
 
 
 def at_site(network: nn.Module, site: str) -> nn.Module:
-    """Let the network answer for this site from now on; '' is a new one."""
+    """Make the network predict for this site from now on; '' means a new site."""
     for layer in network.modules():
         if isinstance(layer, SiteIntercepts):
             layer.site = site

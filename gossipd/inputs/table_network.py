@@ -1,12 +1,17 @@
-"""The layers of the network `table`: outputs = linear([features, relu(linear(features))]).
+"""The layers of the built-in network `table`, which `gossipd.inputs.networks` assembles for tabular
+data: outputs = linear([features, relu(linear(features))]).
 
-The features are the inputs, and for each number some *bends*: piecewise linear functions of it, as
-in Gorishniy et al., "On embeddings for numerical features in tabular deep learning", NeurIPS 2022.
-A bend is a *ramp* (a step with a slope) or a *hat* (1 at one place, 0 at the next ones). They are
-computed here, batch by batch, so that a table in memory stays as small as its inputs.
+The features are the inputs, plus some *bends* for each continuous input (a *number*). A bend is a
+piecewise linear function of the number, as in Gorishniy et al., "On embeddings for numerical
+features in tabular deep learning", NeurIPS 2022. There are two kinds. A *ramp* rises linearly over
+one interval, and is constant outside it. A *hat* is a triangle: it peaks at one point, and is 0
+from the neighbouring points on. Bends are computed batch by batch, so that a table in memory stays
+as small as its inputs.
 
-A feature's scale says how much a penalty lets it count: most the number itself, then coarse bends,
-then fine ones. The constants are part of what an exported model means, and must not change.
+The numbers arrive standardized, so their unit is about one standard deviation (a *spread*). Each
+kind of feature is multiplied by a scale. Under a weight penalty, a feature with a larger scale is
+cheaper to use. So the model prefers the number itself, then the coarse ramps, and then the fine
+hats. Exported models depend on the constants below, so these must never change.
 """
 
 from __future__ import annotations
@@ -16,55 +21,67 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor, nn
 
-LIMIT = 5.0  # spreads from the typical number
-SPAN = 3.75  # the spreads around the typical number that have bends
+LIMIT = 5.0  # numbers are clamped to this many spreads from 0
+SPAN = 3.75  # the width, in spreads, of the range around 0 that has bends
+# The ramps and hats for each number.
 RAMPS = 5
 HATS = 24
 NUMBER_SCALE = 1.3
 RAMP_SCALE = 0.7
 HAT_SCALE = 0.5
-# The limit for all numbers together. A table with very many gets no hats, and then no ramps.
+# The most bends for all numbers together. A table with very many numbers gets no hats, and with
+# still more numbers no ramps either.
 MAX_BENDS = 4096
 
 
 def bends_of(numbers: int) -> tuple[int, int]:
-    """How many ramps and hats each of so many numbers gets."""
+    """Return how many ramps and hats each number gets, in a table with `numbers` continuous
+    inputs.
+    """
     ramps = RAMPS if numbers * RAMPS <= MAX_BENDS else 0
     hats = HATS if numbers * (RAMPS + HATS) <= MAX_BENDS else 0
     return ramps, hats
 
 
 class Bends(nn.Module):
-    """Inputs [..., i] to features [..., `features`]: the inputs that are no numbers, the numbers,
-    their ramps (steps with a slope), and their hats (1 at one place, 0 at the next ones)."""
+    """Maps inputs [..., i] to features [..., `features`]. The features are, in this order: the
+    inputs that are not continuous, the numbers, their ramps, and their hats.
+    """
 
     def __init__(self, inputs: int, numbers: Sequence[int]) -> None:
-        """`numbers`: the positions of the inputs that are continuous."""
+        """`inputs` is the number of inputs, and `numbers` has the positions of the continuous
+        inputs.
+        """
         super().__init__()
         self.ramps, self.hats = bends_of(len(numbers))
         self.features = inputs + len(numbers) * (self.ramps + self.hats)
-        # No buffers: peers would mix them, and files would have them.
+        # These are plain attributes, not buffers: peers would average buffers, and exported files
+        # would contain them.
         self._numbers = torch.tensor(numbers, dtype=torch.long)
         self._others = torch.tensor(sorted({*range(inputs)} - {*numbers}), dtype=torch.long)
 
     def forward(self, x: Tensor) -> Tensor:
         z = x.index_select(-1, self._numbers.to(x.device)).clamp(-LIMIT, LIMIT)
-        # In place: a copy of the hats takes as long as their arithmetic.
+        # Compute in place, because copying the hats takes as long as their arithmetic.
         ramps = _offsets(z, self.ramps).clamp(-0.5, 0.5).mul_(RAMP_SCALE)
+        # Hat = HAT_SCALE · max(0, 1 − |offset|).
         hats = _offsets(z, self.hats).abs_().mul_(-HAT_SCALE).add_(HAT_SCALE).relu_()
         others = x.index_select(-1, self._others.to(x.device))
         return torch.cat([others, NUMBER_SCALE * z, ramps, hats], -1)
 
 
 def _offsets(z: Tensor, count: int) -> Tensor:
-    """How far each of the numbers z [..., m] is from each of `count` places that share the SPAN
-    evenly, in distances between two places: [..., m * count]."""
-    places = torch.arange(count, dtype=z.dtype, device=z.device) - (count - 1) / 2
-    return ((z * (count / SPAN))[..., None] - places).flatten(-2)
+    """Compute the offset of each number in z [..., m] from each of `count` points that are spread
+    evenly over SPAN. The unit is the distance between two points. Returns [..., m * count].
+    """
+    points = torch.arange(count, dtype=z.dtype, device=z.device) - (count - 1) / 2
+    return ((z * (count / SPAN))[..., None] - points).flatten(-2)
 
 
 class Beside(nn.Module):
-    """Features [..., f] to the same with a hidden layer's units beside them, [..., f + units]."""
+    """A hidden layer with a skip connection: it appends the layer's activations to its input, [...,
+    f] → [..., f + units].
+    """
 
     def __init__(self, features: int, units: int) -> None:
         super().__init__()
@@ -77,5 +94,5 @@ class Beside(nn.Module):
 
     @staticmethod
     def joined(x: Tensor, sums: Tensor) -> Tensor:
-        """The output for the features x and the layer's outputs."""
+        """Concatenate the features `x` with the ReLU of `sums`, the linear layer's outputs."""
         return torch.cat([x, sums.relu().to(x.dtype)], -1)

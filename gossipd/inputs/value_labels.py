@@ -1,7 +1,9 @@
-"""The labels that a job gives to the values of a column, as in `labels = {1 = "male"}`.
+"""Translates between the coded values of a table's column and their *labels*, the readable names
+that a job gives them, as in `labels = {1 = "male"}`.
 
-A cell or a flag may have the label in place of its value. A label that two values share, or that
-can be read as a value itself, is only shown.
+A user may write a label in place of its value, in a cell or in a command's option. That does not
+work for an ambiguous label, which two values share or which can itself be read as a value. Such a
+label is only used for display.
 """
 
 from __future__ import annotations
@@ -14,7 +16,9 @@ from gossipd.inputs.columns import Columns, folded, matched, number, yes_or_no
 
 
 def values_by_label(column: Mapping[str, Any]) -> dict[str, str]:
-    """The values of a column of `data.columns`, by their `folded` labels."""
+    """Map each unambiguous label of a column to its value. `column` is an entry of the job's
+    `data.columns`, and the keys are normalized by `folded`.
+    """
     labels = column.get("labels", {})
     kind = column.get("kind", "number")
     counts = Counter(map(folded, [*labels.values(), *column.get("values", ())]))
@@ -27,23 +31,29 @@ def values_by_label(column: Mapping[str, Any]) -> dict[str, str]:
 
 
 def without_labels(columns: Columns, row: Mapping[str, Any]) -> dict[str, Any]:
-    """A row with values in place of labels."""
+    """Return a copy of the row in which each label is replaced by its value."""
     cells = dict(row)
     if labelled := {name for name, column in columns.items() if column.get("labels")}:
-        for name, here in matched(columns, row).items():
-            if name in labelled and isinstance(row[here], str):  # None is not the label "None"
-                cells[here] = values_by_label(columns[name]).get(folded(row[here]), row[here])
+        for name, heading in matched(columns, row).items():
+            if name in labelled and isinstance(row[heading], str):  # None is not the label "None"
+                cells[heading] = values_by_label(columns[name]).get(
+                    folded(row[heading]), row[heading]
+                )
     return cells
 
 
 def class_named(columns: Columns, word: str) -> str:
-    """The class whose label is `word`, or else `word`."""
+    """Return the value of the predicted column whose label is `word`. If no value has that label,
+    return `word`.
+    """
     predicted = next((column for column in columns.values() if column.get("predict")), {})
     return values_by_label(predicted).get(folded(word), word)
 
 
 def class_labels(columns: Columns) -> Mapping[str, str]:
-    """The labels of the values of the predicted column, if there is one such column."""
+    """Return the labels of the predicted column, by value. The result is empty unless exactly one
+    column is predicted.
+    """
     predicted = [column for column in columns.values() if column.get("predict")]
     return predicted[0].get("labels", {}) if len(predicted) == 1 else {}
 

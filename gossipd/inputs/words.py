@@ -1,7 +1,8 @@
-"""Hash the words of a text into buckets, so that a job needs to list no word of any owner's
-records.
+"""Splits a text into words, and hashes each word to one of a fixed number of *buckets* (the hashing
+trick). Each bucket is one input of the model. So peers need no shared vocabulary, which would
+reveal words from their records.
 
-Models depend on these rules: they never change. Plain Python.
+Trained models depend on these rules, so the rules never change. This module is plain Python.
 """
 
 from __future__ import annotations
@@ -17,8 +18,10 @@ UNSPACED = re.compile(
 
 
 class _Separators(dict[int, int]):
-    """For `str.translate`: a space for all but letters, digits and marks. The `\\w` of regular
-    expressions would cut words of Indian scripts at each vowel sign."""
+    """A table for `str.translate` that replaces everything except letters, digits and combining
+    marks by a space. The `\\w` of regular expressions is not used, because it would cut words of
+    Indian scripts at each vowel sign.
+    """
 
     def __missing__(self, code: int) -> int:
         self[code] = code if unicodedata.category(chr(code))[0] in "LNM" else ord(" ")
@@ -36,6 +39,7 @@ def words(text: str) -> list[str]:
         return spaced.split()
     tokens: list[str] = []
     for place, part in enumerate(UNSPACED.split(spaced)):
+        # `split` puts the matches of UNSPACED at the odd positions.
         if place % 2:
             tokens += (part[at : at + 2] for at in range(max(1, len(part) - 1)))
         else:

@@ -1,4 +1,6 @@
-"""Converts the model that a script passes to `attach` into `Weights`, which can be exchanged."""
+"""Converts the model that a training script passes to `gossipd.attach` into `Weights`: an object
+that copies the trained values to and from the flat vector that peers average.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +21,12 @@ ACCEPTED = (
 def weights_of(
     model: Any, ranks: Ranks, say: Say = warnings.warn, shared: Container[int] = ()
 ) -> Weights:
-    """The weights of a torch module, of several, or of a dictionary of tensors or arrays. Raises
-    Refused if there is nothing to train. `shared`: see `Tensors`."""
+    """Return the `Weights` of a torch module, of several modules, or of a dictionary of tensors or
+    arrays. Raises Refused if there is nothing to train.
+
+    `ranks` stands for the script's processes, and `say` prints a warning. `shared` has the ids of
+    frozen tensors that are exchanged too.
+    """
     modules = modules_of(model)
     if not modules and isinstance(model, Mapping):
         if any(_is_torch(value) for value in model.values()):
@@ -52,7 +58,9 @@ def weights_of(
 
 
 def modules_of(model: Any) -> list[Any]:
-    """The torch modules in what was given to `attach`: none in a dictionary of tensors."""
+    """List the torch modules in what was given to `attach`. The list is empty for a dictionary of
+    tensors or arrays.
+    """
     if isinstance(model, Mapping):
         has_modules = any(hasattr(value, "named_parameters") for value in model.values())
         return list(model.values()) if has_modules else []
@@ -60,7 +68,9 @@ def modules_of(model: Any) -> list[Any]:
 
 
 def _is_average(model: Any) -> bool:
-    """Whether it is a moving average (EMA or SWA) of another model. No optimizer trains it."""
+    """Check whether the model is a moving average (EMA or SWA) of another model. No optimizer
+    trains such a model.
+    """
     from torch.optim.swa_utils import AveragedModel
 
     return isinstance(model, AveragedModel)
@@ -74,7 +84,7 @@ def _as_one_module(models: Any) -> Any:
         return nn.ModuleList(models)
     try:
         return nn.ModuleDict(models)
-    except (KeyError, TypeError) as error:  # a dot in a name, or a name that modules have
+    except (KeyError, TypeError) as error:  # a name has a dot, or is an attribute of nn.Module
         raise Refused(f"give the models other names: {error}") from None
 
 

@@ -1,8 +1,12 @@
 """Show a secret link in the user's browser, so that no other user of the machine can use it.
 
-- Linux shows command lines to all users, but tells the daemon whose browser connects (`users`).
-- macOS shows them too, and does not tell. So the link passes through a pipe and an Apple event.
-  $BROWSER is ignored there, because that program would get the link on its command line.
+The link logs its user in to the daemon's web pages. The risk is that other users can read it on a
+command line:
+- Linux shows command lines to all users, but the daemon can check which user's browser connects
+  (`gossipd.system.users`). So the link may be on the command line;
+- macOS shows command lines too, and offers no such check. So the link passes through a pipe and an
+  Apple event. $BROWSER is ignored there, because that program would get the link on its command
+  line;
 - Windows shows a command line only to its own user and to administrators.
 """
 
@@ -14,11 +18,13 @@ import sys
 import webbrowser
 
 APPLE_SCRIPT = ("/usr/bin/osascript",)
-OPEN_S = 30.0  # a browser's first start; the link lasts longer, and is then printed
+# Enough for a browser's first start. The link stays valid for longer, and is printed after this
+# timeout.
+OPEN_S = 30.0
 
 
 def open_link(url: str) -> bool:
-    """Show an address in the browser. Returns False if there is none."""
+    """Open a URL in the browser. Returns False if no browser could be started."""
     if sys.platform == "darwin":
         return open_by_apple_event(url)
     else:

@@ -1,10 +1,12 @@
-"""Private connections to child processes, and open files that travel with a message.
+"""Creates private connections (*channels*) to child processes, and passes open files to another
+process together with a message.
 
 On Linux and macOS, a channel is a socket pair, and the kernel carries descriptors beside the bytes.
 
-On Windows it is a TCP connection on loopback, to whose port any local program could connect. So
-both ends prove a secret before a child gets one of them. The sender of a file puts a handle into
-the receiving process, and names it in the message. Portable code does both:
+On Windows, a channel is a TCP connection on loopback, to whose port any local program could
+connect. So the two ends exchange random secrets before a child gets one end. To pass a file, the
+sender duplicates its handle into the receiving process, and lists the handle in the message.
+Portable code uses both ways, and each does nothing on the other system:
 
     message["handles"] = give_handles(descriptors, pid)     # none on Linux and macOS
     send(sock, encode(message), descriptors)
@@ -30,7 +32,7 @@ from typing import Any, Protocol, TypeVar
 
 SECRET_BYTES = 32  # cannot be guessed
 CONNECT_S = 5.0  # loopback takes a millisecond, unless a firewall holds the connection
-MAX_STRANGERS = 64  # connections of other programs that are closed before giving up
+MAX_STRANGERS = 64  # the foreign connections that are closed before giving up
 INTERRUPT_CHECK_S = 0.2  # Ctrl-C does not end a `select` on Windows
 PASSED_FILES = "GOSSIPD_PASSED_FILES"  # on Windows, a child inherits handles without descriptors
 
@@ -57,7 +59,9 @@ def private_pair() -> tuple[socket.socket, socket.socket]:
 
 
 def _pair_through(listener: socket.socket) -> tuple[socket.socket, socket.socket]:
-    """Connect to a TCP listener, and prove that both ends are ours. Raises OSError."""
+    """Connect to a TCP listener of this process, and check that the two sockets are connected to
+    each other and not to another program. Raises OSError.
+    """
     listener.settimeout(CONNECT_S)
     with contextlib.ExitStack() as on_error:
         first = on_error.enter_context(socket.create_connection(listener.getsockname(), CONNECT_S))
@@ -102,7 +106,9 @@ def input_to_pass(end: socket.socket, child: int) -> bytes:
 
 
 def passed_end(number: int) -> socket.socket:
-    """Return the socket that this process's parent has passed. Raises OSError, ValueError."""
+    """Return the socket that this process's parent has passed. `number` is the socket's descriptor
+    in the parent. Raises OSError, ValueError.
+    """
     if sys.platform == "win32":
         end = socket.fromshare(sys.stdin.buffer.read())
         end.setblocking(True)
@@ -144,7 +150,9 @@ def open_passed_files() -> None:
 
 
 def send(sock: socket.socket, data: bytes | memoryview, descriptors: Sequence[int]) -> int:
-    """Send the first bytes of a message that has files. Returns their number. Raises OSError."""
+    """Send `data` together with file descriptors. Returns the number of bytes sent, and the caller
+    must send the rest. Raises OSError.
+    """
     if sys.platform != "win32" and descriptors:
         return socket.send_fds(sock, [data], descriptors)
     return sock.send(data)
@@ -160,9 +168,12 @@ def receive(sock: socket.socket, max_bytes: int, max_descriptors: int) -> tuple[
 
 
 def give_handles(descriptors: Sequence[int], receiver: int) -> list[int]:
-    """Put files into the process `receiver` on Windows, and return their handles there.
+    """On Windows, duplicate open files into the process with the id `receiver`, and return their
+    handles in that process. On other systems, return an empty list.
 
-    Raises PermissionError if it has more rights or is ending, another OSError if it has ended."""
+    Raises PermissionError if the receiver has more rights or is ending, and another OSError if it
+    has ended.
+    """
     if sys.platform == "win32" and descriptors:
         import _winapi
         import msvcrt
@@ -191,7 +202,9 @@ def take_handles(handles: Sequence[int]) -> list[int]:
 
 
 def wait_readable(sources: Sequence[S], timeout_s: float | None = None) -> list[S]:
-    """Wait until some sockets have data or have ended, and return those; none after the timeout."""
+    """Wait until at least one socket has data or is closed, and return the ready sockets. The list
+    is empty after the timeout.
+    """
     if sys.platform == "win32":
         deadline = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
         while True:

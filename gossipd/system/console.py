@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TextIO
 
 ESCAPE_SEQUENCES = 0x0005  # ENABLE_PROCESSED_OUTPUT | ENABLE_VIRTUAL_TERMINAL_PROCESSING
-INPUT_CHECK_S = 0.05  # a command waits so long for the end of its reader
+INPUT_CHECK_S = 0.05  # how often Windows is polled for input on a pipe
 
 
 def prepare_streams() -> None:
@@ -25,7 +25,9 @@ def prepare_streams() -> None:
                 stream = open(os.devnull, mode, encoding="utf-8")  # noqa: SIM115
                 setattr(sys, name, stream)
             if isinstance(stream, io.TextIOWrapper):
-                with suppress(io.UnsupportedOperation):  # input that was read from already
+                # This error means that the input stream was read from already, so it cannot be
+                # reconfigured.
+                with suppress(io.UnsupportedOperation):
                     _prepare(stream, is_input=mode == "r")
 
 
@@ -34,7 +36,8 @@ def wait_for_input() -> None:
     if sys.platform == "win32":
         import _winapi
 
-        # While a thread reads that pipe, loading a library or starting a process can hang.
+        # Poll instead of reading. On Windows, loading a library or starting a process can hang
+        # while another thread blocks in a read of this pipe.
         with suppress(OSError):
             while not _winapi.PeekNamedPipe(msvcrt.get_osfhandle(sys.stdin.fileno()))[0]:
                 time.sleep(INPUT_CHECK_S)
@@ -54,7 +57,8 @@ if sys.platform == "win32":
             if not is_input:
                 ctypes.windll.kernel32.SetConsoleMode(_handle(stream), mode | ESCAPE_SEQUENCES)
             return
-        if stream.isatty():  # Windows says so of NUL, where no person could answer a question
+        # Windows calls NUL a terminal, although no person could answer a question there.
+        if stream.isatty():
             stream.isatty = lambda: False  # type: ignore[method-assign]
         if not os.environ.get("PYTHONIOENCODING"):
             # PowerShell may send a byte order mark.

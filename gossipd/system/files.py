@@ -1,8 +1,10 @@
-"""Write files whole, and replace, remove, link and open them.
+"""File operations that behave the same on Linux, macOS and Windows: write a file atomically, and
+replace, remove, link and open files. In the functions' names, *whole* means atomic: a reader sees
+the old contents or the new contents, never a part.
 
 Windows cannot replace or remove a file that a program has open or mapped. Virus scanners and
-readers do that for moments, so these functions try again there. A caller must close its own files
-first.
+readers keep files open for moments, so these functions retry on Windows. A caller must close its
+own files first.
 
 All functions raise OSError.
 """
@@ -23,24 +25,30 @@ from typing import BinaryIO, Literal
 
 from gossipd.system.private import open_private
 
-# What is on the disk after a whole write. After a power cut, "nothing" may leave a damaged file,
-# "contents" leaves the old or the new file, and "name" leaves the new one.
+# How much of an atomic write is flushed to the disk, and so survives a power cut:
+# - "nothing": the file may be damaged afterwards;
+# - "contents": the path has either the old or the new file;
+# - "name": the path has the new file.
 Sync = Literal["nothing", "contents", "name"]
 
 # Windows' errors for a file in use: access denied, sharing violation, lock violation, and a folder
 # that is not empty because a deleted file in it is still open.
 IN_USE = (5, 32, 33, 145)
 RETRY_DELAYS_S = (0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.6, 0.6)  # short, since the daemon may wait
-MAX_STEM_BYTES = 240  # of a temporary name: file systems allow 255
+# The maximum bytes of a file's name within its temporary name. File systems allow 255 in total.
+MAX_STEM_BYTES = 240
 
-# Whether a file cannot be deleted or replaced while a tensor is a view of it.
+# Whether a file cannot be deleted or replaced while it is memory-mapped, as by a tensor that was
+# loaded from it.
 MAPPING_HOLDS_FILE = sys.platform == "win32"
 
 _SEEKING = threading.Lock()  # Windows needs two calls to read at an offset
 
 
 def write_whole(path: Path, data: bytes, *, private: bool = False, sync: Sync = "name") -> None:
-    """Write `data` so that `path` has all of them, or stays as it was."""
+    """Write `data` to `path` atomically: the file gets all the data, or stays as it was. See
+    `whole_file` for the options.
+    """
     with whole_file(path, private=private, sync=sync) as file:
         file.write(data)
 
@@ -51,9 +59,11 @@ def whole_file(
 ) -> Iterator[BinaryIO]:
     """Open a new file that replaces `path` if the block ends without an exception.
 
-    Only this user can read a `private` file. Until the end, the file is at `unfinished`. By default
-    that is always the same hidden name, so that crashes leave one such file at most. Writers that
-    may run at the same time must each give their own."""
+    If `private` is true, only this user can read the file. `unfinished` is the temporary path at
+    which the file is written. The default is always the same hidden name beside `path`, so that
+    crashes leave at most one temporary file. Writers that may run at the same time must each pass a
+    different `unfinished`.
+    """
     opener = open_private if private else None
     with whole_path(path, sync="nothing", unfinished=unfinished) as temporary:  # noqa: SIM117
         with open(temporary, "x+b", opener=opener) as file:
@@ -69,7 +79,9 @@ def whole_file(
 def whole_path(
     path: Path, *, sync: Sync = "name", unfinished: Path | None = None
 ) -> Iterator[Path]:
-    """Do what `whole_file` does, for a library that creates and closes the file itself."""
+    """Yield a temporary path, and rename it to `path` if the block ends without an exception. This
+    is `whole_file` for a library that creates and closes the file itself.
+    """
     if unfinished is None:
         stem = os.fsencode(path.name)[:MAX_STEM_BYTES].decode(errors="ignore")
         unfinished = path.with_name(f".{stem}.new")
@@ -80,7 +92,7 @@ def whole_path(
             _sync_path(unfinished, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY)
         replace(unfinished, path)
     except BaseException:
-        with contextlib.suppress(OSError):  # the first error says more
+        with contextlib.suppress(OSError):  # do not hide the original error
             remove(unfinished)
         raise
     if sync == "name":
@@ -88,11 +100,12 @@ def whole_path(
 
 
 def sync_file(descriptor: int) -> None:
-    """Put the contents of a file that is open for writing on the disk."""
+    """Flush the contents of a file that is open for writing to the disk."""
     if sys.platform == "darwin":
         import fcntl
 
-        # Apple's fsync leaves the data in the drive's cache. Some file systems offer no more.
+        # Apple's fsync leaves the data in the drive's cache, so try F_FULLFSYNC. If the file system
+        # does not support that, fall back to fsync.
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             return
@@ -103,7 +116,7 @@ def sync_file(descriptor: int) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Put the names in a folder on the disk."""
+    """Flush a folder's entries to the disk, so that a new or renamed file survives a power cut."""
     if sys.platform == "win32":
         from gossipd.system import windows_files
 
@@ -135,7 +148,9 @@ def remove_tree(folder: Path, *, ignore_errors: bool = False) -> None:
 
 
 def link_or_copy(source: Path, target: Path) -> None:
-    """Give a file that never changes a second name, or copy it where that is impossible."""
+    """Create a hard link to `source`, or a copy where links are impossible. Use this only for a
+    file that never changes.
+    """
     try:
         os.link(source, target)
     except OSError:
@@ -143,9 +158,12 @@ def link_or_copy(source: Path, target: Path) -> None:
 
 
 def open_no_link(path: Path, flags: int) -> int:
-    """Open a file as bytes, without following a link (ELOOP) or waiting for a pipe's writer.
+    """Open a file in binary mode, and return its descriptor. A symbolic link raises ELOOP, and a
+    named pipe does not block.
 
-    A new file is for its folder's owner, whom an administrator's command must not lock out."""
+    A new file is given to the owner of its folder. Otherwise a command that root runs would create
+    a file that the owner cannot open.
+    """
     if sys.platform == "win32":
         if path.is_symlink():
             raise OSError(errno.ELOOP, "it is a symbolic link", str(path))
@@ -153,7 +171,8 @@ def open_no_link(path: Path, flags: int) -> int:
     else:
         descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
         if flags & os.O_CREAT:
-            with contextlib.suppress(OSError):  # only root can, and only root needs to
+            # Only root may change the owner, and only root needs to.
+            with contextlib.suppress(OSError):
                 os.fchown(descriptor, path.parent.stat().st_uid, -1)
         return descriptor
 
@@ -161,7 +180,8 @@ def open_no_link(path: Path, flags: int) -> int:
 def check_writable(folder: Path) -> None:
     """Raise the error that creating a file in a folder would raise."""
     if sys.platform == "win32":
-        # There, `os.access` ignores ACLs, and so `tempfile` tries two billion names.
+        # `tempfile` cannot be used on Windows. It asks `os.access`, which ignores ACLs, and so it
+        # would try two billion names in a folder that is not writable.
         probe = folder / f".{os.urandom(6).hex()}.part"
         os.close(os.open(probe, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_TEMPORARY))
     else:
@@ -181,7 +201,9 @@ def read_at(descriptor: int, size: int, offset: int) -> bytes:
 
 
 def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
-    """Write at an offset as `read_at` reads, and return how many bytes were written."""
+    """Write at an offset, from any thread, and return the number of bytes written. The file's
+    position may change.
+    """
     if sys.platform == "win32":
         with _SEEKING:
             os.lseek(descriptor, offset, os.SEEK_SET)
@@ -191,8 +213,10 @@ def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
 
 
 def changed_ns(path: Path, status: os.stat_result) -> int:
-    """Return when a file last changed, also if a program has set its mtime back."""
-    if sys.platform == "win32":  # its ctime is the time of creation
+    """Return the time of a file's last change in nanoseconds, even if a program has set the file's
+    mtime back. `status` is the file's `stat` result.
+    """
+    if sys.platform == "win32":  # on Windows, ctime is the time of creation
         from gossipd.system import windows_files
 
         changed = windows_files.changed_ns(path)
@@ -202,7 +226,9 @@ def changed_ns(path: Path, status: os.stat_result) -> int:
 
 
 def system_error(number: int) -> OSError:
-    """Return the error for the system's own number, as Rust's libraries report it."""
+    """Return the OSError for a native error number (errno, or a Windows error code), such as a
+    library written in Rust reports.
+    """
     if sys.platform == "win32":
         import ctypes
 
@@ -223,7 +249,8 @@ def _remove_tree_once(folder: Path) -> None:
     try:
         shutil.rmtree(folder)
     except PermissionError:
-        if sys.platform == "win32":  # it keeps read-only files, so prepare the next attempt
+        # Windows refuses to delete read-only files. Make them writable for the next attempt.
+        if sys.platform == "win32":
             for path in (folder, *folder.rglob("*")):
                 with contextlib.suppress(OSError):
                     path.chmod(stat.S_IWRITE)

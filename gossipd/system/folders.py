@@ -1,7 +1,8 @@
 """Name gossipd's default folders, and recognise folders on network drives.
 
-Linux and macOS have the XDG folders. Windows has `%LOCALAPPDATA%\\gossipd`, which does not roam:
-a peer's key and database must stay on one machine. An XDG variable that is set counts everywhere.
+Linux and macOS use the XDG folders. Windows uses `%LOCALAPPDATA%\\gossipd`, which is not copied to
+other machines with a roaming profile: a peer's key and database must stay on one machine. If an XDG
+variable is set, it is used on every system.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ DATA_FOLDER_TEXT = (
     r"AppData\Local\gossipd\data" if sys.platform == "win32" else "$XDG_DATA_HOME/gossipd"
 )
 
-# As Linux and macOS name them. The last ones are a virtual machine's shared folders.
+# The types of network file systems, as Linux and macOS name them. 9p and vboxsf are the shared
+# folders of virtual machines.
 NETWORK_FILE_SYSTEMS = re.compile(
     r"nfs4?|cifs|smb3|smbfs|afpfs|webdav|afs|ceph|lustre|gpfs|beegfs"
     r"|fuse\.(sshfs|glusterfs|ceph-fuse|rclone|s3fs|gcsfuse|gvfsd-fuse)|9p|vboxsf"
@@ -51,7 +53,9 @@ def cache_folder() -> Path:
 
 
 def is_on_network_drive(path: Path) -> bool:
-    """Whether another computer stores a path. Raises OSError if the system does not tell."""
+    """Check whether a path is on a network file system. Raises OSError if the system does not
+    tell.
+    """
     path = path.resolve()
     if sys.platform == "win32":
         from gossipd.system import windows_files

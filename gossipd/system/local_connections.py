@@ -1,12 +1,13 @@
-"""Connections between programs of one user on one machine, addressed by a path.
+"""Connections between programs of one user on one machine, addressed by a path. The daemon's
+control API and training scripts use them.
 
-On Linux and macOS the path is a Unix socket with mode 0600. Python has none on Windows, where the
-path is a private file with a port and a secret (`loopback`).
+On Linux and macOS, the path is a Unix socket with mode 0600. Python has no Unix sockets on Windows.
+There the path is a private file with a TCP port and a secret (`gossipd.system.loopback`).
 
 Rules kept here:
 - only the listener's user, and the machine's administrators, can connect;
-- the path appears when it can be used, and `close` removes it;
-- a listener replaces an earlier listener's path, but no other file.
+- the path appears only when the listener accepts connections, and `close` removes it;
+- a listener replaces the path of an earlier listener, but never another kind of file.
 """
 
 from __future__ import annotations
@@ -27,17 +28,19 @@ BACKLOG = 100  # connections that wait for `accept`; more than any listener serv
 
 
 class Listener(Protocol):
-    """Accepts local connections. `select` finds it readable when one waits."""
+    """Accepts local connections. `select` reports it as readable while a connection is waiting."""
 
     def fileno(self) -> int:
         """Return the number of the socket to wait for."""
 
     def accept(self) -> socket.socket:
-        """Return the next connection, as a blocking socket. It never waits, but raises
-        BlockingIOError, or another OSError if that connection has failed."""
+        """Return the next connection, as a blocking socket. This never waits: it raises
+        BlockingIOError if no connection is waiting, and another OSError if the connection has
+        failed.
+        """
 
     def close(self) -> None:
-        """Stop listening, and remove the path unless a later listener has it."""
+        """Stop listening, and remove the path unless a later listener has replaced it."""
 
 
 def listen(path: Path) -> Listener:
@@ -62,8 +65,9 @@ else:
     def connect(path: Path, timeout_s: float | None = None) -> socket.socket:
         """Return a connection to the listener at a path, with this timeout.
 
-        Raises PermissionError for another user's listener, TimeoutError or BlockingIOError for a
-        busy one, and another OSError if there is none."""
+        Raises PermissionError if the listener belongs to another user, TimeoutError or
+        BlockingIOError if it is busy, and another OSError if nothing listens.
+        """
         connection = socket.socket(socket.AF_UNIX)
         try:
             connection.settimeout(timeout_s)
@@ -75,12 +79,13 @@ else:
         return connection
 
     def is_address(path: Path) -> bool:
-        """Check whether a listener has made this file. It may have ended since."""
+        """Check whether a listener has made this file. That listener may have ended since."""
         return path.is_socket()
 
     def widen(connection: Socket) -> None:
-        """Let a local connection send large pieces at once."""
-        with suppress(OSError):  # macOS refuses above its limit, and after the other end has closed
+        """Enlarge the connection's send buffer."""
+        # MacOS refuses a size above its limit, and refuses after the other end has closed.
+        with suppress(OSError):
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
 
     class _Listener:
@@ -90,6 +95,7 @@ else:
             self._path = path
             self._socket = socket.socket(socket.AF_UNIX)
             try:
+                # Bind at a temporary path, and rename it when the socket is private and listening.
                 prepared = path.with_suffix(".new")
                 if is_address(prepared):
                     prepared.unlink()

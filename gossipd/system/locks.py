@@ -1,7 +1,7 @@
-"""Lock files between processes.
+"""Advisory file locks between processes, with the same behaviour on Linux, macOS and Windows.
 
-A lock belongs to one opening of a file, and ends with its process. It keeps others from locking,
-not from reading or writing. One opening holds one lock at a time.
+A lock belongs to one `open` of a file, and ends with its process. It keeps other processes from
+locking the file, but not from reading or writing it. Each `open` can hold only one lock at a time.
 """
 
 from __future__ import annotations
@@ -13,9 +13,12 @@ from collections.abc import Iterator
 
 @contextlib.contextmanager
 def locked(descriptor: int, *, shared: bool = False, wait: bool = True) -> Iterator[None]:
-    """Hold a lock on an open file. Flush what was written before the block ends.
+    """Hold a lock on an open file during the block. The lock is exclusive unless `shared` is true.
+    The caller must flush its writes before the block ends.
 
-    Raises BlockingIOError instead of waiting if not `wait`, and OSError."""
+    If `wait` is false and another process has the lock, this raises BlockingIOError. Other failures
+    raise OSError.
+    """
     if sys.platform == "win32":
         from gossipd.system import windows_files
 

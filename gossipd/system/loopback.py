@@ -1,7 +1,8 @@
 """Local connections over TCP on 127.0.0.1, for Windows. Use them through `local_connections`.
 
-Every user and every web page can dial such a port, and another program may get it after a crash.
-So both ends prove that they have read a private file with the `port`, the `pid` and a `secret`:
+Every user and every web page can connect to such a port, and another program may get the port after
+a crash. So the listener writes a private file with its `port`, its `pid` and a `secret`, and both
+ends prove that they have read that file:
 
     listener -> client   its nonce
     client -> listener   its nonce, HMAC-SHA256(secret, "client" + both nonces)
@@ -10,10 +11,11 @@ So both ends prove that they have read a private file with the `port`, the `pid`
 Each part has 32 bytes, and the listener's nonce comes first (docs/control-api.md).
 
 Rules kept here:
-- the secret is never sent, and each listener has a new one;
+- the secret is never sent, and each listener has a new secret;
 - a client sends no data before it has checked the listener's proof;
-- a thread checks the proofs, so the listener's owner only sees clients that have the secret;
-- that thread waits for no single client. Beyond MAX_UNPROVEN clients, the oldest is closed.
+- a thread checks the proofs, so `accept` returns only *proven* clients, which have the secret;
+- that thread never blocks on a single client. If more than MAX_UNPROVEN clients have not yet sent
+  their proof, the oldest is closed.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ MAX_UNPROVEN = 256  # `select` takes 512 sockets on Windows
 MAX_FILE_BYTES = 1024  # far more than an address has
 # A flood of connections can push out a client before it has answered, so it tries again.
 ATTEMPTS = 3
-PAUSE_S = 0.1  # before another try after a passing error, as in Trio's servers
+PAUSE_S = 0.1  # the pause before a retry after a temporary error, as in Trio's servers
 
 
 class _Address(NamedTuple):
@@ -65,7 +67,7 @@ def _read_address(path: Path) -> _Address:
 
 
 def is_address(path: Path) -> bool:
-    """Check whether a listener has made this file. It may have ended since."""
+    """Check whether a listener has made this file. That listener may have ended since."""
     try:
         _read_address(path)
     except OSError:
@@ -80,7 +82,8 @@ def connect(path: Path, timeout_s: float | None = None) -> socket.socket:
     except PermissionError:  # Windows also says so while the file is being replaced or removed
         time.sleep(PAUSE_S)
         address = _read_address(path)
-    # Windows needs seconds to refuse a connection, and another program at the port may be silent.
+    # Check the listener's process first. Windows needs seconds to refuse a connection, and another
+    # program at the port might never answer.
     if not processes.is_alive(address.pid):
         raise ConnectionRefusedError(errno.ECONNREFUSED, "its process has ended")
     for _ in range(ATTEMPTS - 1):
@@ -117,18 +120,24 @@ def _receive_part(connection: socket.socket) -> bytes:
 
 
 class Listener:
-    """Implements `local_connections.Listener`. Beyond `backlog`, new connections are closed."""
+    """Implements `local_connections.Listener`. If `backlog` proven clients wait for `accept`,
+    further clients are closed.
+    """
 
     def __init__(self, path: Path, *, backlog: int) -> None:
         self._path = path
         self._backlog = backlog
-        self._unproven: dict[socket.socket, bytes] = {}  # with the handshake so far; oldest first
+        # The clients that have not sent their proof yet, oldest first, each with the bytes of its
+        # handshake so far.
+        self._unproven: dict[socket.socket, bytes] = {}
         self._proven: deque[socket.socket] = deque()
         with ExitStack() as stack:
             self._socket = stack.enter_context(bound_socket(HOST, 0))
             self._socket.listen(socket.SOMAXCONN)
             self._socket.setblocking(False)
-            # The thread sends a byte for each proven client, and ends when the owner's end closes.
+            # A socket pair connects the thread to the listener's user. The thread sends one byte
+            # for each proven client, which makes `fileno` readable. The thread ends when
+            # `_owner_end` closes.
             self._owner_end, self._thread_end = map(stack.enter_context, socket.socketpair())
             self._owner_end.setblocking(False)
             port = self._socket.getsockname()[1]

@@ -1,4 +1,6 @@
-"""The memory and cores that this process may use, what it has used, and its limits."""
+"""Finds out how much memory and how many cores this process may use, also inside a container, and
+sets the process's own limits.
+"""
 
 from __future__ import annotations
 
@@ -15,17 +17,18 @@ OWN_PROCESS = Path("/proc/self")
 MEMINFO = Path("/proc/meminfo")
 # Where version 2 and version 1 of Linux's control groups keep the limit of a container or service.
 CGROUPS = (("/sys/fs/cgroup", "memory.max"), ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"))
-# Above this limit, a group's processes are not killed, but slowed almost to a halt.
+# Above this limit, the processes of a control group are not killed, but slowed almost to a halt.
 THROTTLING_CGROUPS = (("/sys/fs/cgroup", "memory.high"),)
-# The keys of `memory.stat` for what cannot be dropped like the page cache: in version 2, and in 1.
+# The keys of `memory.stat` for memory that the kernel cannot drop as it drops the page cache. The
+# first pair is for version 2 of control groups, and the second for version 1.
 HELD_MEMORY = (("anon", "shmem"), ("total_rss", "total_shmem"))
 NVIDIA = Path("/proc/driver/nvidia/gpus")  # has an entry for each GPU that Linux's driver knows
 MAX_POOL_WORKERS = 61 if sys.platform == "win32" else sys.maxsize  # of a ProcessPoolExecutor
-MEMORY_CHECK_S = 0.02  # a process fills some hundred megabytes at most in this time
+MEMORY_CHECK_S = 0.02  # the interval of `_watch_memory`; a process fills at most some 100 MB in it
 
 
 def usable_cores() -> int:
-    """Count the cores that this process may use. A part of a core counts as one."""
+    """Count the cores that this process may use. A fractional quota is rounded up."""
     limits = [os.cpu_count() or 1]
     if sys.platform == "win32":
         import psutil
@@ -100,17 +103,19 @@ def allow_open_files(count: int) -> None:
 
 
 def limit_own_memory(further_bytes: int, *, exit_code: int) -> None:
-    """Let this process take only so much more memory, and write no core dump.
+    """Limit this process to `further_bytes` more memory than it has now, and disable core dumps.
 
-    Beyond the limit, allocations fail. macOS does not enforce such limits, so there a thread ends
-    the process with `exit_code`. It is late if a library holds the interpreter's lock."""
+    Beyond the limit, allocations fail. macOS does not enforce such limits, so there a thread
+    watches the memory, and ends the process with `exit_code`. That thread reacts late if a library
+    holds the GIL.
+    """
     if sys.platform == "win32":
         import psutil
         import win32api
         import win32job
 
         jobs: Any = win32job  # its stubs lack the results
-        job = jobs.CreateJobObject(None, "")  # it lasts as long as its process
+        job = jobs.CreateJobObject(None, "")  # the job object lasts as long as its process
         limits = jobs.QueryInformationJobObject(job, jobs.JobObjectExtendedLimitInformation)
         limits["BasicLimitInformation"]["LimitFlags"] = (
             jobs.JOB_OBJECT_LIMIT_PROCESS_MEMORY | jobs.JOB_OBJECT_LIMIT_DIE_ON_UNHANDLED_EXCEPTION
@@ -140,7 +145,9 @@ def has_nvidia_driver() -> bool:
 
 
 def _watch_memory(further_bytes: int, exit_code: int) -> None:
-    """Start a thread that ends this process when its resident memory has grown by so much."""
+    """Start a thread that ends this process when its resident memory has grown by
+    `further_bytes`.
+    """
     import threading
     import time
 
@@ -163,7 +170,9 @@ def _data_bytes() -> int:
 
 
 def _read_counters(file: Path) -> dict[str, int]:
-    """Read the kernel's lines of a name and a number. Empty if there is no such file."""
+    """Parse a kernel file whose lines have a name and a number. The result is empty if the file
+    cannot be read.
+    """
     try:
         lines = map(str.split, file.read_text(encoding="ascii").splitlines())
         return {name: int(number) for name, number, *_ in lines}
@@ -172,7 +181,9 @@ def _read_counters(file: Path) -> dict[str, int]:
 
 
 def _memory_limits(files: Sequence[tuple[str, str]]) -> list[tuple[Path, int]]:
-    """List the folders and limits of this process's control groups, and of all above them."""
+    """Return (folder, limit in bytes) for this process's control groups and their parents. `files`
+    has pairs of a cgroup root and the name of the file with the limit.
+    """
     groups = {PurePosixPath("/")}
     with contextlib.suppress(OSError):
         for line in os.fsdecode((OWN_PROCESS / "cgroup").read_bytes()).splitlines():
@@ -189,30 +200,32 @@ def _memory_limits(files: Sequence[tuple[str, str]]) -> list[tuple[Path, int]]:
 
 
 def _control_groups() -> Iterator[Path]:
-    """Yield the folders of this process's CPU control groups, and of all visible ones above."""
-    own = {}  # by the type of file system
+    """Yield the folders of this process's CPU control groups, and of all their visible parents."""
+    group_by_file_system = {}  # the key is "cgroup" or "cgroup2"
     for line in os.fsdecode((OWN_PROCESS / "cgroup").read_bytes()).splitlines():
         _, controllers, name = line.split(":", 2)
         if not controllers:
-            own["cgroup2"] = Path(name)
+            group_by_file_system["cgroup2"] = Path(name)
         elif "cpu" in controllers.split(","):
-            own["cgroup"] = Path(name)
+            group_by_file_system["cgroup"] = Path(name)
     for line in os.fsdecode((OWN_PROCESS / "mountinfo").read_bytes()).splitlines():
         mount, _, file_system = line.partition(" - ")
         # In a container, the mount's root may be the container's own group.
         root, folder = mount.split()[3:5]
-        group = own.get(file_system.partition(" ")[0])
+        group = group_by_file_system.get(file_system.partition(" ")[0])
         if group is not None and group.is_relative_to(root):
             below = group.relative_to(root)
             yield from (folder / level for level in (below, *below.parents))
 
 
 def _quota(group: Path) -> float:
-    """Read a group's quota in cores. It is not positive if the group has none."""
-    with contextlib.suppress(OSError, ValueError):  # version 2 has "max" for none
+    """Read a control group's CPU quota in cores. The result is 0 or negative if the group has no
+    quota.
+    """
+    with contextlib.suppress(OSError, ValueError):  # version 2 writes "max" for no quota
         quota, period = (group / "cpu.max").read_bytes().split()
         return int(quota) / int(period)
-    with contextlib.suppress(OSError, ValueError):  # version 1 has -1
+    with contextlib.suppress(OSError, ValueError):  # version 1 writes -1 for no quota
         quota = (group / "cpu.cfs_quota_us").read_bytes()
         period = (group / "cpu.cfs_period_us").read_bytes()
         return int(quota) / int(period)

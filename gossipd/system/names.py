@@ -4,7 +4,8 @@ On Windows, `..\\x` and `C:x` leave a folder, `a:b` is a stream of `a`, `aux.csv
 and `a.` is `a`. Windows and macOS ignore the case of letters, and macOS also how accents are
 encoded. A name is portable if it means one ordinary file on all three systems.
 
-Names that only this machine uses are checked by its own rules, so Linux accepts what it always has.
+A name that only this machine uses is checked by the rules of this system alone (`is_name`). So
+Linux accepts names that Windows would refuse.
 """
 
 from __future__ import annotations
@@ -44,15 +45,19 @@ def is_name(name: str) -> bool:
 
 
 def portable(name: str) -> str:
-    """Make a name portable with underscores. Two names may become the same one."""
+    """Make a name portable by inserting underscores. Two different names may give the same
+    result.
+    """
     name = _FORBIDDEN.sub("_", name)
     return name if is_portable(name) else f"_{name}"
 
 
 def inside(folder: Path, relative: str) -> Path:
-    """Return the path in `folder` that names with slashes between them mean.
+    """Join `folder` and a relative path with forward slashes, such that the result stays inside
+    `folder`.
 
-    Raises ValueError if one of them is no name on this system."""
+    Raises ValueError if a component of the path is not a valid file name on this system.
+    """
     parts = relative.split("/")
     if not all(is_name(part) for part in parts):
         raise ValueError(f"{relative!r} is outside the folder, or no file name on this system")
@@ -60,7 +65,9 @@ def inside(folder: Path, relative: str) -> Path:
 
 
 def is_alias(path: Path) -> bool:
-    """Whether a path leads to a file or folder with another spelling. Raises OSError."""
+    """Check whether `path` exists only because the system ignores case, so that the stored name is
+    spelled differently. Raises OSError.
+    """
     if not IGNORES_CASE or not path.exists():
         return False
     stored = {unicodedata.normalize("NFD", name) for name in os.listdir(path.parent)}
@@ -68,7 +75,9 @@ def is_alias(path: Path) -> bool:
 
 
 def fits_socket(path: Path, *, max_bytes: int = MAX_SOCKET_PATH) -> bool:
-    """Whether a local connection can have this address. On Windows, that is an ordinary file."""
+    """Check whether a path is short enough for a Unix socket. On Windows, the address of a local
+    connection is an ordinary file, so the answer is always yes.
+    """
     return IS_WINDOWS or len(os.fsencode(path)) <= max_bytes
 
 
@@ -96,12 +105,14 @@ def limits_paths() -> bool:
 
 
 def folded(name: str) -> str:
-    """Return a text that is equal for names that some system takes for the same."""
+    """Normalize a name's case and accents. Two names give the same result if some system treats
+    them as the same file.
+    """
     return unicodedata.normalize("NFD", name).upper().casefold()
 
 
 def collision(names: Iterable[str]) -> tuple[str, str] | None:
-    """Return two names that would be one file, on a system that ignores the case."""
+    """Return two of the names that would be the same file on this system, or None."""
     if not IGNORES_CASE:
         return None
     first_names: dict[str, str] = {}

@@ -11,7 +11,9 @@ CHANGES = 0x10 | 0x40 | 0x100 | 0x400
 
 
 def open_changes(stack: ExitStack) -> socket.socket | None:
-    """Open a socket that gets a message for each change. None if the system does not allow that."""
+    """Open a socket that gets a message for each change, or return None if the system does not
+    allow that. `stack` closes the socket.
+    """
     if sys.platform == "linux" and hasattr(socket, "AF_NETLINK"):
         with suppress(OSError):
             kernel = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)

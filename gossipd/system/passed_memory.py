@@ -1,12 +1,13 @@
-"""Memory that a program passes to its daemon, as a descriptor on the control socket. Linux only.
+"""Passes large tensors between a program and its daemon as an anonymous memory file (memfd), whose
+descriptor is sent over the control socket. That is faster than sending the bytes. Linux only.
 
 Other systems would put such memory into a file on the disk, or cannot pass a descriptor.
 
 Rules kept here:
-- neither process maps the memory. The other one can shorten it at any time, which would kill a
-  process that reads a mapping (SIGBUS). Here, it only ends a read early;
-- a receiver gets at most one descriptor, and keeps it only if it is memory. Reading a pipe or a
-  file of a network could block for ever.
+- neither process maps the memory. The other process can truncate it at any time, which would kill a
+  process that reads a mapping (SIGBUS). With `pread`, truncation only ends a read early;
+- a receiver accepts at most one descriptor, and keeps it only if it is a memory file. Reading a
+  pipe or a file on a network drive could block for ever.
 """
 
 from __future__ import annotations
@@ -24,21 +25,23 @@ from typing import Any
 
 from gossipd.system.shared_memory import MFD_CLOEXEC
 
-F_GET_SEALS = 1034  # conda's builds of Python lack this constant, and the next one
+F_GET_SEALS = 1034  # conda's builds of Python lack this constant and MADV_HUGEPAGE
 MADV_HUGEPAGE = 14
 DESCRIPTOR_BYTES = 4
-MIN_LARGE_PAGES_BYTES = 1 << 22  # as in numpy: it holds a whole page of 2 MiB, wherever it begins
+# As in numpy: a buffer of 4 MiB contains a whole huge page of 2 MiB, wherever it begins.
+MIN_LARGE_PAGES_BYTES = 1 << 22
 
 
 class PassedMemory:
-    """A descriptor of memory, which this object owns. Copying does not hold the interpreter's
-    lock."""
+    """Owns the descriptor of a memory file. Reading and writing release the GIL."""
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
 
     def write(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
-        """Write bytes in a row, from the beginning. The memory grows as needed. Raises OSError."""
+        """Write the parts one after the other, from offset 0. The memory grows as needed. Raises
+        OSError.
+        """
         if sys.platform == "linux":
             offset = 0
             for part in parts:
@@ -49,7 +52,9 @@ class PassedMemory:
                     rest = rest[count:]
 
     def read_into(self, parts: Iterable[memoryview], offset: int) -> None:
-        """Fill buffers in a row. Raises OSError, also if there are too few bytes."""
+        """Fill the buffers one after the other, reading from `offset`. Raises OSError, also if the
+        memory has too few bytes.
+        """
         if sys.platform == "linux":
             for rest in parts:
                 while rest:
@@ -65,7 +70,7 @@ class PassedMemory:
         return open(self.descriptor, "rb", closefd=False)
 
     def close(self) -> None:
-        """Close the descriptor. The pages stay while another process has one."""
+        """Close the descriptor. The pages stay allocated while another process has a descriptor."""
         os.close(self.descriptor)
 
     def free(self) -> None:
@@ -94,22 +99,25 @@ async def receive(sock: Any, size: int) -> tuple[bytes, PassedMemory | None]:
     else:
         import fcntl
 
-        # The kernel closes the descriptors that have no room. CMSG_SPACE would have room for two.
+        # Leave room for exactly one descriptor; the kernel closes any further ones. CMSG_SPACE
+        # would leave room for two.
         room = socket.CMSG_LEN(DESCRIPTOR_BYTES)
         data, passed, _, _ = await sock.recvmsg(size, room, socket.MSG_CMSG_CLOEXEC)
         for level, kind, content in passed:
             if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS) and content:
                 descriptor = int.from_bytes(content, sys.byteorder)
                 with suppress(OSError):
-                    fcntl.fcntl(descriptor, F_GET_SEALS)  # only memory has seals
+                    # This fails for anything but a memory file.
+                    fcntl.fcntl(descriptor, F_GET_SEALS)
                     return data, PassedMemory(descriptor)
                 os.close(descriptor)
         return data, None
 
 
 def prefer_large_pages(destination: memoryview) -> None:
-    """Ask for large pages for new memory of this process, which then fills three times as fast.
-    The system may ignore it."""
+    """Ask for huge pages for a newly allocated buffer, which then fills three times as fast. The
+    system may ignore the request.
+    """
     if sys.platform == "linux" and destination.nbytes >= MIN_LARGE_PAGES_BYTES:
         address = ctypes.addressof(ctypes.c_char.from_buffer(destination))
         skipped = -address % mmap.PAGESIZE

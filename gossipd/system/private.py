@@ -14,11 +14,12 @@ import stat
 import sys
 from pathlib import Path
 
+# The permission bits of the group and of other users.
 OF_OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 
 def make_private_folder(folder: Path, *, exist_ok: bool = True) -> None:
-    """Create a private folder, and ordinary ones above it. One that exists stays as it is."""
+    """Create a private folder, with ordinary parent folders. An existing folder is not changed."""
     if sys.platform == "win32":
         from gossipd.system import windows_files
 
@@ -49,7 +50,9 @@ def open_private(path: Path | str, flags: int) -> int:
 
 
 def make_private(path: Path) -> None:
-    """Close an existing file or folder to others. Check it: some file systems ignore this."""
+    """Remove other users' access to an existing file or folder. Some file systems ignore this, so
+    check the result with `is_private`.
+    """
     if sys.platform == "win32":
         from gossipd.system import windows_files
 
@@ -57,7 +60,8 @@ def make_private(path: Path) -> None:
             raise PermissionError(f"{path} belongs to another user")
         if not is_private(path):
             windows_files.make_private(path)
-        if not windows_files.is_protected(path):  # sharing the folder above would open it
+        # Otherwise, sharing the parent folder would give access.
+        if not windows_files.is_protected(path):
             windows_files.protect(path)
     elif not is_private(path):
         path.chmod(stat.S_IMODE(path.stat().st_mode) & ~OF_OTHERS)
@@ -84,7 +88,9 @@ def is_own(path: Path) -> bool:
 
 
 def is_for_all_users(folder: Path) -> bool:
-    """Whether other programs need a folder to stay open, like /tmp or a whole drive."""
+    """Check whether a folder is shared by all users, like /tmp or a whole drive. Such a folder must
+    not be made private.
+    """
     if sys.platform == "win32":
         folder = folder.resolve()
         common = [os.environ.get(name) for name in ("PUBLIC", "PROGRAMDATA")]
@@ -96,7 +102,7 @@ def is_for_all_users(folder: Path) -> bool:
 
 
 def owner_id() -> str:
-    """Return this user's number as `chown` or `icacls` takes it."""
+    """Return this user's id in the form that `chown` or `icacls` takes."""
     if sys.platform == "win32":
         from gossipd.system import windows_files
 

@@ -1,10 +1,13 @@
 """Start, watch, pause and end processes.
 
 Windows differs in ways that callers must know:
-- `Popen.terminate` kills at once, and nothing is saved. Ask a daemon through its API first;
-- `os.kill(pid, 0)` sends Ctrl-C, and `os.getppid` never changes: use `is_alive`, `wait_for_parent`;
-- the python.exe of a virtual environment only launches the real one. `start` skips it, so
-  `Popen.pid` is the child's `os.getpid()`, as on the other systems.
+- `Popen.terminate` kills at once, so the process can save nothing. Ask a daemon to stop through its
+  API first;
+- `os.kill(pid, 0)` sends Ctrl-C, and `os.getppid` never changes. Use `is_alive` and
+  `wait_for_parent` instead;
+- the python.exe of a virtual environment only launches the real interpreter. `start` runs the real
+  interpreter directly, so `Popen.pid` is the child's `os.getpid()`, as on the other systems;
+- a *job object* is Windows' way to group processes, so that they can be ended together.
 """
 
 from __future__ import annotations
@@ -23,8 +26,9 @@ from pathlib import Path
 from typing import Any, BinaryIO, NoReturn
 
 CAN_FORK = sys.platform == "linux"  # on macOS, the libraries of PyTorch do not survive a fork
-PARENT_CHECK_S = 0.2  # less than a notebook's kernel needs to restart
-MIN_IDLE_NICE = 15  # Windows has only two priorities below the normal one; this takes the lower
+PARENT_CHECK_S = 0.2  # the polling interval; less than a notebook's kernel needs to restart
+# Windows has only two priorities below normal. From this nice value on, the lower (idle) is used.
+MIN_IDLE_NICE = 15
 CREATE_SUSPENDED = 0x4  # winbase.h; `subprocess` lacks it
 APPEND_ONLY = 0x100084  # SYNCHRONIZE, FILE_READ_ATTRIBUTES and FILE_APPEND_DATA (winnt.h)
 # Exit codes with which Windows ends a process (ntstatus.h).
@@ -43,10 +47,13 @@ WINDOWS_ERRORS = {
 class Kind(enum.Enum):
     """How a child is related to this process and its terminal."""
 
-    FOREGROUND = enum.auto()  # it gets the terminal's Ctrl-C too
-    APART = enum.auto()  # it does not, so that this process decides when it ends
-    TREE = enum.auto()  # as APART. It must be given to `ProcessTree`, and may not run before
-    DETACHED = enum.auto()  # it outlives this process and the terminal; redirect all its output
+    FOREGROUND = enum.auto()  # the child gets the terminal's Ctrl-C too
+    APART = enum.auto()  # the child gets no Ctrl-C, so this process decides when it ends
+    # Like APART, but the child must be given to `ProcessTree`. On Windows it is suspended until
+    # then.
+    TREE = enum.auto()
+    # The child outlives this process and the terminal. Redirect all its output.
+    DETACHED = enum.auto()
 
 
 def start(
@@ -55,7 +62,8 @@ def start(
     """Start a child, with the `options` of Popen. It opens no console window. Raises OSError."""
     command, options = popen_arguments(command, kind, **options)
     if sys.platform == "win32" and kind is Kind.DETACHED:
-        # An SSH server or an editor ends all processes of its job object, and may let none leave.
+        # Try to leave the parent's job object. An SSH server or an editor ends all processes of its
+        # job object, but may forbid leaving it.
         flags = options["creationflags"] | subprocess.CREATE_BREAKAWAY_FROM_JOB
         with contextlib.suppress(PermissionError):
             return subprocess.Popen(command, **{**options, "creationflags": flags})
@@ -65,7 +73,9 @@ def start(
 def popen_arguments(
     command: Sequence[str], kind: Kind = Kind.FOREGROUND, **options: Any
 ) -> tuple[list[str], dict[str, Any]]:
-    """Return the command and the options of `start`, for `subprocess.run` and for Trio."""
+    """Return the command and the options that `start` would pass to Popen. Use them with
+    `subprocess.run` or with Trio.
+    """
     command = list(command)
     if sys.platform == "win32":
         variables = dict(os.environ if options.get("env") is None else options["env"])
@@ -80,7 +90,8 @@ def popen_arguments(
         variables.setdefault("PYTHONIOENCODING", "utf-8:backslashreplace")
         shares_output = options.get("stdout") is None and not options.get("capture_output")
         if shares_output and sys.__stdout__ is not None:
-            options["stdout"] = 1  # else a child with a hidden console would write to that
+            # Otherwise a child with a hidden console would write to that console.
+            options["stdout"] = 1
         options["env"] = variables
         options["creationflags"] = _creation_flags(kind, is_redirected=is_redirected)
     elif kind is not Kind.FOREGROUND:
@@ -95,7 +106,9 @@ def run(command: Sequence[str], **options: Any) -> subprocess.CompletedProcess[b
 
 
 def open_log(path: Path) -> BinaryIO:
-    """Open a file to which children append, also after it was shortened. Raises OSError."""
+    """Open a log file for child processes. They always append, even after the file was truncated.
+    Raises OSError.
+    """
     if sys.platform == "win32":
         import _winapi
         import msvcrt
@@ -111,8 +124,9 @@ def open_log(path: Path) -> BinaryIO:
 
 
 def replace_process(command: Sequence[str], environment: Mapping[str, str]) -> NoReturn:
-    """Become another program. Windows cannot, so there this process waits for the program, and
-    exits with its code. Raises OSError."""
+    """Replace this process by another program, as `exec` does. Windows cannot do that, so there
+    this process waits for the program, and exits with its code. Raises OSError.
+    """
     if sys.platform == "win32":
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # the child still gets it
         child = start(command, env=environment)
@@ -123,7 +137,9 @@ def replace_process(command: Sequence[str], environment: Mapping[str, str]) -> N
 
 
 def fork() -> int:
-    """Make a child of the kind TREE, if the system CAN_FORK. Returns its id, and 0 in the child."""
+    """Fork a child of the kind TREE; check CAN_FORK first. Returns the child's id, and 0 in the
+    child.
+    """
     if sys.platform == "win32":
         raise OSError("Windows cannot fork")
     else:
@@ -134,7 +150,9 @@ def fork() -> int:
 
 
 def poll_fork(pid: int) -> int | None:
-    """Return the `returncode` of a `fork` once, or None while it runs."""
+    """Return the exit code of a child from `fork`, or None while it runs. The code can be collected
+    only once.
+    """
     if sys.platform == "win32":
         raise OSError("Windows cannot fork")
     else:
@@ -145,7 +163,9 @@ def poll_fork(pid: int) -> int | None:
 def end_with_this_process(pid: int) -> bool:
     """Have the system kill a child and its later children when this process ends in any way.
 
-    Returns whether it will. Only Windows can; elsewhere the child needs `wait_for_parent`."""
+    Returns True if that was arranged. Only Windows can do it; on other systems, the child has to
+    call `wait_for_parent`.
+    """
     if sys.platform == "win32":
         with contextlib.suppress(OSError):  # it has ended
             _add_to_job(_job_of_children(), pid)
@@ -158,7 +178,8 @@ def wait_for_parent(parent: int) -> None:
     if sys.platform == "win32":
         import _winapi
 
-        with contextlib.suppress(PermissionError):  # another user's process has its id by now
+        # This error means that another user's process has the id by now.
+        with contextlib.suppress(PermissionError):
             _has_ended(parent, _winapi.INFINITE)
     else:
         while os.getppid() == parent:
@@ -172,25 +193,29 @@ def leave_stopping_to_parent() -> None:
         signal.signal(signal.SIGBREAK, signal.SIG_IGN)
     else:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
-        # Children, such as a DataLoader's workers, must still end by SIGTERM, so it is not SIG_IGN.
+        # Use an empty handler, not SIG_IGN. Children inherit SIG_IGN, and children such as a
+        # DataLoader's workers must still end on SIGTERM.
         signal.signal(signal.SIGTERM, lambda *_: None)
         os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
 
 
 def scheduler_signals() -> list[signal.Signals]:
-    """List the signals with which a scheduler or a closed terminal stops this process. Windows has
-    none: there a scheduler kills it."""
+    """List the signals with which a scheduler or a closed terminal stops this process. The list is
+    empty on Windows, where a scheduler kills the process.
+    """
     if sys.platform == "win32":
         return []
     else:
         numbers = [signal.SIGTERM, signal.SIGUSR1]
-        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores SIGHUP
             numbers.append(signal.SIGHUP)
         return numbers
 
 
 def shares_signals(pid: int) -> bool:
-    """Check whether a signal to this process's group reaches another process. Raises OSError."""
+    """Check whether the process `pid` is in this process's group, and so gets the same signals from
+    a terminal. Raises OSError.
+    """
     if sys.platform == "win32":
         return False
     else:
@@ -198,7 +223,9 @@ def shares_signals(pid: int) -> bool:
 
 
 def is_alive(pid: int) -> bool:
-    """Check whether a process exists. A child may do so until its parent has waited for it."""
+    """Check whether a process exists. A child that has ended may still count until its parent has
+    waited for it.
+    """
     try:
         if sys.platform == "win32":
             return not _has_ended(pid, timeout_ms=0)
@@ -296,8 +323,9 @@ class ProcessTree:
 
 
 def lower_priority(pid: int, nice: int) -> None:
-    """Give a process the priority `nice` (1 to 19), unless this process has an even lower one.
-    Raises OSError."""
+    """Give a process the nice value `nice` (1 to 19), or this process's own nice value if that is
+    higher. Raises OSError.
+    """
     if sys.platform == "win32":
         import psutil
 
@@ -335,7 +363,9 @@ def exit_reason(code: int) -> str:
 
 
 def may_have_lacked_memory(code: int) -> bool:
-    """Check whether a `returncode` is the one with which the system ends a too large process."""
+    """Check whether a child's `returncode` could mean that the system has killed it for lack of
+    memory.
+    """
     if sys.platform == "win32":
         return code in WINDOWS_NO_MEMORY
     else:
@@ -352,11 +382,13 @@ def shell_exit_code(code: int) -> int:
 if sys.platform == "win32":
 
     def _creation_flags(kind: Kind, *, is_redirected: bool) -> int:
-        """Choose a child's console. With CREATE_NO_WINDOW it has a hidden one, which its children
-        share, and cannot write to ours. With none at all, each of them would open a window."""
+        """Choose a child's console. With CREATE_NO_WINDOW, the child has a hidden console that its
+        own children share, and it cannot write to this process's console. Without any console, each
+        of its children would open a window.
+        """
         import ctypes
 
-        has_console = ctypes.WinDLL("kernel32").GetConsoleCP() != 0  # pythonw has none
+        has_console = ctypes.WinDLL("kernel32").GetConsoleCP() != 0  # pythonw has no console
         if kind is Kind.FOREGROUND:
             return 0 if has_console else subprocess.CREATE_NO_WINDOW
         flags = subprocess.CREATE_NEW_PROCESS_GROUP
@@ -367,7 +399,9 @@ if sys.platform == "win32":
         return flags
 
     def _has_ended(pid: int, timeout_ms: int) -> bool:
-        """Wait for a process. Raises PermissionError for one of another user."""
+        """Wait up to `timeout_ms` for a process to end, and return whether it has. Raises
+        PermissionError for a process of another user.
+        """
         import _winapi
 
         try:

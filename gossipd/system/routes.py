@@ -1,4 +1,6 @@
-"""Find this machine's router in the system's table of routes. Nothing is sent."""
+"""Finds the IPv4 address of this machine's default router in the system's routing table. No packet
+is sent.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +12,9 @@ from pathlib import Path
 
 LINUX_ROUTES = Path("/proc/net/route")
 MACOS_COMMAND = ("/sbin/route", "-n", "get", "-inet", "default")
-COMMAND_S = 1.0  # it only reads a table, in some milliseconds
-# Windows' MIB_IPFORWARDROW has 14 words of 32 bits.
+COMMAND_S = 1.0  # the command's timeout; it only reads a table, in some milliseconds
+# Windows' struct MIB_IPFORWARDROW has 14 words of 32 bits. The constants that end in _AT are
+# indices of these words.
 ROW_WORDS = 14
 NEXT_HOP_AT = 3
 TYPE_AT = 5
@@ -19,7 +22,9 @@ INDIRECT = 4  # the type of a route through a router
 
 
 def default_router() -> str:
-    """Return the IPv4 address of the default route; '' if there is none, or it is not known."""
+    """Return the IPv4 address of the default router; '' if there is no router, or it is not
+    known.
+    """
     try:
         if sys.platform == "win32":
             import ctypes
@@ -46,7 +51,7 @@ def router_of_linux(table: str) -> str:
 
 
 def router_of_macos(output: str) -> str:
-    """Find the router in the output of MACOS_COMMAND. A VPN's route may have none."""
+    """Find the router in the output of MACOS_COMMAND. A VPN's route may have no router."""
     match = re.search(r"^\s*gateway: (\d+\.\d+\.\d+\.\d+)$", output, re.MULTILINE)
     return match[1] if match else ""
 

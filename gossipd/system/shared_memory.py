@@ -1,8 +1,12 @@
 """Memory that two processes share, and that no other process can open.
 
-A segment is a file descriptor, which `channels` passes on and `mmap` maps. It ends with its last
-descriptor and mapping, also after a crash. On Linux it is no file. On macOS it is a temporary file
-without a name, and on Windows one that cannot be opened again; both may write it to the disk.
+A *segment* is a block of such memory, represented by a file descriptor. `gossipd.system.channels`
+passes the descriptor to another process, and `mmap` maps it. The segment is freed with its last
+descriptor and mapping, even after a crash.
+
+On Linux, a segment is a memfd, which has no file on the disk. On macOS it is a temporary file
+without a name, and on Windows a temporary file that cannot be opened again. These two systems may
+write the contents to the disk.
 
 Training scripts use this module, so it needs only the standard library on all systems.
 """
@@ -34,7 +38,9 @@ FILE_FLAG_DELETE_ON_CLOSE = 0x04000000
 def new_segment(size_bytes: int) -> int:
     """Create shared memory that is filled with zeros, and return its descriptor. Raises OSError.
 
-    Linux fixes its size, because a process that reads beyond a shortened end is killed (SIGBUS)."""
+    On Linux, the size is sealed. If one process could shrink the segment, the other would be killed
+    when it reads beyond the new end (SIGBUS).
+    """
     if sys.platform == "win32":
         with open(_new_exclusive_file(), "r+b") as file:
             mmap.mmap(file.fileno(), size_bytes).close()  # `truncate` would write all the zeros
@@ -72,7 +78,7 @@ def copy_to_new_segment(view: memoryview) -> int:
 
 
 def map_memory(descriptor: int, size_bytes: int) -> mmap.mmap:
-    """Map a segment. Raises ValueError if it is smaller, or OSError."""
+    """Map `size_bytes` of a segment. Raises ValueError if the segment is smaller, or OSError."""
     if os.fstat(descriptor).st_size < size_bytes:  # Windows would fill it up with zeros
         raise ValueError(f"the shared memory has a length of less than {size_bytes} bytes")
     return mmap.mmap(descriptor, size_bytes)
@@ -81,7 +87,8 @@ def map_memory(descriptor: int, size_bytes: int) -> mmap.mmap:
 def discard_contents(memory: mmap.mmap) -> None:
     """Tell the system that a segment is no longer read. Linux then frees its pages at once."""
     if sys.platform == "linux":
-        with contextlib.suppress(AttributeError, OSError):  # they are freed later
+        # If this fails, the pages are freed later.
+        with contextlib.suppress(AttributeError, OSError):
             memory.madvise(mmap.MADV_REMOVE)
 
 

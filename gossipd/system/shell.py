@@ -1,8 +1,10 @@
-"""Split and quote command lines, and name the system's commands in advice.
+"""Splits and quotes command lines for this system's shell, and builds the shell commands that
+gossipd's error messages suggest to the user.
 
 Linux and macOS follow the POSIX shell. On Windows, a backslash is an ordinary character, and only
-double quotes group words. Advice is written for PowerShell. It may quote a name that a peer chose,
-so a quoted word must not start a command in cmd.exe either.
+double quotes group words. Suggested commands are written for PowerShell. They may contain a name
+that another peer has chosen, so a quoted word must not be able to start a command in cmd.exe
+either.
 """
 
 from __future__ import annotations
@@ -15,6 +17,8 @@ from pathlib import Path
 
 IS_WINDOWS = sys.platform == "win32"
 
+# The suggested commands, by purpose. To "close" a path is to make it private, and to "take" a
+# folder is to become its owner.
 _LINUX_COMMANDS = {
     "delete files": "rm {paths}",
     "delete folder": "rm -r {paths}",
@@ -42,7 +46,7 @@ _WINDOWS_COMMANDS = {
 COMMANDS = {"linux": _LINUX_COMMANDS, "darwin": _MACOS_COMMANDS, "win32": _WINDOWS_COMMANDS}
 ADMINISTRATOR = "administrator" if IS_WINDOWS else "root"
 
-# PowerShell acts on these between double quotes, unless a backtick stands before them.
+# PowerShell interprets these characters inside double quotes, unless a backtick precedes them.
 _ACTIVE = "[$`\u201c\u201d\u201e]"
 _WINDOWS_TOKEN = re.compile(rf'\\+(?=")|`{_ACTIVE}|.', re.DOTALL)
 
@@ -63,13 +67,17 @@ def join(words: Iterable[str]) -> str:
 
 
 def typed(words: Iterable[str]) -> str:
-    """Make the line that an owner types. PowerShell runs a quoted program only after `&`."""
+    """Return the command line as a user has to type it. PowerShell runs a quoted program only after
+    `&`.
+    """
     line = join(words)
     return f"& {line}" if IS_WINDOWS and line.startswith('"') else line
 
 
 def command(purpose: str, *paths: Path) -> str:
-    """Return what an owner types for one of the purposes in COMMANDS."""
+    """Return this system's command for a purpose in COMMANDS, such as "delete files", applied to
+    `paths`.
+    """
     from gossipd.system.private import owner_id
 
     template = COMMANDS.get(sys.platform, _LINUX_COMMANDS)[purpose]
@@ -104,8 +112,8 @@ def split_windows(line: str) -> list[str]:
             word = None
             continue
         if text.startswith("\\") and is_before_quote:
-            pairs, escapes_quote = divmod(len(text), 2)
-            text = text[:pairs]
+            backslash_pairs, escapes_quote = divmod(len(text), 2)
+            text = text[:backslash_pairs]
             if escapes_quote:
                 text += '"'
                 position += 1

@@ -1,7 +1,7 @@
 """How this process is asked to stop or to reload, and how it ends when its output is closed.
 
-Windows has Ctrl-C (SIGINT) and Ctrl-Break (SIGBREAK), but no program can send another one SIGTERM:
-`os.kill` ends it at once. So programs stop a daemon through its control API.
+Windows has Ctrl-C (SIGINT) and Ctrl-Break (SIGBREAK), but a program cannot send SIGTERM to another
+program: `os.kill` ends the process at once. So programs stop a daemon through its control API.
 """
 
 from __future__ import annotations
@@ -38,7 +38,9 @@ def stop_this_process() -> None:
 
 
 def stop_with_console() -> None:
-    """Turn the closing of Windows' console into SIGTERM. The process then has five seconds."""
+    """On Windows, raise SIGTERM when the console window is closed. The process then has five
+    seconds to stop.
+    """
     if sys.platform == "win32":
         _install_console_handler()
 
@@ -52,19 +54,25 @@ def on_termination(handler: Callable[[int], object]) -> None:
 
 
 def ignore_scheduler_warning() -> None:
-    """Ignore SIGUSR1, also in later children, unless this program has a handler for it."""
+    """Ignore SIGUSR1, with which a scheduler such as Slurm warns of a job's end, unless this
+    program has a handler for it. Later children inherit the setting.
+    """
     if sys.platform != "win32" and signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
         signal.signal(signal.SIGUSR1, signal.SIG_IGN)
 
 
 def fail_reads_in_background() -> None:
-    """Let a read from the terminal fail in a shell's background, instead of pausing the process."""
+    """Make a read from the terminal fail while this process runs in a shell's background. By
+    default, such a read would suspend the process.
+    """
     if sys.platform != "win32":
         signal.signal(signal.SIGTTIN, signal.SIG_IGN)
 
 
 def run_until_output_closes(program: Callable[[], int]) -> int:
-    """Run a program and return its exit code. Before `| head`, it ends without an error message."""
+    """Call `program`, and return its exit code. If the reader of standard output goes away, as `|
+    head` does, end without an error message.
+    """
     try:
         try:
             return program()
@@ -75,21 +83,24 @@ def run_until_output_closes(program: Callable[[], int]) -> int:
             raise
     if sys.platform == "win32":  # else Python's last flush would fail too
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    else:  # Python ignores SIGPIPE, which a closed connection causes too
+    # End by SIGPIPE, as other programs do. Python ignores that signal by default, because a closed
+    # network connection causes it too.
+    else:
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         signal.raise_signal(signal.SIGPIPE)
     return CLOSED_OUTPUT
 
 
 def _is_closed_pipe(error: OSError) -> bool:
-    if sys.platform == "win32" and error.errno == errno.EINVAL:  # its C library's word for that
+    # Windows' C library reports a closed pipe as EINVAL.
+    if sys.platform == "win32" and error.errno == errno.EINVAL:
         return error.filename is None and not error.winerror and not sys.stdout.isatty()
     return isinstance(error, BrokenPipeError)
 
 
 if sys.platform == "win32":
 
-    @functools.cache  # which also keeps the handler in memory
+    @functools.cache  # the cache also keeps the handler from being garbage-collected
     def _install_console_handler() -> object:
         import ctypes
 

@@ -1,10 +1,11 @@
-"""TCP sockets: their options, waiting for them in a thread, and what the kernel knows of them.
+"""Portable helpers for TCP sockets: binding, setting options, waiting for a socket in a thread, and
+reading the kernel's statistics of a connection.
 
 Rules kept here:
-- no other program can take over a port at which this one listens;
-- tuning a connection never raises. macOS refuses every option after a reset, which the next read
-  reports anyway;
-- only Linux tells the state of a connection. Windows' and macOS' structures differ from its.
+- no other program can take over a port at which this program listens;
+- setting an option on a connection never raises. macOS refuses every option after a reset, which
+  the next read reports anyway;
+- the kernel's statistics are read only on Linux, because Windows and macOS use other structures.
 """
 
 from __future__ import annotations
@@ -20,12 +21,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-RESTART_SETTING = "net.ipv4.tcp_slow_start_after_idle"  # of each network namespace
+# With this setting, Linux resets a connection's congestion window after each idle period. Each
+# network namespace has its own value.
+RESTART_SETTING = "net.ipv4.tcp_slow_start_after_idle"
 RESTART_FILE = Path("/proc/sys", *RESTART_SETTING.split("."))
+# The congestion controls that Linux uses by default.
 LINUX_DEFAULTS = (b"cubic", b"reno")
-CTRL_C_S = 0.25  # a delay that a person hardly notices
+CTRL_C_S = 0.25  # The longest delay before Ctrl-C interrupts a wait. A person hardly notices it.
 NAME_BYTES = 16  # TCP_CA_NAME_MAX
-# Places in Linux's struct tcp_info.
+# Byte offsets in Linux's struct tcp_info.
 PROBES_AT = 3  # tcpi_probes, one byte
 LAST_SENT_AT = 44  # tcpi_last_data_sent, ms ago
 LAST_ANSWER_AT = 56  # tcpi_last_ack_recv, ms ago
@@ -46,11 +50,15 @@ class Socket(Protocol):
 class TcpState(NamedTuple):
     """What the kernel knows of a connection (tcp(7))."""
 
+    # Keep-alive or window probes that the other side has not answered.
     unanswered_probes: int
+    # The time since data was last sent.
     since_sent_s: float
+    # The time since the last acknowledgement arrived.
     since_answer_s: float
+    # The smoothed round-trip time.
     round_trip_s: float
-    min_round_trip_s: float  # no delayed acknowledgement raises it
+    min_round_trip_s: float  # the smallest so far, so delayed acknowledgements do not raise it
 
 
 def bound_socket(host: str, port: int) -> socket.socket:
@@ -60,12 +68,15 @@ def bound_socket(host: str, port: int) -> socket.socket:
 
 
 def bind(unbound: socket.socket, address: tuple[object, ...]) -> socket.socket:
-    """Give a socket an address that it shares with no other, or close it and raise OSError."""
+    """Bind a socket to an address that no other socket can share. On failure, close the socket and
+    raise OSError.
+    """
     try:
         if sys.platform == "win32":  # where SO_REUSEADDR would take a port that is in use
             unbound.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
-        # Connections from before a restart may linger. But with this option, macOS could choose
-        # a port that another program holds at an overlapping address.
+        # SO_REUSEADDR allows binding while connections from before a restart linger. It is not set
+        # for port 0 on macOS, which could then choose a port that another program holds at an
+        # overlapping address.
         elif address[1] or sys.platform != "darwin":
             unbound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         unbound.bind(address)
@@ -81,7 +92,9 @@ def _check_overlapping_addresses(bound: socket.socket) -> None:
     """Raise OSError if a socket's port is also held at an address that overlaps with its own.
 
     With SO_REUSEADDR, BSD refuses only the very same address: 127.0.0.1:7400 can be bound beside
-    *:7400, and then gets its connections. So try the others. Without `listen`, nothing gets in."""
+    *:7400, and then takes its connections. So this tries to bind each overlapping address. The test
+    sockets never listen, so they accept no connection.
+    """
     host, port = bound.getsockname()[:2]
     wildcard = "::" if bound.family == socket.AF_INET6 else "0.0.0.0"
     for other_host in _own_hosts(bound.family) if host == wildcard else [wildcard]:
@@ -91,7 +104,7 @@ def _check_overlapping_addresses(bound: socket.socket) -> None:
                 probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             try:
                 probe.bind((other_host, port))
-            except OSError as error:  # any other error is of an address that cannot be used
+            except OSError as error:  # any other error means that the address cannot be used
                 if error.errno == errno.EADDRINUSE:
                     raise
 
@@ -112,7 +125,9 @@ def is_port_taken(error: OSError) -> bool:
 
 
 def share_port(connection: Socket) -> None:
-    """Let several sockets dial from one port. Each of them needs this."""
+    """Allow several sockets to connect from the same local port. Call this for each of these
+    sockets.
+    """
     with suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if sys.platform == "darwin":
@@ -131,7 +146,9 @@ def keep_alive(connection: Socket, *, quiet_s: int, interval_s: int, probes: int
 
 
 def limit_segments(unconnected: Socket, size_bytes: int) -> None:
-    """Limit the data in each packet of a socket's connections. macOS and Windows refuse this."""
+    """Set the maximum TCP segment size for a socket's connections. This does nothing on macOS and
+    Windows, which refuse the option.
+    """
     if sys.platform == "linux":
         with suppress(OSError):
             unconnected.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, size_bytes)
@@ -156,13 +173,15 @@ def tcp_state(connection: Socket) -> TcpState | None:
 
 
 def restarts_window(connection: Socket) -> bool:
-    """Check whether Linux's defaults make a connection start slowly after each pause."""
+    """Check whether this connection falls back to TCP slow start after each idle period, as it does
+    with Linux's defaults.
+    """
     name = _linux_option(connection, "TCP_CONGESTION", NAME_BYTES)
     if name.partition(b"\0")[0] not in LINUX_DEFAULTS:
         return False
     try:
         return RESTART_FILE.read_bytes().strip() != b"0"
-    except OSError:  # hidden by a sandbox
+    except OSError:  # a sandbox hides the file, so assume the default
         return True
 
 
@@ -201,7 +220,9 @@ def wait_until_ready(connection: socket.socket, timeout_s: float, *, to_write: b
 
 
 class InterruptibleSocket(socket.socket):
-    """A socket that waits for data in short steps. On Windows, Ctrl-C interrupts no such wait."""
+    """A socket whose reads wait in short intervals, so that Ctrl-C can interrupt them. On Windows,
+    Ctrl-C does not interrupt a blocking read.
+    """
 
     def recv(self, *arguments: Any) -> bytes:
         """Receive as `socket.recv` does."""

@@ -4,9 +4,10 @@ The terminal is told to scroll without that row (DECSTBM of the VT100), as apt d
 the real terminal, and its output, its input and Ctrl-C need not pass through this process.
 
 Rules kept here:
-- each change is one write that ends with the cursor where it was, so it can come at any time;
-- each drawing reserves the row anew, because another program may have reset the terminal;
-- a process in a shell's background draws nothing, and one that is suspended releases the row.
+- each change is a single write that puts the cursor back where it was, so it can happen at any
+  time;
+- each drawing reserves the row again, because another program may have reset the terminal;
+- a process in a shell's background draws nothing, and a suspended process releases the row.
 """
 
 from __future__ import annotations
@@ -32,7 +33,9 @@ MIN_ROWS = 3
 
 
 def is_capable(stream: TextIO | None) -> bool:
-    """Check whether a stream is a terminal that can keep a row. That is untried on Windows."""
+    """Check whether a stream is a terminal that can show a status line. On Windows this is always
+    false, because it is untested there.
+    """
     is_terminal = stream is not None and stream.isatty()
     return is_terminal and os.environ.get("TERM", "dumb") != "dumb" and os.name == "posix"
 
@@ -62,11 +65,13 @@ class StatusLine:
                 self._write(sequence)
 
     def print_above(self, text: str) -> None:
-        """Print printable text that stays. It begins a new row if another program has left one
-        unfinished, such as a prompt or its own progress bar."""
+        """Print printable text in the scrolling area above the status line. The text begins on a
+        new row if another program has left a row unfinished, such as a prompt or a progress bar.
+        """
         with self._lock:
             size = self._size()
-            # A row of spaces wraps unless it begins in the first column, as zsh's PROMPT_SP.
+            # Print one full row of spaces, as zsh's PROMPT_SP does. That wraps to the next row
+            # unless the cursor was in the first column.
             new_row = "" if size is None else f"{' ' * size.columns}\r{ERASE_ROW}"
             self._write(f"{new_row}{text}\n")
 
@@ -106,7 +111,9 @@ class StatusLine:
 
 @contextlib.contextmanager
 def open_status_line(stream: TextIO) -> Iterator[StatusLine]:
-    """Return the row, and release it at the end of the block. Call this in the main thread."""
+    """Yield a `StatusLine`, and release its row at the end of the block. Call this in the main
+    thread, because it installs signal handlers.
+    """
     line = StatusLine(stream)
     with contextlib.ExitStack() as stack:
         if sys.platform != "win32" and is_capable(stream):

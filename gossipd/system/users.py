@@ -1,6 +1,7 @@
 """The users of this machine: who runs this program, and who is at the other end of a connection.
 
-Windows has no user numbers, so functions that return one return None there.
+The daemon uses this to refuse other local users. Windows has no numeric user ids, so the functions
+that return an id return None there.
 """
 
 from __future__ import annotations
@@ -13,18 +14,21 @@ from pathlib import Path
 
 from gossipd.system.sockets import Socket
 
-# Linux's tables, with what stands before an IPv4 address in each: a program can also connect
-# to 127.0.0.1 from an IPv6 socket (RFC 4291, section 2.5.5.2).
+# Linux's tables of TCP connections, each with the bytes that precede an IPv4 address in it. A
+# program can also connect to 127.0.0.1 from an IPv6 socket (RFC 4291, section 2.5.5.2).
 TABLES = {Path("/proc/net/tcp"): b"", Path("/proc/net/tcp6"): bytes(10) + b"\xff\xff"}
 # Columns of these tables (proc(5)).
 LOCAL_FIELD = 1
 REMOTE_FIELD = 2
 USER_FIELD = 7
-READINGS = 3  # the kernel may skip a line while other connections end
+# Read the tables this many times, because the kernel may skip a line while other connections end.
+READINGS = 3
 
 
 def user_name(number: int | None = None) -> str:
-    """Return a user's name, or the number if it has none. The default is this process's user."""
+    """Return the name of the user with this id, or the id as text if it has no name. The default is
+    this process's user.
+    """
     if sys.platform == "win32":
         return os.getlogin() if number is None else str(number)
     else:
@@ -38,7 +42,9 @@ def user_name(number: int | None = None) -> str:
 
 
 def browser_user() -> int | None:
-    """Return the number of the browser's user. With sudo, that is the user who called it."""
+    """Return the id of the user whose browser this command opens. Under sudo, that is the user who
+    called sudo.
+    """
     if sys.platform == "win32":
         return None
     else:
@@ -46,7 +52,9 @@ def browser_user() -> int | None:
 
 
 def user_at(connection: Socket) -> int | None:
-    """Return the user at the other end of a local connection. Only Linux tells. Raises OSError."""
+    """Return the user id at the other end of a Unix socket; None on systems other than Linux.
+    Raises OSError.
+    """
     if sys.platform == "linux" and hasattr(socket, "SO_PEERCRED"):
         layout = struct.Struct("iII")  # process, user, group
         credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, layout.size)
@@ -55,7 +63,9 @@ def user_at(connection: Socket) -> int | None:
 
 
 def user_of(client: tuple[str, int], server: tuple[str, int]) -> int | None:
-    """Return the user who has connected from `client` to `server` (IPv4). Only Linux tells."""
+    """Return the id of the local user who has connected from `client` to `server` (IPv4 address and
+    port). Returns None if the connection is not found, and on systems other than Linux.
+    """
     tables = [*TABLES.items()] if sys.platform == "linux" else []
     for table, prefix in tables * READINGS:
         try:

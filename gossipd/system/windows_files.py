@@ -1,4 +1,7 @@
-"""Windows' calls for `files`, `locks` and `private`, through pywin32.
+"""The Windows implementations for `gossipd.system.files`, `locks` and `private`, through pywin32.
+
+A file is *private* if its access control list (ACL) allows only this user, the administrators and
+the system. A *SID* is the security identifier of a user or group.
 
 Those modules import this one only when they need it, since a training script's Python may lack
 pywin32. All functions raise OSError.
@@ -35,9 +38,11 @@ OWNER_ALIASES = ("S-1-3-0", "S-1-3-4")  # CREATOR OWNER and OWNER RIGHTS
 # FILE_TRAVERSE.
 HARMLESS_RIGHTS = 0x100000 | 0x20000 | 0x80 | 0x20
 SHARE_ALL = win32file.FILE_SHARE_READ | win32file.FILE_SHARE_WRITE | win32file.FILE_SHARE_DELETE
-# Windows' locks keep others from reading, so they cover one byte at 2**62, beyond all contents.
+# Windows' locks also block reads of the locked bytes. So a lock covers only one byte at the offset
+# 2**62, beyond all contents. This is the upper 32 bits of that offset.
 LOCK_OFFSET_HIGH = 1 << 30
-# What file systems answer that cannot sync a folder, and folders that allow only new files.
+# The errors that mean that a folder cannot be flushed: its file system lacks that operation, or its
+# ACL allows only creating files.
 CANNOT_SYNC = (
     winerror.ERROR_INVALID_FUNCTION,
     winerror.ERROR_ACCESS_DENIED,
@@ -84,7 +89,9 @@ def make_private(path: Path) -> None:
 
 
 def protect(path: Path) -> None:
-    """Give the private ACL to a file or folder alone, without a walk through all that is in it."""
+    """Set the private ACL on this file or folder only, without walking through a folder's contents.
+    The ACL inherits nothing from the parent folder.
+    """
     descriptor = _private_descriptor(is_folder=path.is_dir())
     with _os_errors(path):
         win32security.SetFileSecurity(
@@ -110,7 +117,9 @@ def is_private(path: Path) -> bool:
 
 
 def is_private_acl(acl: Any) -> bool:
-    """Whether an ACL allows other users nothing. None, as on FAT, allows them everything."""
+    """Check whether an ACL gives other users no rights. A missing ACL (None), as on FAT, gives them
+    all rights.
+    """
     if acl is None:
         return False
     for index in range(acl.GetAceCount()):
@@ -125,7 +134,7 @@ def is_private_acl(acl: Any) -> bool:
 
 
 def sync_folder(folder: Path) -> None:
-    """Put the names in a folder on the disk, where its file system offers that."""
+    """Flush a folder's entries to the disk, if its file system supports that."""
     flags = win32file.FILE_FLAG_BACKUP_SEMANTICS  # opens a folder
     try:
         with _os_errors(folder):
@@ -146,7 +155,9 @@ def sync_folder(folder: Path) -> None:
 
 
 def changed_ns(path: Path) -> int:
-    """Return NTFS's time of a file's last change, in Unix nanoseconds; before 1970 on FAT."""
+    """Return NTFS's time of a file's last change, in Unix nanoseconds. On FAT, the result is
+    negative.
+    """
     with _os_errors(path):
         handle = win32file.CreateFile(
             str(path), 0, SHARE_ALL, None, win32file.OPEN_EXISTING, 0, None
@@ -201,9 +212,13 @@ def _descriptor(path: Path) -> Any:
 
 
 def _private_descriptor(*, is_folder: bool) -> Any:
-    """Return a protected (P) ACL that allows (A) all (FA), inherited by files and folders (OICI).
+    """Build the security descriptor with the private ACL. In its SDDL text, P means protected from
+    inheritance, A means allow, FA means all rights, and OICI means that files and subfolders
+    inherit the entry.
 
-    It names the user, not the owner: the administrators own what an elevated program creates."""
+    The ACL names the user and not the file's owner, because the administrators own what an elevated
+    program creates.
+    """
     inheritance = "OICI" if is_folder else ""
     entries = [f"(A;{inheritance};FA;;;{sid})" for sid in (own_sid(), SYSTEM, ADMINISTRATORS)]
     return win32security.ConvertStringSecurityDescriptorToSecurityDescriptor(

@@ -1,7 +1,8 @@
 """The *tasks*: the kinds of target that a model can predict. A job names one in `data.target`.
 
-A task is one file here, and one entry in TASKS. Other code asks the task, and never tests its name.
-`gossipctl` and the daemon read this package too, so only the methods that compute import PyTorch.
+Each task has one file in this package, and one entry in TASKS. Other code calls the methods of
+`Task`, and never compares a task's name. `gossipctl` and the daemon import this package too, so
+PyTorch is imported only inside the methods that compute.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from gossipd.tasks.task import Task
 
 __all__ = ["DEFAULT", "TASKS", "Task", "task_named"]
 
-# If several tasks can predict the columns of a table, a job without `data.target` gets the first.
+# If several tasks can predict a table's columns, a job without `data.target` gets the first of
+# these tasks.
 TASKS: dict[str, Task] = {
     task.name: task
     for task in (Classification(), Regression(), Amounts(), MultiLabel(), Survival())

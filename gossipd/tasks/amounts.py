@@ -1,12 +1,14 @@
 """The task `amount`: each record has k numbers that are never negative, such as counts and costs.
 
-Theory of operation. Near zero this is Poisson regression: the answer is exponential in the output,
-and the loss is Poisson's deviance. From KNEE on it is least squares: the answer is linear in the
-output. An exponential throughout would give huge answers for unusual records, and fit sums badly.
+Theory of operation. The network's raw *output* is converted to the predicted amount, the *answer*.
+Below KNEE, this is Poisson regression: the answer is exponential in the output, and the loss is
+Poisson's deviance. From KNEE on, it is least squares: the answer is linear in the output. An
+exponential everywhere would give huge answers for unusual records, and would fit sums badly.
 
 The loss is the deviance of the quasi-likelihood with the variance min(answer / KNEE, 1). Its
-derivative by the output is 2 × (answer − y). So it is convex, the best answer is the mean, and it
-curves no more than the squared error, whose learning rate and penalty it shares.
+derivative with respect to the output is 2 × (answer − y). So the loss is convex, and the best
+answer is the mean. Its curvature is at most that of the squared error, so this task uses the same
+learning rate and weight penalty as regression.
 """
 
 from __future__ import annotations
@@ -22,12 +24,16 @@ if TYPE_CHECKING:
 
     from gossipd.tasks.scoring import Scoring
 
-KNEE = 0.5  # in spreads. It is part of what an exported model means, and must not change
+# The amount at which the answer turns from exponential to linear, in units of the column's
+# `spread`. Exported models depend on it, so it must never change.
+KNEE = 0.5
 TINY = 1e-30  # stands for an answer of 0, which no finite output gives
 
 
 class Amounts(Regression):
-    """y is float32 [n, k], at least 0; the columns of a table are scaled as number / spread."""
+    """The targets y are float32 [n, k], and at least 0. A table's column is scaled as number /
+    spread. `Task` documents the methods.
+    """
 
     name = "amount"
     title = "regression of counts or amounts"
@@ -45,11 +51,18 @@ class Amounts(Regression):
         return y
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
-        below = outputs.clamp(max=0)
-        above = outputs.relu()
-        low = y.clamp(max=KNEE)
-        poisson = KNEE * (_amounts(below) - low + low.xlogy(low / KNEE)) - y * below
-        squared = (above - (y - low)).square() + 2 * (KNEE - low) * above
+        negative_part = outputs.clamp(max=0)
+        positive_part = outputs.relu()
+        y_to_knee = y.clamp(max=KNEE)
+        # An output of 0 gives the answer KNEE. So the negative part of an output goes into the
+        # Poisson term, and the positive part into the squared error.
+        poisson = (
+            KNEE * (_amounts(negative_part) - y_to_knee + y_to_knee.xlogy(y_to_knee / KNEE))
+            - y * negative_part
+        )
+        squared = (positive_part - (y - y_to_knee)).square() + 2 * (
+            KNEE - y_to_knee
+        ) * positive_part
         return (2 * poisson + squared).mean(-1)
 
     def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
@@ -74,6 +87,7 @@ class Amounts(Regression):
 
 
 def _amounts(outputs: Tensor) -> Tensor:
+    """Convert raw outputs to amounts: KNEE·exp(output / KNEE) below 0, and KNEE + output above."""
     return KNEE * (outputs.clamp(max=0) / KNEE).exp() + outputs.relu()
 
 

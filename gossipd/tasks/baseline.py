@@ -1,11 +1,13 @@
-"""The *baseline* of a survival model: it turns a score into a hazard ratio and into risks by given
-times.
+"""Estimates the *baseline* hazard of a survival model. With it, a record's *score* (the model's
+output, a log hazard) becomes a hazard ratio, and the risks of the event by certain times.
 
-Cox's loss leaves open how frequent the event is, so each site adds that from its own training
-records when it exports a model. The file may leave the site, so these rules are kept:
-- the times are round ones, never those of records, and the figures are rounded;
-- between two times, at least `least` records or groups had the event, and as many were followed
-  beyond the last one.
+Cox's loss does not determine how frequent the event is. So each *site* (a participant of a study,
+such as a hospital) estimates the baseline from its own training records when it exports a model.
+The exported file may leave the site, so it must not reveal single patients:
+- the times are round numbers, never the times of records, and the hazards are rounded;
+- between two successive times, at least `least` patients had the event, and at least `least`
+  patients were followed up to the last time. A *group* is the records of one patient, which count
+  as one.
 """
 
 from __future__ import annotations
@@ -19,21 +21,27 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from torch import Tensor
 
-MAX_TIMES = 4  # the latest are kept
-MIN_EVENTS = 5  # events for a risk, also if the owner would let fewer out
+MAX_TIMES = 4  # if more times qualify, the latest are kept
+MIN_EVENTS = 5  # the minimum for `least` when counting events, whatever the site allows
 USUAL_TIMES = {
     "days": (7, 30, 90, 180, 365, 730, 1095, 1825, 3650, 7300),
     "weeks": (1, 4, 12, 26, 52, 104, 156, 260, 520),
     "months": (1, 3, 6, 12, 24, 36, 60, 120, 240),
     "years": (0.5, 1, 2, 3, 5, 10, 20, 30),
 }
+# For an unknown unit: 1, 2 and 5 times the powers of ten.
 ROUND_TIMES = tuple(float(f"{digit}e{power}") for power in range(-3, 12) for digit in (1, 2, 5))
 
 
 @dataclass(frozen=True, slots=True)
 class Baseline:
-    """`typical` is the mean score of a site's training records. `hazards` are (time, the cumulative
-    hazard of a record with that score until then). `unit` is that of the times, or ''."""
+    """The baseline hazard at one site.
+
+    - `typical`: the mean score of the site's training records;
+    - `hazards`: pairs of a time and the cumulative hazard until then, for a record with the typical
+      score;
+    - `unit`: the unit of the times, or '' if it is unknown.
+    """
 
     typical: float
     hazards: tuple[tuple[float, float], ...] = ()
@@ -43,8 +51,10 @@ class Baseline:
     def fitted(
         cls, score: Tensor, y: Tensor, groups: Tensor, *, unit: str, least: int
     ) -> Baseline | None:
-        """Estimate it from the scores [n], targets [n, 2] and groups [n] of the training records.
-        Returns None if they are too few, or the scores are not finite."""
+        """Estimate the baseline from the training records: their scores [n], their targets [n, 2]
+        (time and event), and their group ids [n]. Returns None if there are fewer than `least`
+        groups, or if a score is not finite.
+        """
         from gossipd.tasks.hazards import log_cumulative_hazard
 
         if len(set(groups.tolist())) < least or not score.isfinite().all():
@@ -76,14 +86,16 @@ class Baseline:
 
 
 def unit_of(name: str, column: Mapping[str, Any]) -> str:
-    """The unit of a column of times: the job's, or the one in a name like 'os_months', or ''."""
+    """Return the unit of a column of times: from the column's setting `unit`, or else from a name
+    such as 'os_months'. Returns '' if the unit is unknown.
+    """
     words = re.findall(r"[a-z]+", (column.get("unit") or name).lower())
     known = [unit for unit in USUAL_TIMES if unit in words or unit[:-1] in words]
     return known[0] if len(known) == 1 else str(column.get("unit", ""))
 
 
 def _times(y: Tensor, groups: Tensor, unit: str, least: int) -> Iterator[float]:
-    """The round times for which a risk may be given."""
+    """Yield the round times that satisfy the privacy rules at the top of this module."""
     time = y[:, 0]
     is_event = y[:, 1] > 0
     last = -1.0

@@ -1,4 +1,9 @@
-"""The task `class`: each record has one of k classes. The outputs are their logits."""
+"""The task `class`: each record belongs to one of k classes, and the model's outputs are the k
+logits. `gossipd.tasks.task.Task` documents the methods.
+
+With two classes, the *event* is the positive class, to which sensitivity and a threshold refer. An
+*answer* is a prediction as the user sees it, here the probability of each class.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +23,7 @@ MAX_CLASSES = 100_000
 
 
 class Classification(Task):
-    """y are class numbers, int64 [n]. The loss is the cross-entropy in nats."""
+    """The targets y are class numbers, int64 [n]. The loss is the cross-entropy in nats."""
 
     name = "class"
     title = "classification"
@@ -27,7 +32,9 @@ class Classification(Task):
     main_metric = "accuracy"
     has_classes = True
     gives_probabilities = True
-    drafted_penalty = 40.0  # two logits share a difference, which halves its penalty
+    # Twice the default weight penalty. The difference between two logits is shared by two rows of
+    # weights, which halves its penalty.
+    drafted_penalty = 40.0
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
         return len(kinds) == 1 and kinds[0] not in ("number", "amount")
@@ -35,8 +42,8 @@ class Classification(Task):
     def targets(self, y: Tensor) -> Tensor:
         if y.ndim != 1:
             raise ValueError(f"y must be [n] class numbers, not {tuple(y.shape)}")
-        is_whole = y.isfinite().all() and y.equal(y.round() if y.is_floating_point() else y)
-        if y.is_complex() or not is_whole:
+        are_integers = y.isfinite().all() and y.equal(y.round() if y.is_floating_point() else y)
+        if y.is_complex() or not are_integers:
             raise ValueError(
                 "labels must be whole class numbers 0, 1, …; for other numbers set"
                 ' data.target = "value"'
@@ -81,11 +88,14 @@ class Classification(Task):
         return "auroc" if width == 2 else "accuracy"
 
     def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
-        is_first = outputs.shape[1] == 2 and scoring.event == 0
-        return (outputs.flip(1), 1 - y) if is_first else (outputs, y)
+        # The metrics expect the event to be class 1, so swap the classes if it is class 0.
+        is_event_first = outputs.shape[1] == 2 and scoring.event == 0
+        return (outputs.flip(1), 1 - y) if is_event_first else (outputs, y)
 
     def constant(self, y: Tensor, width: int) -> Tensor:
-        """The shares of the classes. An absent one counts as half a record, for a finite loss."""
+        """Return the log frequencies of the classes. An absent class counts as half a record, so
+        that the loss stays finite.
+        """
         counts = y.bincount(minlength=width).float().clamp_min(0.5)
         return (counts / counts.sum()).log()
 

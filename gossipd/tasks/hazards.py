@@ -1,10 +1,11 @@
 """The arithmetic of times to an event: Cox's loss, Harrell's C-index, the cumulative hazard.
 
-A record has a `time` ≥ 0 and an `event`: 1 if the event happened then, 0 if the record was followed
-until then without it (it is censored). A `score` is the logarithm of its hazard, up to a constant.
+A record has a `time` ≥ 0 and an `event`. The event is 1 if it happened at that time. It is 0 if the
+record was followed until that time without the event (the record is *censored*). A `score` is the
+model's output: the logarithm of the record's hazard, up to a constant.
 
 Rules kept here:
-- the records at risk at a time are those with that time or a later one;
+- the records *at risk* at a time are the records with that time or a later time;
 - only the order of the times counts, not their unit;
 - each function sorts once, and takes O(n log n).
 """
@@ -23,38 +24,49 @@ if TYPE_CHECKING:
 
 
 def _latest_first(time: Tensor, event: Tensor) -> tuple[Tensor, Tensor, Tensor]:
-    """Sort the records from the latest time to the earliest, censored ones before the events of
-    their time. That is the order in which they join those at risk when time runs backwards.
+    """Sort the records from the latest time to the earliest. At equal times, censored records come
+    before events. So the records at risk for an event are a prefix of this order.
 
-    Returns three tensors [..., b]: the order; and for each place in it, the first place and the
-    place after the last of the records with the same time and event."""
-    # The bits of floats that are not negative are in the floats' order. All negative times are one.
+    Returns three tensors [..., b]. The first is the sort order. A *tie* is a run of sorted records
+    with the same time and event. For each sorted record, the second tensor has the start of its
+    tie, and the third has the end (exclusive).
+    """
+    # Build one integer key from time and event. Non-negative floats have the same order as their
+    # bits. Adding 0.0 turns −0.0 into 0.0, and all negative times get the same key.
     bits = (time.float() + 0.0).contiguous().view(torch.int32).long().clamp_min(-1)
     keys, order = (event.long() - 2 * bits).sort(stable=True)
     return order, torch.searchsorted(keys, keys), torch.searchsorted(keys, keys, right=True)
 
 
 def cox_losses(score: Tensor, time: Tensor, event: Tensor) -> Tensor:
-    """Each record's term of the negative log partial likelihood (Cox, 1972) with Efron's (1977)
-    rule for ties, [..., b]. That of a censored record is 0. Each row of b records is one batch. A
-    censored record with a negative time is never at risk, so it can pad a batch."""
+    """Return each record's term of the negative log partial likelihood (Cox, 1972), with Efron's
+    (1977) rule for ties. The shape is [..., b], and each row of b records is one batch.
+
+    A censored record's term is 0. A censored record with a negative time is never at risk, so it
+    can pad a batch.
+    """
     order, first, end = _latest_first(time, event)
     ordered = score.gather(-1, order)
     ordered = ordered - ordered.detach()[..., :1]  # a large common part would cost precision
     sums = ordered.logcumsumexp(-1)
-    with_tied, without = (sums.gather(-1, (at - 1).clamp_min(0)) for at in (end, first))
-    # The j-th of d tied events has j/d of the others' hazard taken from those at risk.
-    gone = (torch.arange(score.shape[-1], device=score.device) - first) / (end - first)
-    others = torch.where(first > 0, (without - with_tied).exp(), 0.0)
-    terms = with_tied + torch.log1p(gone * (others - 1)) - ordered
+    # The log of the summed hazards of the records at risk, with and without the tied events.
+    with_tied, without_tied = (sums.gather(-1, (at - 1).clamp_min(0)) for at in (end, first))
+    # Efron's rule: for the j-th of d tied events (from 0), j/d of the tied events' total hazard is
+    # removed from the hazard at risk.
+    removed_fraction = (torch.arange(score.shape[-1], device=score.device) - first) / (end - first)
+    untied_fraction = torch.where(first > 0, (without_tied - with_tied).exp(), 0.0)
+    terms = with_tied + torch.log1p(removed_fraction * (untied_fraction - 1)) - ordered
     terms = terms * event.gather(-1, order)
     return torch.empty_like(terms).scatter(-1, order, terms)
 
 
 def concordance(score: Tensor, time: Tensor, event: Tensor) -> float:
-    """Harrell's C-index of n records: of the pairs in which one is known to have had the event
-    first, the share in which that one has the higher score. Equal scores count half. NaN if there
-    is no such pair."""
+    """Compute Harrell's C-index of n records.
+
+    A pair of records is *comparable* if one of them is known to have had the event first. The
+    C-index is the fraction of comparable pairs in which that record has the higher score. Equal
+    scores count half. Returns NaN if no pair is comparable.
+    """
     order, first, _ = _latest_first(time, event)
     ranks = numpy.unique(score[order].numpy(), return_inverse=True)[1]
     is_event = event[order].numpy() > 0
@@ -65,8 +77,9 @@ def concordance(score: Tensor, time: Tensor, event: Tensor) -> float:
 
 
 def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]:
-    """Count for each of n ≥ 1 records the pairs of `concordance` that it is in. Returns float64 [2,
-    n]: the concordant pairs, and all pairs."""
+    """For each of n ≥ 1 records, count the pairs of `concordance` that contain the record. Returns
+    float64 [2, n]: the counts of concordant pairs, and of all comparable pairs.
+    """
     order, first, end = (tensor.numpy() for tensor in _latest_first(time, event))
     ranks = numpy.unique(score.numpy()[order], return_inverse=True)[1]
     is_event = event.numpy()[order] > 0
@@ -80,10 +93,13 @@ def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]
 
 
 def _count_below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) -> NDArray[Any]:
-    """For each i, how many of `ranks[:ends[i]]` are below `values[i]`. An equal one counts half.
+    """For each i, count how many of `ranks[:ends[i]]` are below `values[i]`. An equal rank counts
+    half.
 
-    A wavelet matrix (Claude, Navarro & Ordóñez, 2015): the ranks are sorted by one bit after the
-    other, and each range follows those that agree with its value so far."""
+    This uses a wavelet matrix (Claude, Navarro & Ordóñez, 2015). The ranks are partitioned by one
+    bit after the other, from the highest bit. For each query, the range from `starts` to `ends`
+    holds the ranks whose bits so far equal the bits of its value.
+    """
     starts = numpy.zeros_like(ends)
     lower = numpy.zeros(len(ends))
     for bit in reversed(range(int(max(ranks.max(), values.max())).bit_length())):
@@ -100,8 +116,10 @@ def _count_below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) 
 
 
 def log_cumulative_hazard(score: Tensor, time: Tensor, event: Tensor, until: Tensor) -> Tensor:
-    """The logarithm of Breslow's (1972) cumulative hazard of a record with the score 0, from n
-    records, at the times `until` [m]; float64 [m], −∞ before the first event."""
+    """Estimate Breslow's (1972) cumulative baseline hazard from n records, at the times `until`
+    [m]. The baseline is the hazard of a record with the score 0. Returns its logarithm, float64
+    [m], which is −∞ before the first event.
+    """
     times, order = time.contiguous().sort()
     at_risk = score[order].double().flip(0).logcumsumexp(0).flip(0)
     steps = event[order].double().log() - at_risk[torch.searchsorted(times, times)]

@@ -1,19 +1,27 @@
-"""The 95 % interval of any figure on held-out records, and of the difference between two models.
+"""Computes the 95 % confidence interval of any metric on held-out records, and of the difference
+between two models.
 
-A *figure* is a metric, such as the accuracy. A *group* is a set of records that belong together,
-such as those of one patient. The groups are divided into blocks, and the figure is computed without
-each block in turn: the delete-a-group jackknife (Kott, J. Official Statistics 17, 2001). So a
-figure need not be a mean over records, and the records of a group need not be independent. With
-many records the figure of each block alone gives the same, in one pass.
+Terms:
+- a *figure* is a metric, such as the accuracy;
+- a *share* is a figure that is a proportion, from 0 to 1;
+- a *group* is a set of records that belong together, such as the records of one patient;
+- a *block* is a random set of groups;
+- a block's *shift* is its contribution to the figure's error. The squares of all shifts sum to the
+  figure's variance.
+
+The figure is computed again without each block in turn: the delete-a-group jackknife (Kott, J.
+Official Statistics 17, 2001). So a figure need not be a mean over records, and the records of a
+group need not be independent. With many records, the figure is computed on each block alone
+instead, which gives the same estimate in one pass over the data.
 
 Rules kept here:
 - a share gets the interval of Agresti & Coull (1998) for its effective number of records (Korn &
   Graubard, 1998), so a perfect score has an interval too;
-- other figures and differences get Student's interval. On the side of a long tail it is longer
-  (Johnson, 1978), and has fewer degrees of freedom if a few blocks cause most of the variance
-  (Satterthwaite, 1946);
-- a figure rests on the classes without which it is not defined: sensitivity on the events. With too
-  few groups of them, `Estimate.holds` is False;
+- other figures and differences get Student's interval. On the side of a long tail, the interval is
+  longer (Johnson, 1978), and has fewer degrees of freedom if a few blocks cause most of the
+  variance (Satterthwaite, 1946);
+- some figures depend on one class, as sensitivity depends on the positive records. If that class
+  has too few groups, `Estimate.holds` is False;
 - equal records in equal order give equal intervals.
 """
 
@@ -27,7 +35,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from torch import Tensor
 
-# Figures by name, of outputs [n, k] and targets; one that does not apply is left out.
+# A function that computes figures by name from outputs [n, k] and targets. It leaves out a figure
+# that is not defined for these records.
 Measure = Callable[["Tensor", "Tensor"], Mapping[str, float]]
 # The lowest and the highest value that a figure can have.
 Bounds = tuple[float, float]
@@ -36,24 +45,30 @@ POSITIVE: Bounds = (0.0, math.inf)
 ANY: Bounds = (-math.inf, math.inf)
 
 Z = 1.959964  # the 97.5 % quantile of the normal distribution
-# Below these, the variance itself is too uncertain: intervals of losses cover less than 92 %.
+# With fewer groups in total, or of one class, the variance itself is too uncertain: intervals of
+# losses then cover less than 92 %.
 MIN_GROUPS = 10
 MIN_OF_CLASS = 5
-# The loss of a model that is nearly always right comes from mistakes that few records do not show.
+# A figure that is not a share needs this many wrong predictions. The loss of a model that is nearly
+# always right comes from its rare mistakes, which a small sample may lack.
 MIN_MISTAKES = 2
-# With b blocks, an interval's width is uncertain by 1 / sqrt(2 b): 10 % and 13 %.
+# The number of blocks, normally and with more than MANY_OUTPUTS outputs. With b blocks, an
+# interval's width is uncertain by 1 / sqrt(2 b), which is 10 % and 13 %.
 BLOCKS = 50
 BLOCKS_OF_MANY = 30
-MANY_OUTPUTS = 1 << 16  # numbers
-MIN_IN_BLOCK = 10  # groups of each class, for a block to have a figure of its own
-# The mean of two shares, of which one has no variance, has 4 times the other's effective records.
+MANY_OUTPUTS = 1 << 16  # records times outputs per record
+# A figure is computed on a block alone only if each class has this many groups per block.
+MIN_IN_BLOCK = 10
+# The effective number of records is at most this multiple of the real number. That is reached by
+# the mean of two shares, if one of them has no variance.
 MAX_EFFECTIVE = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Estimate:
-    """A figure with its 95 % interval. `holds` is False if the records are too few to trust the
-    interval."""
+    """A figure with its 95 % interval from `low` to `high`. `holds` is False if the records are too
+    few to trust the interval.
+    """
 
     value: float
     low: float
@@ -62,18 +77,24 @@ class Estimate:
     holds: bool
 
     def to_json(self) -> dict[str, float | None]:
-        """None stands for what is not known."""
+        """Convert to JSON. If the interval does not hold, its fields are None."""
         known = {"low": self.low, "high": self.high, "standard_error": self.standard_error}
         return {"value": self.value, **(known if self.holds else dict.fromkeys(known))}
 
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """One model's figure, and what each block adds to it: the `shifts`, whose squares sum to its
-    variance.
+    """One model's figure, with the data from which its interval is computed.
 
-    The figure was computed from `groups` with `records`. `is_exact`: it would be the same on any
-    records."""
+    - `value`: the figure on all records;
+    - `shifts`: each block's shift;
+    - `groups`, `records`: the numbers of groups and records on which the figure depends;
+    - `is_enough`: whether there are enough groups for an interval;
+    - `is_exact`: whether the figure would be the same on any records, as the AUROC of a constant
+      model is;
+    - `has_mistakes`: whether the model makes at least MIN_MISTAKES mistakes. It is also true for a
+      task without an accuracy.
+    """
 
     value: float
     shifts: tuple[float, ...]
@@ -86,8 +107,13 @@ class Spread:
 
 @dataclass(frozen=True, slots=True)
 class Moments:
-    """What an interval needs of `count` shifts: the standard `error`, the sums of the `third` and
-    `fourth` powers of shift / error, and the size of the `largest` shift."""
+    """A summary of the blocks' shifts.
+
+    - `count`: the number of shifts;
+    - `error`: the figure's standard error;
+    - `third`, `fourth`: the sums of the third and fourth powers of shift / error;
+    - `largest`: the largest absolute shift.
+    """
 
     count: int
     error: float
@@ -109,8 +135,12 @@ class Blocks:
     """Held-out records, divided into blocks. Models that are measured on them can be compared."""
 
     def __init__(self, y: Tensor, groups: Tensor | None, classes: Tensor) -> None:
-        """`y` are the targets of n ≥ 1 records, `groups` and `classes` int64 [n]. Without groups,
-        each record is one; without classes, all have the same."""
+        """Describe n ≥ 1 records.
+
+        - `y`: their targets;
+        - `groups`: their group ids, int64 [n], or None if each record is its own group;
+        - `classes`: their classes, int64 [n]. All are equal if the task has no classes.
+        """
         import torch
 
         self._y = y
@@ -120,37 +150,46 @@ class Blocks:
         )
         self.groups = int(group.max()) + 1
         generator = torch.Generator().manual_seed(0)
+        # For each record, the position of its group in a random order. That decides its block.
         self._place = torch.randperm(self.groups, generator=generator)[group]
         pairs = torch.unique(classes * self.groups + group)
         numbers, counts = torch.unique(pairs // self.groups, return_counts=True)
+        # For each class, the number of groups with a record of that class.
         self._groups_of = dict(zip(numbers.tolist(), counts.tolist(), strict=True))
 
     def spreads(self, measure: Measure, outputs: Tensor) -> dict[str, Spread]:
-        """The figures of a model with these outputs [n, k]."""
-        whole = measure(outputs, self._y)
-        shifts = self._shifts(measure, outputs, whole)
+        """Compute each figure and its shifts, for a model with these outputs [n, k]."""
+        figures_on_all = measure(outputs, self._y)
+        shifts = self._shifts(measure, outputs, figures_on_all)
         is_constant = bool((outputs == outputs[:1]).all())
-        # Losses are mostly those of the rare one of two classes, also if none is among the records.
+        # With two classes, the loss comes mostly from the rare class, even if no record here has
+        # that class.
         has_two = outputs.shape[1:] == (2,) and not self._y.is_floating_point()
         rarest = min(self._groups_of.get(number, 0) for number in (0, 1)) if has_two else math.inf
-        needs = list(self._needs(measure, outputs))
-        has_mistakes = (1 - whole.get("accuracy", -1.0)) * self._y.numel() > MIN_MISTAKES - 0.5
+        class_dependencies = list(self._needs(measure, outputs))
+        has_mistakes = (
+            1 - figures_on_all.get("accuracy", -1.0)
+        ) * self._y.numel() > MIN_MISTAKES - 0.5
         spreads = {}
-        for name, value in whole.items():
-            needed = (sizes for sizes, without in needs if name not in without)
+        for name, value in figures_on_all.items():
+            needed = (sizes for sizes, without in class_dependencies if name not in without)
             groups, records = min(needed, default=(self.groups, len(self._y)))
             of_class = groups if name == "accuracy" else min(groups, rarest)
-            is_whole = all(map(math.isfinite, shifts[name]))
-            is_enough = is_whole and self.groups >= MIN_GROUPS and of_class >= MIN_OF_CLASS
-            known = tuple(shift if math.isfinite(shift) else 0.0 for shift in shifts[name])
-            is_exact = is_constant and name != "accuracy" and not any(known)
-            spreads[name] = Spread(value, known, groups, records, is_enough, is_exact, has_mistakes)
+            are_shifts_finite = all(map(math.isfinite, shifts[name]))
+            is_enough = are_shifts_finite and self.groups >= MIN_GROUPS and of_class >= MIN_OF_CLASS
+            finite_shifts = tuple(shift if math.isfinite(shift) else 0.0 for shift in shifts[name])
+            is_exact = is_constant and name != "accuracy" and not any(finite_shifts)
+            spreads[name] = Spread(
+                value, finite_shifts, groups, records, is_enough, is_exact, has_mistakes
+            )
         return spreads
 
     def _shifts(
         self, measure: Measure, outputs: Tensor, whole: Mapping[str, float]
     ) -> dict[str, list[float]]:
-        """See `Spread`; NaN where a figure is not defined without a block."""
+        """Compute each figure's shift for each block. `whole` has the figures on all records. A
+        shift is NaN if the figure is not defined without that block.
+        """
         is_many = outputs.numel() > MANY_OUTPUTS
         count = min(self.groups, BLOCKS_OF_MANY if is_many else BLOCKS)
         if count < 2:
@@ -161,6 +200,8 @@ class Blocks:
         for number in range(count):
             chosen = (block == number if each_alone else block != number).nonzero().flatten()
             block_figures.append(measure(outputs[chosen], self._y[chosen]))
+        # The factor makes the squared shifts sum to the variance: of a mean of independent blocks,
+        # or by the jackknife's formula.
         scale = (count * (count - 1)) ** -0.5 if each_alone else -math.sqrt((count - 1) / count)
         shifts = {}
         for name, value in whole.items():
@@ -173,8 +214,10 @@ class Blocks:
     def _needs(
         self, measure: Measure, outputs: Tensor
     ) -> Iterator[tuple[tuple[int, int], Mapping[str, float]]]:
-        """For the rarest and the most common class: its groups and records, and the figures that
-        are defined without it."""
+        """Find out which figures depend on one class. For the rarest and the most common class,
+        yield its numbers of groups and records, and the figures that are still defined without that
+        class.
+        """
         by_size = sorted(self._groups_of, key=self._groups_of.__getitem__)
         for number in (by_size[0], by_size[-1]) if len(by_size) > 1 else ():
             others = self._classes != number
@@ -183,7 +226,7 @@ class Blocks:
 
 
 def estimate(spread: Spread, bounds: Bounds) -> Estimate:
-    """A figure with its interval."""
+    """Compute a figure's interval. `bounds` is the range of values that the figure can have."""
     value = spread.value
     moments = Moments.of(spread.shifts)
     low = value
@@ -196,7 +239,9 @@ def estimate(spread: Spread, bounds: Bounds) -> Estimate:
 def interval(
     value: float, moments: Moments, bounds: Bounds, *, groups: int, records: int
 ) -> Bounds:
-    """The interval of a figure that rests on so many `groups` with `records`."""
+    """Return the ends of a figure's interval. `groups` and `records` are the numbers on which the
+    figure depends.
+    """
     lowest, highest = bounds
     if bounds == SHARE:
         low, high = _share_interval(value, moments, groups, records)
@@ -215,7 +260,9 @@ def interval(
 
 
 def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
-    """One model's figure minus another's, both of the same `Blocks`."""
+    """Compute one model's figure minus another's, with its interval. Both spreads must come from
+    the same `Blocks`.
+    """
     value = spread.value - other.value
     shifts = [
         shift - other_shift for shift, other_shift in zip(spread.shifts, other.shifts, strict=True)
@@ -225,7 +272,8 @@ def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
         least_below, least_above = _margins_of_shares(spread, other)
         below = max(below, least_below)
         above = max(above, least_above)
-        if math.hypot(*shifts) < 1e-9:  # no record tells them apart: the rule of three
+        # The models agree on every record, so use the rule of three.
+        if math.hypot(*shifts) < 1e-9:
             below = above = 3 / spread.groups
     span = bounds[1] - bounds[0]
     holds = _holds(spread, bounds) and _holds(other, bounds)
@@ -239,6 +287,9 @@ def _holds(spread: Spread, bounds: Bounds) -> bool:
 
 
 def _share_interval(share: float, moments: Moments, groups: int, rows: int) -> Bounds:
+    """Compute the Agresti-Coull interval of a proportion, with an effective number of records that
+    matches its variance.
+    """
     variance = moments.error**2
     records = float(groups)
     if variance > 1e-18 and 0 < share < 1:
@@ -251,8 +302,9 @@ def _share_interval(share: float, moments: Moments, groups: int, rows: int) -> B
 
 
 def _margins_of_shares(spread: Spread, other: Spread) -> Bounds:
-    """How far a difference's interval reaches down and up, from those of the two shares (Newcombe,
-    Statistics in Medicine 17, 1998, method 10)."""
+    """Return the margins below and above a difference of two shares, computed from the intervals of
+    the two shares (Newcombe, Statistics in Medicine 17, 1998, method 10).
+    """
     first = estimate(spread, SHARE)
     second = estimate(other, SHARE)
     errors = first.standard_error * second.standard_error
@@ -271,7 +323,9 @@ def _margins_of_shares(spread: Spread, other: Spread) -> Bounds:
 
 
 def _margins(moments: Moments) -> Bounds:
-    """How far Student's interval reaches down and up."""
+    """Return the margins of Student's interval below and above the figure. The margin on the side
+    of the skew is longer.
+    """
     if not (error := moments.error):
         return 0.0, 0.0
     tail = abs(moments.third) * (2 * Z**2 + 1) / 6 * error
@@ -281,14 +335,20 @@ def _margins(moments: Moments) -> Bounds:
 
 
 def _widened_margin(reach: float, room: float, moments: Moments) -> float:
-    """`reach`, or that of the interval for the logarithm of `room`, if it is longer. Few records
-    mostly lack the largest losses, so there is room for one more block like the most extreme."""
+    """Widen the margin `reach` on the side away from a bound. `room` is the figure's distance from
+    that bound.
+
+    The margin becomes at least that of an interval for log(room). Then the largest shift is added,
+    because a small sample usually lacks the largest losses.
+    """
     logarithmic = room * math.expm1(min(Z * moments.error / room, 10.0))
     return max(reach, logarithmic) + moments.largest
 
 
 def _quantile(moments: Moments) -> float:
-    """Student's quantile, with the degrees of freedom that the variance of the shifts has."""
+    """Return Student's quantile, with Satterthwaite's degrees of freedom. These are fewer if a few
+    shifts dominate the variance.
+    """
     count = moments.count
     uneven = moments.fourth - 1 / moments.count
     return student(min(count - 1, 2 / uneven) if uneven > 0 else count - 1)

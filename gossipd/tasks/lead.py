@@ -1,8 +1,9 @@
-"""Whether a model knows more than the constant answer, or only looks so by chance.
+"""Tests whether a model has learnt anything: whether it beats a baseline that ignores the inputs
+(the *constant* answer) by more than chance.
 
-The *lead* is a test statistic in standard errors: about N(0, 1) if outputs and targets are
-unrelated. It is computed at every evaluation, so it must do without resampling. Records of one
-group count as one.
+The result, the model's *lead*, is a z-score: it is about N(0, 1) if outputs and targets are
+unrelated. It is computed at every evaluation, so it must be cheap, and uses no resampling. The
+records of one *group*, such as one patient, count as one observation.
 """
 
 from __future__ import annotations
@@ -20,9 +21,13 @@ if TYPE_CHECKING:
 
 
 def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
-    """Test how closely the ranks of the outputs follow the targets. For two classes, this is the
-    Mann-Whitney test of the AUROC. If the task cannot pair outputs and targets, test how much lower
-    the loss is."""
+    """Return the lead. `seen` has the model's predictions, and `constant` has the baseline's
+    predictions for the same records.
+
+    The test measures how closely the ranks of the outputs follow the targets. For two classes, this
+    is the Mann-Whitney test of the AUROC. If the task cannot pair outputs with targets, the test
+    measures how much lower the model's loss is than the baseline's.
+    """
     if not seen.outputs.isfinite().all():
         return 0.0
     groups = None if seen.groups is None else seen.groups.numpy()
@@ -30,19 +35,24 @@ def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
         gains = task.losses(constant.outputs, seen.y) - task.losses(seen.outputs, seen.y)
         return _ratio(float(gains.sum()), _squares(gains.double().numpy(), groups))
     scores = _centred_ranks(paired[0].numpy())
-    # Ranks of events would also follow a model that only knows which records are censored early.
+    # The targets of a survival task are not ranked. Their ranks would also reward a model that only
+    # knows which records are censored early.
     targets = paired[1].numpy().T if task.has_events else _centred_ranks(paired[1].numpy())
     products = (scores * targets).sum(0)
-    # The variance over all permutations, if the columns are independent. It is exact for one.
+    # The variance of the sum over all permutations of the records. It is exact for one column, and
+    # assumes independent columns otherwise.
     variance = float((scores**2).sum(1) @ (targets**2).sum(1)) / max(1, len(seen) - 1)
+    # If records or columns may depend on each other, also estimate the variance from the data, and
+    # use the larger value.
     if len(scores) > 1 or groups is not None or task.has_events:
         variance = max(variance, _squares(products, groups))
     return _ratio(float(products.sum()), variance)
 
 
 def _centred_ranks(columns: NDArray[Any]) -> NDArray[Any]:
-    """Rank values [n, m] in each column. Returns twice the rank minus its mean, float64 [m, n].
-    Ties share their mean rank."""
+    """Rank values [n, m] within each column. Returns 2·(rank − mean rank), float64 [m, n]. Tied
+    values share their mean rank.
+    """
     doubled_ranks = numpy.empty(columns.shape[::-1])
     for ranks, values in zip(doubled_ranks, numpy.ascontiguousarray(columns.T), strict=True):
         order = values.argsort()
@@ -52,7 +62,9 @@ def _centred_ranks(columns: NDArray[Any]) -> NDArray[Any]:
 
 
 def _squares(terms: NDArray[Any], groups: NDArray[Any] | None) -> float:
-    """The variance of the sum of terms with mean 0, which depend on each other within groups."""
+    """Estimate the variance of a sum of terms with mean 0. Terms of the same group may be
+    correlated, so they are added up first.
+    """
     if groups is not None:
         terms = numpy.bincount(numpy.unique(groups, return_inverse=True)[1], terms)
     return float(terms @ terms)

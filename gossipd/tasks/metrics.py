@@ -1,4 +1,6 @@
-"""Figures on held-out records other than loss and accuracy, which the task itself computes.
+"""Defines the metrics, such as AUROC and R², that are computed on held-out records. Loss and
+accuracy are not here, because each task computes them itself. A *figure* is any of these numbers:
+loss, accuracy or a metric.
 
 A metric is one function in this file:
 
@@ -6,13 +8,15 @@ A metric is one function in this file:
     def largest_error(outputs: Tensor, y: Tensor) -> float:
         return float((outputs - y).abs().max())
 
-It gets the outputs (float32 [n, k]) and targets of all held-out records at once, on the CPU, so it
-need not be a mean over records. Of two classes the event is class 1, and numbers have the scale of
-their column's unit (`gossipd.tasks.scoring`). It returns NaN if it does not apply to the records,
-and is then left out. Its value appears under its name in `Evaluation.figures`. Status, report,
-Prometheus, exported files and `training.best_by` take it from there.
+The function gets the outputs (float32 [n, k]) and targets of all held-out records at once, on the
+CPU. So a metric need not be a mean over records. With two classes, the *event* (the positive class)
+is class 1. Predicted numbers are in the scale of their column's unit (`gossipd.tasks.scoring`).
 
-`title_of` and `shown` say how people read a figure. They need no PyTorch.
+The function returns NaN if the metric does not apply to the records, and the metric is then left
+out. Otherwise its value appears under the function's name in `Evaluation.figures`. The status, the
+report, Prometheus, exported files and `training.best_by` read it from there.
+
+`title_of` and `shown` format a figure for people. They need no PyTorch.
 """
 
 from __future__ import annotations
@@ -40,14 +44,19 @@ class Metric(NamedTuple):
     compute: Compute
     tasks: tuple[str, ...]
     larger_is_better: bool
+    # The name for people; '' uses the function's name. "{}" is replaced by " for EVENT".
     title: str = ""
     form: Form = "number"
     decides: bool = False
-    """Whether it judges decisions, so that it depends on the threshold."""
+    """Whether the metric judges yes/no decisions, and so depends on the threshold."""
     needs_event: bool = False
-    """Whether it is about events: more than two classes have none."""
+    """Whether the metric needs a positive class. It is then left out if there are more than two
+    classes.
+    """
     bounds: Bounds | None = ANY
-    """Its lowest and highest value. None if few records bias it: it then gets no interval."""
+    """The metric's lowest and highest possible value. None for a metric that is biased on few
+    records, and therefore gets no confidence interval.
+    """
 
 
 METRICS: dict[str, Metric] = {}
@@ -88,7 +97,9 @@ def metrics_of(task: Task, width: int = 0) -> dict[str, Metric]:
 
 
 def is_larger_better(name: str) -> bool:
-    """The direction of a figure. Larger is better for accuracy and for a script's own figures."""
+    """Check whether a larger value of a figure is better. That is assumed for every unknown name,
+    such as a training script's own metric.
+    """
     return METRICS[name].larger_is_better if name in METRICS else name != "loss"
 
 
@@ -171,7 +182,7 @@ def sensitivity(outputs: Tensor, y: Tensor) -> float:
     bounds=SHARE,
 )
 def specificity(outputs: Tensor, y: Tensor) -> float:
-    """The share of the other records that it does not take for events."""
+    """The fraction of the negative records that the model classifies as negative."""
     return risks(outputs, y).recall(of_events=False)
 
 
@@ -190,7 +201,9 @@ def macro_f1(outputs: Tensor, y: Tensor) -> float:
 
 
 def _of_both(figure: Callable[..., float]) -> float:
-    """The mean for the events and for the other records, as far as there are any."""
+    """Average a figure over the positive and the negative class, leaving out a class for which it
+    is NaN.
+    """
     values = [figure(of_events=True), figure(of_events=False)]
     known = [value for value in values if not math.isnan(value)]
     return sum(known) / len(known) if known else math.nan
@@ -198,7 +211,7 @@ def _of_both(figure: Callable[..., float]) -> float:
 
 @metric("class", "labels", larger_is_better=False, bounds=POSITIVE)
 def log_loss(outputs: Tensor, y: Tensor) -> float:
-    """The cross-entropy in nats. A training script's `loss` may be another one."""
+    """The cross-entropy in nats. A training script's own `loss` may be a different function."""
     task = task_named("class" if y.ndim == 1 else "labels")
     return float(task.losses(outputs, y).double().mean())
 
@@ -231,7 +244,7 @@ def r2(outputs: Tensor, y: Tensor) -> float:
 
 @metric("value", "amount", larger_is_better=False, form="unit", bounds=POSITIVE)
 def mean_absolute_error(outputs: Tensor, y: Tensor) -> float:
-    """In the column's unit; of several columns, their mean."""
+    """The mean absolute error in the column's unit, averaged over the predicted columns."""
     return float((outputs - y).double().abs().mean())
 
 
@@ -240,8 +253,9 @@ def mean_absolute_error(outputs: Tensor, y: Tensor) -> float:
 
 @metric("survival", larger_is_better=True, title="C-index", bounds=SHARE)
 def c_index(outputs: Tensor, y: Tensor) -> float:
-    """Harrell's concordance: how often, of two records, the one with the earlier event has the
-    higher hazard."""
+    """Harrell's concordance: the fraction of comparable pairs of records in which the record with
+    the earlier event has the higher hazard.
+    """
     from gossipd.tasks.hazards import concordance  # imported here: the daemon loads no PyTorch
 
     return concordance(outputs[:, 0], *y.unbind(1))

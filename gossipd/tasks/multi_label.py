@@ -1,4 +1,9 @@
-"""The task `labels`: any of k labels can apply to a record. The outputs are their logits."""
+"""The task `labels`, or multi-label classification: any of k labels can apply to a record, and the
+model's outputs are the k logits. `gossipd.tasks.task.Task` documents the methods.
+
+An *answer* is a prediction as the user sees it, here the probability of each label. A *truth* is a
+record's target, as numbers by label.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +20,9 @@ if TYPE_CHECKING:
 
 
 class MultiLabel(Task):
-    """y is float32 [n, k] of 0 and 1. The loss is the mean binary cross-entropy over the k labels,
-    and the accuracy is the share of right labels."""
+    """The targets y are float32 [n, k], each 0 or 1. The loss is the mean binary cross-entropy over
+    the k labels, and the accuracy is the fraction of correct labels.
+    """
 
     name = "labels"
     title = "multi-label classification"
@@ -47,7 +53,9 @@ class MultiLabel(Task):
         return "auroc"
 
     def constant(self, y: Tensor, width: int) -> Tensor:
-        """The share of each label, at least half a record away from none and from all."""
+        """Return the logit of each label's frequency. The frequency is kept at least half a record
+        away from 0 and from 1, so that the logit is finite.
+        """
         return y.mean(0).logit(0.5 / len(y))
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
@@ -72,8 +80,8 @@ class MultiLabel(Task):
         sums = {}
         for name in truths[0]:
             decided = answers[name] > scoring.threshold
-            right = decided.new_tensor(
+            true_labels = decided.new_tensor(
                 [truth[name] > 0 for truth in truths]
-            )  # in a table, no is −1
-            sums[name, "accuracy"] = float((decided == right).sum())
+            )  # a table stores no as −1
+            sums[name, "accuracy"] = float((decided == true_labels).sum())
         return sums

@@ -1,4 +1,10 @@
-"""The task `value`: each record has k numbers. The outputs are their estimates."""
+"""The task `value`, or regression: each record has k numbers, and the model's outputs estimate
+them. `gossipd.tasks.task.Task` documents the methods.
+
+The job gives each column of a table a `typical` value and a `spread`, which act as its mean and
+standard deviation. An *answer* is a prediction in the column's own unit, and a *truth* is a
+record's target.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +21,9 @@ if TYPE_CHECKING:
 
 
 class Regression(Task):
-    """y is float32 [n, k]; the columns of a table are scaled as (number − typical) / spread. The
-    loss is the mean squared error over the k numbers."""
+    """The targets y are float32 [n, k]. A table's column is scaled as (number − typical) / spread.
+    The loss is the mean squared error over the k numbers.
+    """
 
     name = "value"
     title = "regression"
@@ -70,6 +77,6 @@ class Regression(Task):
     ) -> dict[tuple[str, str], float]:
         sums = {}
         for name in truths[0]:
-            right = answers[name].new_tensor([truth[name] for truth in truths])
-            sums[name, "error"] = float((answers[name] - right).abs().sum())
+            true_values = answers[name].new_tensor([truth[name] for truth in truths])
+            sums[name, "error"] = float((answers[name] - true_values).abs().sum())
         return sums

@@ -1,8 +1,11 @@
-"""The arithmetic of the metrics of classes and labels, which `gossipd.tasks.metrics` names.
+"""Computes the metrics of classification, such as AUROC, F1 and the Brier score, with numpy.
+`gossipd.tasks.metrics` registers them by name.
 
-Each output is a yes/no question about a record: is it of this class, does this label apply? Two
-classes are one question, about the second class. A figure of several questions is the mean of those
-for which it is defined ("macro"), and NaN if there are none. The definitions are scikit-learn's.
+Each output is treated as a yes/no *question* about a record: is the record of this class, or does
+this label apply? Two classes make only one question, about the second class. An *event* is a record
+whose true answer is yes. With several questions, a metric is the mean over the questions for which
+it is defined ("macro" average), and NaN if it is defined for no question. The definitions are
+scikit-learn's.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 BINS = 10  # of equal width, for calibration
+# The cache of `shared`: the `Risks` for each pair of outputs and targets.
 _KNOWN: ContextVar[dict[tuple[Tensor, Tensor], Risks] | None] = ContextVar("risks", default=None)
 
 
@@ -37,25 +41,28 @@ def shared() -> Iterator[None]:
 
 @dataclass(frozen=True)
 class Risks:
-    """A model's answers to m questions about n records; all arrays are [m, n]."""
+    """A model's predictions for m questions about n records. All arrays have the shape [m, n]."""
 
     scores: NDArray[Any]
-    """In the order of the probabilities, but without the ties that rounding makes near 0 and 1."""
+    """Logits or log probabilities. They have the same order as the probabilities, but not the ties
+    that rounding causes near 0 and 1.
+    """
     probabilities: NDArray[Any]
     decided: NDArray[Any]
     """Whether the model decides for yes."""
+    # Whether the true answer is yes.
     truth: NDArray[Any]
     are_classes: bool
-    """Whether exactly one of several questions has the answer yes."""
+    """True for more than two classes, where exactly one question has the answer yes."""
 
     @classmethod
     def of(cls, outputs: Tensor, y: Tensor) -> Risks:
         """Build it from logits [n, k], and class numbers [n] or labels [n, k]."""
-        if (known := _KNOWN.get()) is None:
+        if (cache := _KNOWN.get()) is None:
             return cls._computed(outputs, y)
-        if (outputs, y) not in known:
-            known[outputs, y] = cls._computed(outputs, y)
-        return known[outputs, y]
+        if (outputs, y) not in cache:
+            cache[outputs, y] = cls._computed(outputs, y)
+        return cache[outputs, y]
 
     @classmethod
     def _computed(cls, outputs: Tensor, y: Tensor) -> Risks:
@@ -73,7 +80,9 @@ class Risks:
         return cls(scores, probabilities, scores > 0, truth, are_classes=False)
 
     def auroc(self) -> float:
-        """How often an event ranks above another record (Mann-Whitney); a tie counts half."""
+        """Return the probability that an event scores higher than a non-event (Mann-Whitney). A tie
+        counts half.
+        """
         return _mean(
             [
                 (others.searchsorted(events) + others.searchsorted(events, "right")).sum()
@@ -86,14 +95,18 @@ class Risks:
         """The mean over the events of the precision with that event's score as the cut-off."""
         precisions = []
         for events, others in self._ranked:
-            right = len(events) - events.searchsorted(events)
-            wrong = len(others) - others.searchsorted(events)
-            precisions.append((right / (right + wrong)).sum() / len(events))
+            true_positives = len(events) - events.searchsorted(events)
+            false_positives = len(others) - others.searchsorted(events)
+            precisions.append(
+                (true_positives / (true_positives + false_positives)).sum() / len(events)
+            )
         return _mean(precisions)
 
     @cached_property
     def _ranked(self) -> list[tuple[NDArray[Any], NDArray[Any]]]:
-        """The sorted scores of the events and of the other records, of each question with both."""
+        """For each question that has both events and non-events: the sorted scores of the events,
+        and of the non-events.
+        """
         return [
             (numpy.sort(scores[truth]), numpy.sort(scores[~truth]))
             for scores, truth in zip(self.scores, self.truth, strict=True)
@@ -101,7 +114,9 @@ class Risks:
         ]
 
     def recall(self, *, of_events: bool) -> float:
-        """The share of the events, or of the other records, that the model gets right."""
+        """Return the fraction of the events that the model gets right, or of the non-events if
+        `of_events` is false.
+        """
         wanted = self.truth == of_events
         return _mean_ratio((wanted & (self.decided == of_events)).sum(1), wanted.sum(1))
 
@@ -112,16 +127,20 @@ class Risks:
         return _mean_ratio(2 * (wanted & decided).sum(1), wanted.sum(1) + decided.sum(1))
 
     def brier(self) -> float:
-        """The mean squared error of the probabilities; of more than two classes, their sum."""
+        """Return the mean squared error of the probabilities. With more than two classes, the
+        errors are summed over the classes.
+        """
         errors = numpy.square(self.probabilities - self.truth).mean(1)
         return float(errors.sum() if self.are_classes else errors.mean())
 
     def calibration_bins(self) -> list[tuple[float, float, int]]:
-        """For each bin with answers: their mean probability, how often they came true, and their
-        number. Of more than two classes, only the class that the model names counts."""
-        counts = self.decided if self.are_classes else numpy.ones_like(self.decided)
-        probabilities = self.probabilities[counts]
-        truth = self.truth[counts]
+        """Sort the predictions into BINS bins by probability. For each bin that is not empty,
+        return the mean probability, the observed frequency of yes, and the number of predictions.
+        With more than two classes, only the predicted class of each record counts.
+        """
+        is_counted = self.decided if self.are_classes else numpy.ones_like(self.decided)
+        probabilities = self.probabilities[is_counted]
+        truth = self.truth[is_counted]
         bins = numpy.linspace(0, 1, BINS + 1)[1:-1].searchsorted(probabilities)
         sums = (numpy.bincount(bins, weights) for weights in (probabilities, truth, None))
         return [

@@ -1,10 +1,13 @@
-"""Compute a model's figures from its outputs on some records, and those of the constant answer.
+"""Computes a model's loss, accuracy and other metrics from its outputs on some records. It also
+computes them for the *constant answer*, a baseline that ignores the inputs.
 
     scoring = Scoring.of(task, classes=("died", "survived"))
     seen = Predictions(outputs, y)
     scoring.figures(seen), scoring.figures(scoring.constant(seen, y_train))
 
-A figure is "loss", "accuracy" or the name of a metric. It need not be a mean over records.
+A *figure* is "loss", "accuracy" or the name of a metric. It need not be a mean over records. With
+two classes, the *event* is the positive class. The argument `seen` is always a model's predictions
+on the records.
 """
 
 from __future__ import annotations
@@ -23,8 +26,8 @@ if TYPE_CHECKING:
 
     from gossipd.tasks.risks import Risks
 
-# Words in the names of classes that say which of two is the event. They only save a line in the
-# job: the event is named wherever it matters, and `data.event` chooses it.
+# Words in class names from which the event is guessed. A wrong guess does little harm: outputs name
+# the event wherever it matters, and the job's `data.event` overrides the guess.
 EVENTS = re.compile(
     "1|yes|true|ja|oui|positive|pos|present|died|dead|death|deceased|ill|sick|diseased?|abnormal"
     "|malignant|cancer|tumou?r|case|event|relapse|readmitted|fraud|spam|churn(ed)?|default"
@@ -38,8 +41,13 @@ NON_EVENTS = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Predictions:
-    """A model's `outputs` float32 [n, k] for records with the targets `y`, on the CPU. `groups`
-    (int64 [n]) says which records belong together; None if each stands alone."""
+    """A model's outputs for n records, on the CPU.
+
+    - `outputs`: float32 [n, k];
+    - `y`: the records' targets;
+    - `groups`: int64 [n], equal for records that belong together, such as those of one patient.
+      None if all records are independent.
+    """
 
     outputs: Tensor
     y: Tensor
@@ -60,9 +68,13 @@ class Predictions:
 
 
 def event_of(classes: Sequence[str], chosen: str = "") -> int:
-    """Which of two classes is the event: the `chosen` one, or the one whose name says so, or else
-    the second. Only names count, so that all owners mean the same. Classes without names are called
-    0 and 1. Raises ValueError if `chosen` is not one of two classes."""
+    """Return the index of the event among two classes. Raises ValueError if `chosen` is given, but
+    is not one of two classes.
+
+    The event is the class named `chosen`, or else the class whose name suggests it, or else the
+    second class. Only the names count, not the data, so that all peers choose the same class.
+    Classes without names are called 0 and 1.
+    """
     names = [*classes] or ["0", "1"]
     if chosen:
         if len(names) != 2:
@@ -90,13 +102,17 @@ class Scoring:
 
     task: Task
     event: int = 1
-    """Of two classes, the one that sensitivity and average precision are about."""
+    """With two classes, the index of the positive class, to which sensitivity and average precision
+    refer.
+    """
     event_name: str = ""
-    """Its name, '' unless there are two classes with names."""
+    """The name of that class; '' unless there are two classes with names."""
     spreads: tuple[float, ...] = ()
-    """By what each predicted column was divided for the model; empty if it was not."""
+    """The number by which each predicted column was divided for the model; empty if the columns
+    were not scaled.
+    """
     unit: str = ""
-    """That of the predicted columns, if they have one and the same."""
+    """The unit of the predicted columns if all have the same unit; else ''."""
     threshold: float = 0.5
     """The probability above which the model decides for the event, or for a label."""
 
@@ -124,64 +140,79 @@ class Scoring:
         return cls(task, spreads=spreads, unit=units.pop() if len(units) == 1 else "")
 
     def main_figure(self, seen: Predictions) -> str:
-        """The figure by which models are compared on these records: the task's main one, or the
-        loss where they do not have that (an AUROC needs both classes)."""
+        """Return the name of the figure by which models are compared on these records. That is the
+        task's main figure, or "loss" if the main figure is undefined here (an AUROC needs both
+        classes).
+        """
         name = self.task.main_figure(seen.width)
         return name if math.isfinite(self.figure(name, seen)) else "loss"
 
     def figure(self, name: str, seen: Predictions) -> float:
-        """One figure; NaN if these records do not have it."""
+        """Compute one figure; NaN if it is undefined for these records."""
         return self._finite([name], seen).get(name, math.nan)
 
     def metrics(self, seen: Predictions) -> dict[str, float]:
-        """The task's metrics that these records have."""
+        """Compute the task's metrics that are defined for these records."""
         return self._finite([*metrics_of(self.task)], seen)
 
     def figures(self, seen: Predictions) -> dict[str, float]:
-        """The task's metrics that these records have, with accuracy and loss."""
+        """Compute the accuracy, the loss and the task's metrics, as far as they are defined for
+        these records.
+        """
         return self._finite(["accuracy", "loss", *metrics_of(self.task)], seen)
 
     def constant(self, seen: Predictions, y_train: Tensor) -> Predictions:
-        """The same records, answered without a look at their inputs: with the one answer that fits
-        the training targets best (the shares of the classes, the mean)."""
+        """Return the baseline's predictions for the same records. The baseline gives every record
+        the output that fits the training targets `y_train` best, such as the class frequencies or
+        the mean.
+        """
         answer = self.task.constant(y_train.cpu(), seen.width)
         return replace(seen, outputs=answer.expand(len(seen), -1))
 
     def risks(self, seen: Predictions) -> Risks | None:
-        """For the ROC curve, the calibration plot and the number of events (`truth`); None if the
-        answers are no probabilities."""
+        """Return the data for the ROC curve, the calibration plot and the number of events. Returns
+        None if the task predicts no probabilities, or there are no records.
+        """
         if not self.task.gives_probabilities or not len(seen):
             return None
         return risks(*self.task.for_metrics(seen.outputs, seen.y, self))
 
     def _finite(self, names: Sequence[str], seen: Predictions) -> dict[str, float]:
+        """Compute the named figures, and leave out those that are undefined or not finite."""
         from gossipd.tasks.risks import shared  # imported here: the daemon loads no numpy
 
         if not len(seen) or math.isnan(seen.outputs.sum()):
             return {}
         task = self.task
         y = seen.y
-        known = metrics_of(self.task, seen.width)
+        task_metrics = metrics_of(self.task, seen.width)
         if task.has_events and not task.strata(y).any():
             return {}
-        deciding = self._deciding(seen.outputs)
-        usual = task.for_metrics(seen.outputs, y, self)
-        decided = usual if deciding is seen.outputs else task.for_metrics(deciding, y, self)
+        shifted_outputs = self._shifted_to_threshold(seen.outputs)
+        plain_arguments = task.for_metrics(seen.outputs, y, self)
+        shifted_arguments = (
+            plain_arguments
+            if shifted_outputs is seen.outputs
+            else task.for_metrics(shifted_outputs, y, self)
+        )
         figures: dict[str, Any] = {}
         with shared():
             for name in names:
                 if name == "loss":
                     figures[name] = task.losses(seen.outputs, y).double().mean()
-                elif name == "accuracy" and (right := task.correct(deciding, y)) is not None:
-                    figures[name] = right.double().mean()
-                elif name in known:
-                    figures[name] = known[name].compute(
-                        *(decided if known[name].decides else usual)
+                elif (
+                    name == "accuracy"
+                    and (correctness := task.correct(shifted_outputs, y)) is not None
+                ):
+                    figures[name] = correctness.double().mean()
+                elif name in task_metrics:
+                    figures[name] = task_metrics[name].compute(
+                        *(shifted_arguments if task_metrics[name].decides else plain_arguments)
                     )
         return {name: float(value) for name, value in figures.items() if math.isfinite(value)}
 
-    def _deciding(self, outputs: Tensor) -> Tensor:
-        """Outputs whose usual decisions are those at the threshold."""
+    def _shifted_to_threshold(self, outputs: Tensor) -> Tensor:
+        """Shift the logits so that the usual decision at 0.5 equals the decision at `threshold`."""
         if self.threshold == 0.5 and self.event:
             return outputs
         shifted = outputs.clone()

@@ -1,8 +1,13 @@
 """The task `survival`: the time to an event, which some records have not had yet.
 
-The one output is the logarithm of a record's hazard, up to a constant (Cox's model; with a network
-it is DeepSurv, Katzman et al., 2018). Records are compared only within a batch of one site, so each
-site may have its own baseline hazard, as in a Cox model that is stratified by site.
+The model's single output is the logarithm of a record's hazard, up to a constant (Cox's model; with
+a neural network it is DeepSurv, Katzman et al., 2018). Records are compared only within a batch of
+one *site*, a participant such as a hospital. So each site may have its own baseline hazard, as in a
+Cox model that is stratified by site.
+
+`gossipd.tasks.task.Task` documents the methods. An *answer* is a prediction as the user sees it.
+With a `Baseline`, the answers are a hazard ratio and the risks by certain times. Without it, the
+only answer is a relative hazard.
 """
 
 from __future__ import annotations
@@ -21,7 +26,7 @@ if TYPE_CHECKING:
 
 RATIO = "hazard ratio"
 RELATIVE = "relative hazard"
-MAX_SCORE = 80.0  # its exponential is a finite float32
+MAX_SCORE = 80.0  # outputs are clamped to this, so their exponential is a finite float32
 
 
 class Survival(Task):
@@ -72,11 +77,15 @@ class Survival(Task):
         return cox_losses(outputs[..., 0], *y.unbind(-1))
 
     def batch_losses(self, outputs: Tensor, y: Tensor, shares: Tensor) -> Tensor:
+        # Replace the padding by censored records with a negative time, which do not affect the
+        # loss.
         never_at_risk = y.new_tensor([-1.0, 0.0])
         return (self.losses(outputs, y.where(shares[..., None] > 0, never_at_risk)) * shares).sum(1)
 
     def misfits(self, outputs: Tensor, y: Tensor) -> Tensor:
-        """Poisson's loss for the number of events that the model expects of each record."""
+        """Measure how badly each record is fitted: the Poisson loss between the record's event (0
+        or 1) and the number of events that the model expects for it.
+        """
         expected = log_expected(outputs[:, 0], y)
         return (expected.exp() - expected.where(y[:, 1] > 0, 0.0)).float()
 
@@ -87,7 +96,9 @@ class Survival(Task):
         return y.new_zeros(width)
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
-        """With the events minus those expected without a model, the lead is a log-rank test."""
+        """Pair each output with the record's event minus the events expected without a model. With
+        these targets, the test in `gossipd.tasks.lead` is a log-rank test.
+        """
         return outputs, (y[:, 1] - log_expected(y.new_zeros(len(y)), y).exp())[:, None]
 
     def baseline(
@@ -111,9 +122,10 @@ class Survival(Task):
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
         import torch
 
-        known = self._baseline or Baseline(0.0)
-        ratio = (outputs.double() - known.typical).clamp(-MAX_SCORE, MAX_SCORE).exp()
-        hazards = ratio * ratio.new_tensor([hazard for _, hazard in known.hazards])
+        baseline = self._baseline or Baseline(0.0)
+        ratio = (outputs.double() - baseline.typical).clamp(-MAX_SCORE, MAX_SCORE).exp()
+        hazards = ratio * ratio.new_tensor([hazard for _, hazard in baseline.hazards])
+        # The risk by a time is 1 − exp(−cumulative hazard).
         return torch.cat([ratio, -(-hazards).expm1()], 1)
 
     def answer_names(self, classes: Sequence[str], columns: Sequence[str]) -> Sequence[str]:

@@ -1,8 +1,15 @@
-"""The interface of a task: it checks targets, computes the loss, and turns outputs into answers.
+"""Defines `Task`, the interface for one kind of prediction, such as classification or regression. A
+task checks the targets, computes the loss, and converts a model's outputs to answers.
+
+Terms:
+- a *record* is one example, and a *figure* is a metric;
+- an *answer* is a prediction as the user sees it, such as a probability or a number in its unit;
+- a *truth* is a record's target as the user sees it;
+- the *constant answer* is a baseline that gives all records the same output.
 
 Shapes: a model's `outputs` are float [..., b, k] for b records. Targets `y` are int64 [..., b] if
-the task has classes, and otherwise float32 [..., b, m]; m need not be k. The laboratory uses the
-leading dimensions for many models at once.
+the task has classes, and otherwise float32 [..., b, m]; m need not equal k. gossipd's simulator
+uses the leading dimensions to compute many models at once.
 """
 
 from __future__ import annotations
@@ -16,8 +23,8 @@ if TYPE_CHECKING:
 
     from gossipd.tasks.scoring import Predictions, Scoring
 
-Answers = Mapping[str, "Tensor"]  # of n records: float64 [n] by the name of each answer
-CONSTANT_STEPS = 100  # of the search for the best constant answer
+Answers = Mapping[str, "Tensor"]  # for n records: a float64 tensor [n] for each answer's name
+CONSTANT_STEPS = 100  # the steps of gradient descent in `Task.constant`
 
 
 class Task(ABC):
@@ -32,32 +39,45 @@ class Task(ABC):
     loss_name: str
     """What a paper calls the loss."""
     main_metric: Literal["accuracy", "loss"] = "loss"
-    """The mean over records that comparisons of all releases have. Accuracy needs `correct`. See
-    also `main_figure`."""
+    """The figure by which every release of gossipd can compare models. It is a mean over records.
+    "accuracy" needs the method `correct`. See also `main_figure`.
+    """
     has_classes = False
-    """Whether each record has one class. Partitions by class and flipped labels need that."""
+    """Whether each record has exactly one class. Splitting data by class and flipping labels, in
+    simulations, need that.
+    """
     gives_probabilities = False
-    """Whether the answers are probabilities, and exp(−loss) is that of the right answer."""
+    """Whether the answers are probabilities, so that exp(−loss) is the probability of the right
+    answer.
+    """
     has_own_losses = True
-    """Whether a record's loss depends on no other record. Private training needs that."""
+    """Whether a record's loss depends on no other record. Differential privacy needs that."""
     has_events = False
-    """Whether all figures rest on the records with an event, which have the stratum 1. A model of
-    such a task is exported with a `baseline`."""
+    """True for survival analysis, where all figures depend on the records with an event. These
+    records have the stratum 1 (see `strata`). A model of such a task is exported with a `baseline`.
+    """
     several_columns = ""
     """Completes "several columns can be predicted if …"; '' if this task cannot do that."""
     drafted_rate: float | None = None
     """The learning rate that `gossipd init` writes; None for the default."""
     drafted_penalty = 20.0
-    """The `optimizer.penalty` that it writes for one predicted column."""
+    """The weight penalty (`optimizer.penalty`) that `gossipd init` writes for one predicted
+    column.
+    """
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
-        """Whether the task can predict table columns of these kinds (number, yes/no, category,
-        event for one with `events`, amount for one with `never_negative`), in the order of their
-        names."""
+        """Check whether the task can predict table columns of these kinds, which are in the order
+        of the columns' names.
+
+        A kind is "number", "yes/no", "category", "event" (a column with the setting `events`) or
+        "amount" (a column with `never_negative`).
+        """
         return False
 
     def targets(self, y: Tensor) -> Tensor:
-        """The y of a data source, checked and converted. Raises ValueError with the reason."""
+        """Check the targets from a data source, and convert them to the task's dtype and shape.
+        Raises ValueError with the reason.
+        """
         y = y[:, None] if y.ndim == 1 else y
         if y.ndim != 2 or not y.shape[1] or y.is_complex():
             raise ValueError(
@@ -81,21 +101,25 @@ class Task(ABC):
         return count
 
     def strata(self, y: Tensor) -> Tensor:
-        """A group number for each record, int64 [n]. The same share of each group is held out."""
+        """Return each record's stratum, int64 [n]. The same fraction of each stratum is held out
+        for evaluation.
+        """
         return y.new_zeros(len(y)).long()
 
     @abstractmethod
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
         """The loss of each record, float32 [..., b], for float32 outputs.
 
-        Unless `has_own_losses`, it is the record's term in the loss of the b records together, and
-        the task has its own `batch_losses`."""
+        If `has_own_losses` is false, this is the record's term in the joint loss of the b records,
+        and the task must override `batch_losses`.
+        """
 
     def batch_losses(self, outputs: Tensor, y: Tensor, shares: Tensor) -> Tensor:
-        """The mean loss of each of n batches, float32 [n], for outputs [n, b, k]. `shares` [n, b]
-        are 1 / the batch's length, or 0 where a shorter batch is padded."""
-        every = self.losses(outputs.flatten(0, 1), y.flatten(0, 1))
-        return (every.view_as(shares) * shares).sum(1)
+        """Return the mean loss of each of n batches, float32 [n], for outputs [n, b, k]. `shares`
+        [n, b] has each record's weight: 1 / the batch's length, or 0 for padding.
+        """
+        record_losses = self.losses(outputs.flatten(0, 1), y.flatten(0, 1))
+        return (record_losses.view_as(shares) * shares).sum(1)
 
     def loss(self, outputs: Tensor, y: Tensor, reduction: str = "mean") -> Tensor:
         """The mean or the sum of a batch's losses, float32 []."""
@@ -103,8 +127,9 @@ class Task(ABC):
         return losses.sum() if reduction == "sum" else losses.mean()
 
     def misfits(self, outputs: Tensor, y: Tensor) -> Tensor:
-        """How badly the model fits each of n records, float32 [n], as an attacker would measure it
-        to recognise training records."""
+        """Measure how badly the model fits each of n records, float32 [n]. A membership inference
+        attack would use this value to recognise training records.
+        """
         return self.losses(outputs, y)
 
     def correct(self, outputs: Tensor, y: Tensor) -> Tensor | None:
@@ -121,8 +146,10 @@ class Task(ABC):
         return outputs, y
 
     def constant(self, y: Tensor, width: int) -> Tensor:
-        """The outputs float32 [k] with the lowest loss, if all of the records y get the same ones.
-        Without a formula, gradient descent finds them."""
+        """Return the constant answer: the output float32 [k] with the lowest loss if all records
+        get it. `y` has the records' targets, and `width` is k. This default uses gradient descent;
+        a task with a formula overrides it.
+        """
         import torch
 
         def loss_of(answer: Tensor) -> Tensor:
@@ -144,34 +171,47 @@ class Task(ABC):
         return answer
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor] | None:
-        """Scores and targets, both [n, m], that rise together in each column if the model has
-        learnt something (`gossipd.tasks.lead`). None if there are no such pairs."""
+        """Return scores and targets, both [n, m], whose columns correlate if the model has learnt
+        something. `gossipd.tasks.lead` tests that correlation. Returns None if the task has no such
+        pairs.
+        """
         return (outputs, y) if outputs.shape == y.shape else None
 
     def error_in_unit(self, loss: float, spread: float) -> tuple[str, float] | None:
-        """The mean loss as an error in the unit of the one predicted column, with its name. The
-        model sees that column divided by `spread`. None if the loss has no such meaning."""
+        """Convert a mean loss to an error in the unit of the single predicted column. Returns the
+        error's name and value, or None if the loss has no such meaning. The model's targets are
+        that column divided by `spread`.
+        """
         return None
 
     def baseline(
         self, seen: Predictions, columns: Mapping[str, Mapping[str, Any]], least: int
     ) -> dict[str, Any] | None:
-        """What answers need besides the outputs, as JSON for a model's file, from the training
-        records. No figure in it rests on fewer than `least` of them. `columns`: `data.columns`."""
+        """Estimate what `answers` needs besides the outputs, such as a baseline hazard, as JSON for
+        the exported file. Returns None if nothing is needed.
+
+        `seen` has the predictions on the training records, and `columns` is the job's
+        `data.columns`. For privacy, every number in the result must depend on at least `least`
+        records.
+        """
         return None
 
     def with_baseline(self, table: Any) -> Task:
-        """The task that answers with this `baseline`, or without one (None). Raises ValueError."""
+        """Return a task whose answers use `table`, a result of `baseline` or None. Raises
+        ValueError.
+        """
         return self
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
-        """What float32 outputs [n, k] mean for a user, [n, a]. `columns` are the predicted ones of
-        `data.columns`, or empty."""
+        """Convert float32 outputs [n, k] to answers [n, a]. `columns` has the settings of the
+        predicted columns from the job's `data.columns`, or is empty.
+        """
         return outputs
 
     def answer_names(self, classes: Sequence[str], columns: Sequence[str]) -> Sequence[str]:
-        """The names of the a answers, from the job's `data.classes` and the names of the predicted
-        columns. If there are none, the answers are numbered."""
+        """Return the names of the answers, from the job's `data.classes` or the names of the
+        predicted columns. If the result is empty, the caller numbers the answers.
+        """
         return classes or columns
 
     def is_probability(self, answer: str) -> bool:
@@ -183,13 +223,15 @@ class Task(ABC):
         return []
 
     def decisions(self, answers: Answers, scoring: Scoring) -> list[Any] | None:
-        """What follows for each record at the threshold: a class, or the labels that apply. None
-        if the task decides nothing."""
+        """Decide for each record at the scoring's threshold: return its class, or the labels that
+        apply. Returns None if the task makes no decisions.
+        """
         return None
 
     def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
-        """Each record's target as `gossipctl predict` shows it: a word, or numbers by name. `names`
-        are those of the answers."""
+        """Return each record's target as `gossipctl predict` shows it: a word, or numbers by name.
+        `names` are the names of the answers.
+        """
         return [dict(zip(names, row, strict=True)) for row in y.tolist()]
 
     def truth_text(self, truth: Mapping[str, float]) -> str:
@@ -199,13 +241,17 @@ class Task(ABC):
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor] | None:
-        """Outputs and targets for the metrics of `gossipctl predict`, of one or more records whose
-        `truths` are known. Numbers have their own unit. None if there are no such metrics."""
+        """Return the outputs and targets from which `gossipctl predict` computes metrics, for one
+        or more records with known `truths`. Numbers are in their own unit. Returns None if the task
+        has no such metrics.
+        """
         return None
 
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring
     ) -> dict[tuple[str, str], float]:
-        """How good the answers for one or more records are, for `gossipctl predict`: sums over the
-        records, by the name of an answer or '', and "accuracy" or (absolute) "error"."""
+        """Measure how well the answers agree with the truths, for `gossipctl predict`. Each value
+        is a sum over the records. Its key is a pair: the name of an answer ('' for the whole
+        record), and either "accuracy" or "error" (the absolute error).
+        """
         return {}

@@ -1,13 +1,14 @@
-"""Decide which figures are computed from too few records to leave an owner's machine
-(`share.least_records`).
+"""Decides whether a metric (a *figure*) may be sent to other peers. A figure that was computed from
+only a few records could reveal them, so it is *withheld*. The minimum number of records is the
+peer's setting `share.least_records`.
 
 Rules kept here:
-- records of one group, such as a patient, count as one;
-- a figure that treats the classes apart (AUROC, sensitivity) rests on the records of the rarest
-  class. This holds for every figure that is not known to be a mean over all records;
-- all figures of a time to an event rest on the records with an event;
-- a number of records that is not known counts as too small;
-- a limit of 0 or 1 withholds nothing.
+- the records of one *group*, such as one patient, count as one record;
+- for a figure that treats the classes separately (AUROC, sensitivity), the rarest class must have
+  enough records. This applies to every figure that is not known to be a mean over all records;
+- for all figures of a survival task, there must be enough records with an event;
+- an unknown number of records counts as too small;
+- a minimum of 0 or 1 withholds nothing.
 """
 
 from __future__ import annotations
@@ -16,16 +17,22 @@ from collections.abc import Sequence
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 
-MIN_RECORDS = 10  # the default
+MIN_RECORDS = 10  # the default of SETTING
 SETTING = "share.least_records"
 TRAINING_LOSS = "training loss"
 MEANS_OVER_ALL = frozenset({"accuracy", "loss", "log_loss", "brier"})
 
 
 def why_withheld(figure: str, least: int, groups: int, of_classes: Sequence[int] = ()) -> Message:
-    """Why a figure must stay with its owner, empty if it may leave. It was computed from `groups`
-    groups (0: not known), of which `of_classes` have each class; a single number is that of the
-    groups with an event. The reason has these counts, so it is for the owner only."""
+    """Return the reason why a figure must not be sent, or an empty message if it may be sent. The
+    reason contains the counts, so it must be shown only to this peer's owner.
+
+    - `figure`: the figure's name;
+    - `least`: the minimum number of groups;
+    - `groups`: the number of groups from which the figure was computed; 0 if it is unknown;
+    - `of_classes`: the number of groups in each class. For a survival task it has a single number,
+      the groups with an event.
+    """
     if least <= 1:
         return NO_MESSAGE
     if not groups:
@@ -42,7 +49,8 @@ def why_withheld(figure: str, least: int, groups: int, of_classes: Sequence[int]
         return Message(
             f"it rests on {events} records or groups with an event, and {SETTING} is {least}"
         )
-    # Of more than two classes, those that no record has are not part of a figure.
+    # With more than two classes, a class without any record does not enter the figure, and is
+    # ignored.
     rarest = min(of_classes if len(of_classes) == 2 else filter(None, of_classes), default=groups)
     if figure not in MEANS_OVER_ALL and rarest < least:
         return Message(

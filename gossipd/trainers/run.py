@@ -1,14 +1,21 @@
-"""Code that the callbacks of all trainers share: plan a run's length, and wait for its end.
+"""Code that gossipd's callbacks for Lightning, transformers and Ignite share: it fits a trainer's
+number of steps to the network's run, and waits for the end of that run.
 
-A *trainer* is a library's training loop, such as that of Lightning. Its *plan* is the number of
-steps that its script has asked for. The *joint model* is the network's final one.
+Terms:
+- a *trainer* is a library's training loop, and its *plan* is the number of steps that the script
+  has asked for;
+- a *run* is one training of a job by all peers. The trainer of the peer that submitted the job
+  *founds* the run, and so decides its length;
+- the *joint model* is the final model, which all peers share;
+- rounds *by the clock* last a fixed time instead of a fixed number of steps.
 
 Rules kept here:
-- a trainer never does more steps than its script has planned. If these end before the run, or it
-  stops early, it waits, and its daemon goes on mixing;
-- but in rounds by the clock, the plan only shapes the schedule, and training lasts as long as the
-  run. Otherwise the fastest machine's data would be missing from most rounds;
-- when training returns, the model is the network's final one, or the owner is told that it is not.
+- a trainer never takes more steps than its script has planned. If its steps end before the run
+  does, or it stops early, it waits, and its daemon goes on averaging with other peers;
+- rounds by the clock are the exception. There the plan only shapes the learning rate schedule, and
+  the trainer trains as long as the run lasts. Otherwise the fastest machine would finish early, and
+  its data would be missing from most rounds;
+- when training returns, the script has the joint model, or it prints that it does not.
 """
 
 from __future__ import annotations
@@ -24,7 +31,8 @@ NOT_JOINT = (
     "the model in this script is NOT the network's final one. To get that, start the script again"
     " beside its daemon, or use gossipctl model export when the run has ended"
 )
-# The manual of 0.1.0 advised more steps than any job has. Such a plan is not meant as a length.
+# A plan with at least this many steps or epochs means "train until the job ends", and is not used
+# as the run's length. The manual of 0.1.0 advised such plans.
 ENDLESS_STEPS = 1_000_000
 ENDLESS_EPOCHS = 1_000
 
@@ -32,8 +40,13 @@ ENDLESS_EPOCHS = 1_000
 def founding_steps(
     planned: int, *, resumed_at: int, epochs: float, callback: str = "GossipCallback"
 ) -> int:
-    """Return the length of a run that a trainer founds; 0 if the job's own length holds. The
-    `planned` steps take so many `epochs`."""
+    """Return the number of steps for a run that this trainer founds, or 0 to keep the job's own
+    length.
+
+    `planned` is the trainer's total number of steps, and `epochs` is the same length in epochs.
+    `resumed_at` is the step of the checkpoint from which it resumes, or 0. `callback` is the class
+    name to show in a message.
+    """
     if planned >= ENDLESS_STEPS or epochs >= ENDLESS_EPOCHS:
         say(
             f"{planned} steps are taken to mean that the job decides when training ends. To found"
@@ -46,8 +59,11 @@ def founding_steps(
 def tell_plan(
     peer: Peer, *, planned: int, resumed_at: int, remedy: str = "set max_steps={}"
 ) -> None:
-    """Tell the owner how the trainer's own plan fits the run. `planned` is 0 if it has no end.
-    `remedy` says how to plan more steps, with a place for their number."""
+    """Print how the trainer's plan differs from the run's length.
+
+    `planned` is the trainer's total number of steps, or 0 if it has no end. `remedy` tells the user
+    how to plan more steps, and has `{}` in place of their number.
+    """
     if peer.finished:
         say("the run has ended already: this trainer takes its final model, and does not train")
         return
@@ -56,18 +72,21 @@ def tell_plan(
             f"resumed at step {resumed_at}: the weights and the schedule are those of the run, at"
             f" step {peer.steps_done} of {peer.steps}. The checkpoint gives the optimizer's state"
         )
-    own = planned - resumed_at
-    left = peer.steps - peer.steps_done
+    trainer_steps = planned - resumed_at
+    run_steps = peer.steps - peer.steps_done
     if peer.round_s:
         say(f"the rounds go by the clock, {peer.round_s:g} s each, and the schedule follows them")
-    elif planned and own < left:
+    elif planned and trainer_steps < run_steps:
         say(
-            f"this trainer's own steps end after {max(0, own)} of the run's {left} remaining ones."
-            " It then waits for the joint model. To train on your data until the end,"
-            f" {remedy.format(resumed_at + left)}"
+            f"this trainer's own steps end after {max(0, trainer_steps)} of the run's {run_steps}"
+            " remaining ones. It then waits for the joint model. To train on your data until the"
+            f" end, {remedy.format(resumed_at + run_steps)}"
         )
-    elif planned and own > left:
-        say(f"the run ends after {left} of this trainer's {own} steps; the schedule ends with it")
+    elif planned and trainer_steps > run_steps:
+        say(
+            f"the run ends after {run_steps} of this trainer's {trainer_steps} steps; the"
+            " schedule ends with it"
+        )
 
 
 def wait_for_joint_model(peer: Peer) -> None:

@@ -1,7 +1,11 @@
-"""A learning-rate scheduler that follows the run instead of its own count of steps.
+"""Keeps a torch learning rate scheduler at the position of the network's training, instead of at
+the scheduler's own count of steps. The two differ if a peer joins late, repeats a round, or takes a
+different number of steps than other peers. gossipd's callbacks for trainers such as Lightning use
+this.
 
-The trainer goes on stepping the scheduler. Before each optimizer step, it is moved to where the run
-is: forwards by its own `step`, backwards by restoring the state that it had at the last move.
+The trainer still steps the scheduler as usual. Before each optimizer step, `move_to` corrects the
+position. It moves forwards with the scheduler's own `step`, and backwards by restoring the state
+from the last `move_to`.
 """
 
 from __future__ import annotations
@@ -14,7 +18,9 @@ SCHEDULED = ("lr", "momentum", "betas")
 
 
 def can_follow(scheduler: object) -> bool:
-    """Whether a scheduler's rates depend on its count of steps only."""
+    """Check whether a scheduler's rates depend only on its count of steps, so that `Schedule` can
+    move it.
+    """
     from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
     is_counting = isinstance(scheduler, LRScheduler) and hasattr(scheduler, "last_epoch")
@@ -22,15 +28,19 @@ def can_follow(scheduler: object) -> bool:
 
 
 class Schedule:
-    """One of torch's schedulers that `can_follow`."""
+    """Moves one torch scheduler, for which `can_follow` must be true."""
 
     def __init__(self, scheduler: Any) -> None:
         self._scheduler = scheduler
         self._save_state()
 
     def move_to(self, position: int) -> None:
-        """Set the rates that the scheduler gives after so many of its steps. One that was resumed
-        beyond them stays where it was resumed, unless its rates are a function of the step."""
+        """Set the rates that the scheduler gives after `position` steps.
+
+        A scheduler that was resumed from a checkpoint beyond that position stays at the
+        checkpoint's position, because no earlier state is known. A LambdaLR is the exception, since
+        its rates are a function of the step.
+        """
         from torch.optim.lr_scheduler import LambdaLR
 
         scheduler = self._scheduler

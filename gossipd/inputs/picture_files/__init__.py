@@ -1,1 +1,1 @@
-"""The formats of pictures: which file is what, DICOM, and colours as people see them."""
+"""Reads picture files: detects their format, decodes DICOM, and converts colours to sRGB."""

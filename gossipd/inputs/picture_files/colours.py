@@ -1,7 +1,8 @@
-"""Convert a picture's colours to those that a viewer shows: by its ICC profile, and on a background
-(the *ground*).
+"""Converts a picture's pixel values to 8-bit sRGB or grey, as a viewer would show them: it applies
+the ICC profile, scales values of more than 8 bits, and puts a transparent picture on a background
+(the *ground*). `gossipd.inputs.pictures` uses this to prepare a model's inputs.
 
-A transparent picture lies on white. A light one, such as white strokes, lies on black.
+The ground is white. It is black if the visible pixels are light, such as white strokes.
 """
 
 from __future__ import annotations
@@ -19,17 +20,23 @@ from gossipd.inputs.picture_files.formats import PHOTOMETRIC, tiff_tags
 if TYPE_CHECKING:
     from PIL.Image import Image
 
-# What is white in pictures of more than 8 bits, by Pillow's mode.
+# The value that stands for white in pictures of more than 8 bits, by Pillow's mode.
 WHITE = {"I;16": 65535.0, "I;16B": 65535.0, "I;16L": 65535.0, "I": 65535.0, "F": 1.0}
 GREY = (*WHITE, "1", "L", "LA")
+# The pixels of a large picture that are converted at a time.
 STRIP_PIXELS = 1 << 18
 LIGHT = 0.8 * 255  # a guess: strokes that are lighter on average are hard to see on white
 
 
 @dataclass(frozen=True, slots=True)
 class Colours:
-    """How the numbers of one picture become 8 bits of sRGB or grey. `ground`: the grey behind it,
-    None if it is opaque. `profile`: an ImageCms transform. `is_negative`: 0 is white."""
+    """The conversion of one picture's values to 8 bits of sRGB or grey.
+
+    - `white`: the value for white in a picture of more than 8 bits; 0 for the default in WHITE;
+    - `ground`: the grey level of the background, or None if the picture is opaque;
+    - `profile`: the ImageCms transform to sRGB, or None;
+    - `is_negative`: true if the value 0 stands for white.
+    """
 
     white: float = 0.0
     ground: int | None = None
@@ -38,7 +45,7 @@ class Colours:
 
     @classmethod
     def of(cls, image: Image, white: float) -> Colours:
-        """Choose the conversion for a picture. This looks at all pixels of a transparent one."""
+        """Choose the conversion for a picture. For a transparent picture, this reads all pixels."""
         if image.mode in WHITE:  # Pillow inverts only TIFF files of up to 8 bits
             return cls(white, is_negative=tiff_tags(image).get(PHOTOMETRIC) == 0)
         profile = image.info.get("icc_profile")
@@ -47,7 +54,9 @@ class Colours:
 
     @property
     def are_as_stored(self) -> bool:
-        """Whether they are those of version 2 of the preparation."""
+        """Whether the conversion has no ground, profile or inversion. Then it gives the same pixels
+        as version 2 of the input preparation (`gossipd.inputs.preparation`).
+        """
         return self.ground is None and self.profile is None and not self.is_negative
 
     def shown(self, part: Image) -> Image:
@@ -61,9 +70,9 @@ class Colours:
         mode = "L" if part.mode in GREY else "RGB"
         opaque_mode = _opaque_mode(part)
         if part.has_transparency_data:
-            part = _as(part, "RGBA")
-        opaque = _as(part, opaque_mode)
-        opaque = _as(opaque if self.profile is None else self.profile.apply(opaque), mode)
+            part = _in_mode(part, "RGBA")
+        opaque = _in_mode(part, opaque_mode)
+        opaque = _in_mode(opaque if self.profile is None else self.profile.apply(opaque), mode)
         if self.ground is None:
             return opaque
         ground = Image.new("L", part.size, self.ground).convert(mode)
@@ -71,13 +80,15 @@ class Colours:
 
 
 def strips(image: Image) -> Iterator[tuple[int, Image]]:
-    """Parts of a picture that take little memory, each with the number of its first row."""
+    """Cut a picture into horizontal strips that take little memory. Yields each strip's first row
+    number, and the strip.
+    """
     rows = max(1, STRIP_PIXELS // image.width)
     for top in range(0, image.height, rows):
         yield top, image.crop((0, top, image.width, min(top + rows, image.height)))
 
 
-def _as(image: Image, mode: str) -> Image:
+def _in_mode(image: Image, mode: str) -> Image:
     return image if image.mode == mode else image.convert(mode)
 
 
@@ -86,19 +97,22 @@ def _opaque_mode(image: Image) -> str:
 
 
 def _ground(image: Image) -> int | None:
-    """Choose the grey behind a transparent picture; None if it is opaque. Also None if nothing at
-    all is visible: some programs fill an unused channel with 0."""
+    """Choose the grey level behind a transparent picture; None if the picture is opaque. It is also
+    None if no pixel is visible, because some programs fill an unused alpha channel with 0.
+    """
     if not image.has_transparency_data:
         return None
-    cover = 0
-    light = 0
+    alpha_sum = 0
+    weighted_grey_sum = 0
     for _, strip in strips(image):
-        grey, alpha = (numpy.asarray(band) for band in _as(strip, "RGBA").convert("LA").split())
-        cover += int(alpha.sum(dtype=numpy.uint64))
-        light += int((grey.astype(numpy.uint16) * alpha).sum(dtype=numpy.uint64))
-    if cover in (0, 255 * image.width * image.height):
+        grey, alpha = (
+            numpy.asarray(band) for band in _in_mode(strip, "RGBA").convert("LA").split()
+        )
+        alpha_sum += int(alpha.sum(dtype=numpy.uint64))
+        weighted_grey_sum += int((grey.astype(numpy.uint16) * alpha).sum(dtype=numpy.uint64))
+    if alpha_sum in (0, 255 * image.width * image.height):
         return None
-    return 0 if light > LIGHT * cover else 255
+    return 0 if weighted_grey_sum > LIGHT * alpha_sum else 255
 
 
 @functools.lru_cache(maxsize=8)  # the pictures of one camera have the same profile
@@ -108,9 +122,9 @@ def _to_srgb(profile: bytes, mode: str) -> Any:
     from PIL import ImageCms
 
     try:
-        own = ImageCms.ImageCmsProfile(io.BytesIO(profile))
-        if ImageCms.getProfileDescription(own).startswith("sRGB IEC61966"):
+        source_profile = ImageCms.ImageCmsProfile(io.BytesIO(profile))
+        if ImageCms.getProfileDescription(source_profile).startswith("sRGB IEC61966"):
             return None
-        return ImageCms.buildTransform(own, ImageCms.createProfile("sRGB"), mode, "RGB")
+        return ImageCms.buildTransform(source_profile, ImageCms.createProfile("sRGB"), mode, "RGB")
     except (OSError, ValueError, ImageCms.PyCMSError):
         return None

@@ -1,12 +1,19 @@
 """Read a DICOM file of one frame with pydicom, as a viewer shows it (DICOM PS3.3, C.11).
 
+`gossipd.inputs.pictures` calls this to convert medical images to a model's inputs. A *LUT* is a
+lookup table, a *window* is the range of values that is shown from black to white, and *HU* are the
+Hounsfield units of CT.
+
 Rules kept here:
-- grey values pass the modality LUT or the rescale, then the first VOI LUT or window. Without one,
-  a CT goes from -1000 to 1000 HU, 8 bits stay as they are, and other pictures go from 0 to `white`,
-  or else from their lowest value to their highest;
-- a job's `window` replaces those of all CT files, which differ between sites and protocols;
-- nothing of a header reaches a message or a log. pydicom quotes values that it finds wrong, so its
-  warnings and the texts of its errors are dropped;
+- grey values pass through the modality LUT or the rescale, and then through the file's first VOI
+  LUT or window;
+- if the file has no window, a CT is shown from -1000 to 1000 HU, and 8-bit values stay as they are.
+  Other pictures are shown from 0 to the job's `white`, or without that setting from their lowest to
+  their highest value;
+- the job's `window` replaces the windows of all CT files, because these differ between hospitals
+  and protocols;
+- nothing from a header, which has patient data, reaches a message or a log. pydicom quotes values
+  that it finds wrong, so its warnings and the texts of its errors are dropped;
 - the size is checked before the pixels are read.
 """
 
@@ -41,8 +48,8 @@ if TYPE_CHECKING:
     from PIL.Image import Image
 
 Values = numpy.ndarray[tuple[int, ...], numpy.dtype[Any]]
-MAX_BYTES = 4 * MAX_PIXELS  # of the pixels, and of a whole file after it is inflated
-LARGE_BYTES = 1 << 18  # values of a header that are read only when they are needed
+MAX_BYTES = 4 * MAX_PIXELS  # the limit for the pixel data, and for a whole inflated file
+LARGE_BYTES = 1 << 18  # larger header values are read only when they are needed
 GREY = ("MONOCHROME1", "MONOCHROME2")
 PALETTE = "PALETTE COLOR"
 COLOUR = ("RGB", "YBR_FULL", "YBR_FULL_422", "YBR_ICT", "YBR_RCT", PALETTE)
@@ -108,8 +115,8 @@ def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
         plugin = _decoder(data)
         if file.stat().st_size > MAX_BYTES:
             raise PictureDamaged(f"it is too large; {LIMIT}")
-        only = 0 if data.file_meta.TransferSyntaxUID.is_compressed else None
-        stored = pixel_array(data, index=only, decoding_plugin=plugin)  # YBR becomes RGB
+        frame_index = 0 if data.file_meta.TransferSyntaxUID.is_compressed else None
+        stored = pixel_array(data, index=frame_index, decoding_plugin=plugin)  # YBR becomes RGB
         kind = data.PhotometricInterpretation
         if stored.ndim != (2 if kind in (*GREY, PALETTE) else 3):
             raise PictureDamaged("it has more pixels than its DICOM header says")
@@ -127,6 +134,9 @@ def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
 
 @contextmanager
 def _quietly(damage: str) -> Iterator[None]:
+    """Within this block, hide pydicom's warnings and log lines, and replace its errors by
+    PictureDamaged with the text `damage`.
+    """
     warnings.filterwarnings("ignore", module=r"pydicom\b")
     logging.getLogger("pydicom").addFilter(_is_of_another_reader)
     before = _IS_READING.set(True)
@@ -159,7 +169,9 @@ def _read(file: Path, *, with_pixels: bool) -> Any:
 
 
 def _check_inflated_size(file: Path) -> None:
-    """pydicom inflates a deflated file whole, also for its header."""
+    """Raise PictureDamaged if a deflated file would inflate beyond MAX_BYTES. pydicom inflates the
+    whole file, even to read only the header.
+    """
     from pydicom import uid
     from pydicom.filereader import read_dataset
 
@@ -171,14 +183,17 @@ def _check_inflated_size(file: Path) -> None:
             return
         inflater = zlib.decompressobj(-zlib.MAX_WBITS)
         size = 0
-        while not inflater.eof and (piece := opened.read(1 << 14)):  # at most 17 MB of each
+        # A piece inflates to at most 17 MB.
+        while not inflater.eof and (piece := opened.read(1 << 14)):
             size += len(inflater.decompress(piece))
             if size > MAX_BYTES:
                 raise PictureDamaged(f"it is too large; {LIMIT}")
 
 
 def _decoder(header: Any) -> str:
-    """pydicom's plugin for the pixels, '' for any. Raises PictureRefused, PictureDamaged."""
+    """Check that the pixels can be decoded, and return the name of the pydicom plugin to use; ''
+    lets pydicom choose. Raises PictureRefused, PictureDamaged.
+    """
     from pydicom import uid
     from pydicom.pixels import get_decoder
 
@@ -205,7 +220,7 @@ def _decoder(header: Any) -> str:
         plugins -= {"pillow"}
     if not plugins:
         raise PictureRefused(NO_DECODER)
-    # Decoders of JPEG round differently, and every owner has Pillow.
+    # Prefer Pillow, which every peer has, because JPEG decoders round differently.
     return "pillow" if "pillow" in plugins else ""
 
 
@@ -222,8 +237,10 @@ def _in_8_bits(stored: Values, brightness: Callable[[Values], Values]) -> Values
 def _brightness(
     data: Any, stored: Values, white: float, window: Sequence[float]
 ) -> Callable[[Values], Values]:
-    """The function from stored grey values to 0 (black) to 1. pydicom's own steps do not end in a
-    known range, and wrap around in tables of 8 bits."""
+    """Return the function that maps stored grey values to the range from 0 (black) to 1 (white).
+    pydicom's own functions are not used: their results have no known range, and wrap around with
+    8-bit tables.
+    """
     scale = _header_part(data, "PixelValueTransformationSequence")
     view = _header_part(data, "FrameVOILUTSequence")
     slope = _first_number(scale, "RescaleSlope") or 1.0
@@ -239,6 +256,7 @@ def _brightness(
         function = None
 
     def measured(part: Values) -> Values:
+        """Apply the modality LUT or the rescale. For a CT, the result is in HU."""
         values = part.astype(numpy.float64)
         return modality_table.look_up(values) if modality_table else values * slope + intercept
 
@@ -290,7 +308,12 @@ def _usual_values(data: Any, stored: Values) -> Values:
 
 @dataclass(frozen=True, slots=True)
 class _Table:
-    """A LUT: its entries, the value of the first, and the highest entry that its bits allow."""
+    """A lookup table.
+
+    - `entries`: the output values;
+    - `first`: the input value that maps to the first entry;
+    - `highest`: the highest output value that the table's bits allow.
+    """
 
     entries: Values
     first: int
@@ -307,6 +330,7 @@ def _table(data: Any, sequence: Any) -> _Table | None:
         return None
     (count, first, bits) = sequence[0].LUTDescriptor
     entries = sequence[0].LUTData
+    # In DICOM, a count of 0 means 2**16 entries.
     count = count % 2**16 or 2**16
     if isinstance(entries, bytes):
         words = "<u2" if data.file_meta.TransferSyntaxUID.is_little_endian else ">u2"
@@ -315,8 +339,9 @@ def _table(data: Any, sequence: Any) -> _Table | None:
 
 
 def _header_part(data: Any, name: str) -> Any:
-    """Return the part of the header that has the settings of the sequence `name`. "Enhanced" files
-    have them in groups."""
+    """Return the dataset that holds the settings of the sequence `name`. "Enhanced" DICOM files
+    keep these settings in functional groups; other files keep them at the top level.
+    """
     for groups in ("PerFrameFunctionalGroupsSequence", "SharedFunctionalGroupsSequence"):
         if (frames := data.get(groups)) and (sequence := frames[0].get(name)):
             return sequence[0]

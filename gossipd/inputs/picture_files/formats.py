@@ -1,4 +1,7 @@
-"""Tell the format of a file, and which pictures cannot be read as one image."""
+"""Detects the format of a picture file, and refuses pictures that cannot be used as a model's
+input: those that are too large, have several pages, or need a decoder that is not installed.
+`gossipd.inputs.pictures` calls these checks before it reads the pixels.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +18,10 @@ if TYPE_CHECKING:
 DICOM = "DICOM"
 HEIC = "HEIC"
 AVIF = "AVIF"
+# The suffixes that count as pictures grew with the versions of the input preparation
+# (`gossipd.inputs.preparation`). These are the suffixes of version 1.
 FIRST_SUFFIXES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".ppm", ".pgm", ".tif", ".tiff", ".webp")
-SECOND_SUFFIXES = (*FIRST_SUFFIXES, ".jpe", ".jfif", ".pnm")  # of version 2 of the preparation
+SECOND_SUFFIXES = (*FIRST_SUFFIXES, ".jpe", ".jfif", ".pnm")  # the suffixes of version 2
 DICOM_SUFFIXES = (".dcm", ".dicom", ".ima")
 SUFFIXES = (*SECOND_SUFFIXES, ".avif", ".heic", ".heif", ".hif", *DICOM_SUFFIXES)
 HEIC_BRANDS = (b"heic", b"heix", b"heim", b"heis", b"hevc", b"hevx", b"mif1", b"msf1")
@@ -25,13 +30,14 @@ PREAMBLE_BYTES = 128  # of a DICOM file, before "DICM"
 MAX_PIXELS = 160_000_000
 MAX_SIDE = 1_000_000
 LIMIT = f"the limit is {MAX_PIXELS:,} pixels and {MAX_SIDE:,} a side; save a smaller copy"
-# Tags of TIFF. A page with one of the bits `NO_PAGE` is a smaller copy of another page, or a mask.
+# Numbers of TIFF tags. If a page's SUBFILE_TYPE has one of the bits in NO_PAGE, the page is only a
+# smaller copy of another page, or a mask.
 SUBFILE_TYPE = 254
 BITS_PER_SAMPLE = 258
 PHOTOMETRIC = 262
 DESCRIPTION = 270
 NO_PAGE = 0b101
-MAX_COPIES = 64  # of a page in smaller sizes
+MAX_COPIES = 64  # a TIFF may have this many copies of its page in smaller sizes
 
 SEVERAL = Message(
     "several pages or frames in one file",
@@ -43,7 +49,8 @@ SEVERAL = Message(
 )
 INSTALL_OR_CONVERT = "have it installed, or save the pictures as PNG"
 DEEP_COLOUR = "16-bit colour can be read only with 65535 as white; save it with 8 bits"
-# Reports quote these, and go to other people. So they have no `install_command` with its paths.
+# The error for each missing decoder. These texts appear in reports that go to other people. So they
+# do not use `install_command`, whose result has this machine's paths.
 NEEDS = {
     DICOM: Message("DICOM needs pydicom", Remedy("pip install pydicom", page=INSTALL_OR_CONVERT)),
     HEIC: Message(
@@ -60,12 +67,15 @@ class PictureDamaged(ValueError):
 
 
 class PictureRefused(PictureDamaged):
-    """The file is intact, but cannot be used. The message is the reason and the next step. It says
-    nothing of the single file, so files can be counted by it."""
+    """The file is intact, but cannot be used. The message has the reason and the remedy. It has
+    nothing specific to the file, so that refused files can be counted by message.
+    """
 
 
 def format_of(file: Path) -> str:
-    """DICOM, HEIC or AVIF by the first bytes, or ''. Raises OSError."""
+    """Return DICOM, HEIC or AVIF according to the file's first bytes, or '' for any other format.
+    Raises OSError.
+    """
     with file.open("rb", buffering=0) as opened:
         head = opened.read(PREAMBLE_BYTES + 4)
     if head[PREAMBLE_BYTES:] == b"DICM":
@@ -75,13 +85,13 @@ def format_of(file: Path) -> str:
         if b"avif" in brands or b"avis" in brands:
             return AVIF
         return HEIC if brands[:4] in HEIC_BRANDS else ""
-    # Old scanners begin with the first tag, of group 2 or 8.
+    # Files from old scanners have no preamble, and begin with a tag of group 2 or 8.
     is_bare = head[:2] in (b"\2\0", b"\x08\0", b"\0\x08")
     return DICOM if is_bare and file.suffix.lower() in DICOM_SUFFIXES else ""
 
 
 def check_decoder(form: str) -> None:
-    """Raises PictureRefused if what reads this format is not installed."""
+    """Raise PictureRefused if the decoder for the format `form` is not installed."""
     from PIL import features
 
     if form == AVIF:
@@ -100,8 +110,13 @@ def check_size(width: int, height: int) -> None:
 
 
 def check_whole(image: Image, white: float) -> None:
-    """Raise PictureRefused if Pillow would read only a part: the first page, or the upper 8 bits of
-    colours that use the lower ones. Call this before the pixels are read."""
+    """Raise PictureRefused if Pillow would read only a part of the picture. Call this before the
+    pixels are read.
+
+    That happens with several pages, of which Pillow reads the first. It also happens with 16-bit
+    colour, of which Pillow keeps the upper 8 bits. That is acceptable only if `white`, the value
+    for white, is 65535 or the default 0.
+    """
     if _has_several_pages(image):
         raise PictureRefused(SEVERAL)
     if white not in (0, 65535) and has_deep_colour(image):
@@ -128,7 +143,8 @@ def _has_several_pages(image: Image) -> bool:
         return False  # the caller has made the image, or chosen a page
     if image.format != "TIFF":  # cameras append a preview or a depth map to a JPEG, as MPO
         return bool(image.format != "MPO" and getattr(image, "is_animated", False))
-    # ImageJ describes only the first page of a large stack.
+    # In a large stack, ImageJ writes TIFF tags only for the first page, and gives the number of
+    # pages in the description.
     if re.match(r"(?s)ImageJ=.*\nimages=(?!1\b)", str(tiff_tags(image).get(DESCRIPTION, ""))):
         return True
     try:
