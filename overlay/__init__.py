@@ -1,7 +1,8 @@
 """The overlay network: membership, links between neighbours, and transfers over these links.
 
-Decisions are made without I/O (`membership`, `detection` and `topology`, combined in `machine`): an
-event and the time go in, effects come out. `runtime` performs the effects on Trio. The overlay
-depends neither on torch nor on the learner: messages about training are opaque notes, and a model
-is a blob with a layout digest.
+Decisions are made without I/O, in `membership`, `detection` and `topology`, which `machine`
+combines: an event and the time go in, and effects come out. `runtime` performs the effects on Trio.
+
+The overlay depends neither on torch nor on the training code. To the overlay, a message about
+training is a *note* of opaque bytes, and a model is a *blob* with a digest of its layout.
 """

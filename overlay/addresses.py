@@ -1,4 +1,10 @@
-"""Addresses of peers: `wss://host:port`, or `ws://` for plain links."""
+"""Parses the addresses of peers, and finds the addresses at which this machine can be reached.
+
+A direct address is `wss://host:port`, or `ws://host:port` in a network without TLS. A member that
+cannot be dialled is reached through another member, its *relay*. Such an address has the ids of
+both: `relay://RELAY/TARGET` or `punch://RELAY/TARGET`. Each member *announces* its addresses to all
+other members.
+"""
 
 from __future__ import annotations
 
@@ -15,17 +21,18 @@ import ifaddr
 from overlay.identity.ids import is_id
 
 MAX_ADDRESSES = 8  # per member
-MAX_OWN_ADDRESSES = 6  # the others are those of relays
-# A listener on these hosts is reached at all addresses of this machine, "*" by IPv4 and IPv6.
+MAX_OWN_ADDRESSES = 6  # the rest of MAX_ADDRESSES is for the member's relays
+# A listener on one of these hosts is reached at all addresses of this machine. "*" means both IPv4
+# and IPv6.
 ALL_INTERFACES = ("*", "0.0.0.0", "::")
 # Addresses that are reserved for documentation (RFC 5737, RFC 3849). Packets to them take the
-# default route.
+# default route, so they reveal this machine's source address for the internet.
 ANYWHERE = ("192.0.2.1", "2001:db8::1")
-# A peer that does not listen announces this address, because earlier releases demand one of every
-# member. A dial of it fails at once, and sends no packet.
+# A peer that does not listen announces this address, because earlier releases require an address
+# from every member. Dialling it fails at once, and sends no packet.
 NOWHERE = "wss://127.0.0.1:0"
-# Addresses that lead through another member. It either relays the connection, or arranges a direct
-# one by hole punching.
+# The schemes of addresses that lead through another member. With RELAYED, that member forwards the
+# connection. With PUNCHED, it arranges a direct connection by hole punching.
 RELAYED = "relay://"
 PUNCHED = "punch://"
 Way = Literal["direct", "punched", "relayed"]
@@ -37,7 +44,7 @@ PRIVATE = tuple(
         "fc00::/7", "fe80::/10",
     )
 )  # fmt: skip
-# Bridges and cables to containers and virtual machines.
+# Prefixes of the names of interfaces that lead only to containers and virtual machines.
 CONTAINERS = ("docker", "br-", "veth", "virbr", "cni", "flannel", "cali", "lxc", "lxd", "podman")
 
 
@@ -50,15 +57,17 @@ def is_loopback(host: str) -> bool:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """(host, port) of `ws://host:port` or `host:port`. Raises ValueError with the right format."""
+    """Return the host and port of `ws://host:port` or `host:port`. Raises ValueError, whose message
+    shows the right format.
+    """
     text = address if "://" in address else f"ws://{address}"
     parts = urlsplit(text)
     try:
         port = parts.port
     except ValueError:
         port = None
-    known = parts.scheme in ("ws", "wss")
-    if not known or not parts.hostname or port is None or parts.path not in ("", "/"):
+    is_known_scheme = parts.scheme in ("ws", "wss")
+    if not is_known_scheme or not parts.hostname or port is None or parts.path not in ("", "/"):
         raise ValueError(
             f"{_quoted(address)} is neither a ticket (gossipctl invite) nor an address; write wss://host:port"
         )
@@ -88,8 +97,9 @@ def _quoted(text: str) -> str:
 
 
 def relayed_address(relay: str, target: str) -> str:
-    """The address of a member through another one; both are ids. A member announces it without the
-    target, which is itself."""
+    """Return the address of the member `target` through the member `relay`; both are ids. The
+    target itself announces this address without its own id.
+    """
     return f"{RELAYED}{relay}/{target}"
 
 
@@ -111,7 +121,7 @@ def way_of(address: str) -> Way:
 
 
 def split_relayed(address: str) -> tuple[str, str]:
-    """The member in between and the target; empty for a direct address."""
+    """Return the ids of the relay and of the target; two empty strings for a direct address."""
     if way_of(address) == "direct":
         return "", ""
     relay, _, target = address.partition("://")[2].partition("/")
@@ -124,18 +134,21 @@ def host_of(address: str) -> str:
 
 
 def announced_addresses(listens: str, towards: Iterable[str] = ()) -> tuple[str, ...]:
-    """What others dial to reach a listener at `listens` (`wss://host:port`). If it listens on all
-    interfaces, these are the machine's addresses on the way to the IP addresses `towards` and to
-    the rest of the world, then those of its other interfaces, such as a VPN's. Nothing is sent to
-    find them."""
+    """Return the addresses that other peers should dial to reach a listener at `listens`
+    (`wss://host:port`).
+
+    If the listener is on all interfaces, the first addresses are this machine's source addresses
+    towards the IP addresses in `towards`, and towards the internet. The addresses of its other
+    interfaces, such as a VPN's, follow. No packet is sent to find them.
+    """
     host, port = split_address(listens)
     if host not in ALL_INTERFACES:
         return (listens,)
     scheme = listens.partition("://")[0]
-    wanted = {"0.0.0.0": 4, "::": 6}.get(host)
+    ip_version = {"0.0.0.0": 4, "::": 6}.get(host)
     sources = [*filter(None, map(_source, (*towards, *ANYWHERE))), *_interface_addresses()]
     parsed = map(ipaddress.ip_address, sources)
-    fitting = [a for a in parsed if not a.is_loopback and wanted in (None, a.version)]
+    fitting = [a for a in parsed if not a.is_loopback and ip_version in (None, a.version)]
     hosts = [f"[{a}]" if a.version == 6 else str(a) for a in fitting] or ["127.0.0.1"]
     return tuple(f"{scheme}://{host}:{port}" for host in dict.fromkeys(hosts))[:MAX_ADDRESSES]
 
@@ -161,11 +174,13 @@ def is_local(host: str) -> bool:
 
 
 def _source(host: str) -> str:
-    """This machine's address in packets to an IP address, '' if there is no way to it."""
+    """Return the source address that this machine would use for packets to an IP address; '' if
+    there is no route.
+    """
     with suppress(OSError, ValueError):
         family = socket.AF_INET6 if ipaddress.ip_address(host).version == 6 else socket.AF_INET
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((host, 9))  # of a datagram socket: only chooses the way
+            probe.connect((host, 9))  # connecting a UDP socket only chooses the route
             return str(probe.getsockname()[0]).partition("%")[0]
     return ""
 

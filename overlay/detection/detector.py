@@ -1,8 +1,12 @@
 """The failure detector: SWIM with Lifeguard, on signed accusations.
 
-A member's *incarnation* is a counter that it raises to refute accusations. Its *fate* is its state
-(suspect, dead or left) with the accusations that prove it. The *rings* are several cyclic orders of
-all members (`topology.rings`).
+Terms:
+- a member's *record* is its signed entry in the *member table*, which every peer keeps;
+- a member's *incarnation* is a counter in its record, which it raises to refute accusations;
+- a member's *fate* is its state (suspect, dead or left), with the accusations that prove that
+  state. Inside a fate, an accusation is called a *vote*;
+- the *rings* are several cyclic orders of all members (`overlay.topology.rings`);
+- this peer *misses* a member if it has accused that member itself, and still has no link to it.
 
 Theory of operation. The observers of a member are its neighbours on the membership rings. An
 observer floods a signed accusation if the member is silent or its port refuses connections. The
@@ -12,21 +16,23 @@ member follows from this set and the clock, so peers with equal sets agree witho
 conclusions. A record of the member with a higher incarnation (a refutation) clears the set.
 
 Rules kept here:
-- an accusation counts if its author and the accused member (its subject) are next to each other
-  among the live members of some ring. Member tables can differ for a moment, so an accusation is
-  also kept and forwarded if its author is at most REACH positions away;
-- against a member that this peer misses itself, it also counts if this peer misses all members
-  between the two (`missed`). So a member whose observers have died with it is found dead too;
+- an accusation counts if its author and the accused member (its *subject*) are adjacent among the
+  live members of some ring. Member tables can differ for a moment, so an accusation is also kept
+  and forwarded if its author is at most REACH positions away;
+- if this peer misses the subject, an accusation also counts if this peer misses all members between
+  its author and the subject (`missed`). So a member is found dead even if its observers have died
+  with it;
 - a single accusation changes nothing, unless this peer misses all members. It is forgotten after a
   while, except by the accused member;
-- two accusations make the member suspect. It is dead after Lifeguard's suspicion timeout, which is
-  shorter if more observers agree, and longer if this peer itself is slow (`local_health`);
-- the member is dead at once if its port refuses the dials of a majority of its observers. The
-  majority is computed without observers that have not accused the member, and that this peer or a
-  third member accuses;
+- two accusations make the member suspect. The member is dead after Lifeguard's suspicion timeout,
+  which is shorter if more observers agree, and longer if this peer itself is slow (`local_health`);
+- the member is dead at once if its port refuses the dials of a majority of its observers. An
+  observer is left out of that majority if it has not accused the member, and is itself accused by
+  this peer or by a member other than the accusers;
 - this peer does not declare a member dead while it has a live link to that member;
-- accusations from another peer's table may be old, so a refused dial among them counts only as
-  silence. A death there that they do not prove here is checked by a dial (`disputes`);
+- accusations that come with another peer's table may be old, so a refused dial among them counts
+  only as silence. If that table has a member as dead, and the accusations do not prove the death
+  here, this peer checks it by a dial (`disputes`);
 - timeouts do not count the time in which this process was stalled or received nothing from any
   neighbour.
 
@@ -66,7 +72,9 @@ class Detector:
         signer: Signer | None = None,
         is_linked: Callable[[str], bool] = lambda peer: False,
     ) -> None:
-        """`is_linked(peer)`: whether there is a live link to a member."""
+        """`known` has the member table, the rings and the outbox for news. `profile` has the time
+        constants. `is_linked(peer)` tells whether there is a live link to a member.
+        """
         self._signer: Signer = signer or NoSigner(known.table.my_id)
         self._known = known
         self._table = known.table
@@ -75,9 +83,10 @@ class Detector:
         self._against: dict[str, dict[str, Accusation]] = {}  # by subject and author
         # By subject: the authors of accusations known only from other peers' tables
         self._old: dict[str, set[str]] = {}
-        self._since: dict[str, float] = {}  # since when enough observers have accused a member
-        self._due: dict[str, float] = {}  # when to compute a member's state again
-        self._accused_at: dict[str, float] = {}  # when a member was accused last
+        # By subject: since when enough observers have accused it.
+        self._since: dict[str, float] = {}
+        self._due: dict[str, float] = {}  # by subject: when to compute its state again
+        self._accused_at: dict[str, float] = {}  # by subject: when it was accused last
         self._changed: set[str] = set()  # accused members whose observers changed
         self._heard_at = now  # when the last message of any neighbour arrived
         self._unheard: list[str] = []  # linked members that have not refuted their suspicion
@@ -112,7 +121,9 @@ class Detector:
             self._changed.update(accusation.subject for accusation in own_accusations)
 
     def is_news(self, accusation: Accusation, *, old: bool = False) -> bool:
-        """Whether an accusation is about the member's present incarnation and not known yet."""
+        """Check whether an accusation is about the member's current incarnation, and is not known
+        yet. `old` is true if it comes from another peer's table.
+        """
         record = self._table.live_record(accusation.subject)
         if record is None or accusation.incarnation != record.incarnation:
             return False
@@ -129,20 +140,22 @@ class Detector:
         return any(map(self._is_refusal, self._against.get(peer, {}).values()))
 
     def hear(self, accusations: Iterable[Accusation], source: str, now: float) -> list[str]:
-        """Process fresh accusations. Returns the members to probe: the newly accused ones that this
-        peer observes, and this peer itself if it is accused."""
+        """Process fresh accusations from the neighbour `source` ('' for this peer). Returns the
+        members to probe: the newly accused members that this peer observes, and this peer itself if
+        it is accused.
+        """
         me = self._table.my_id
         incoming = list(accusations)
         # Respond even to a known accusation: the others may have forgotten it and see it as new.
-        asked = [me] if any(accusation.subject == me for accusation in incoming) else []
+        to_probe = [me] if any(accusation.subject == me for accusation in incoming) else []
         news = self._keep(incoming, now, old=False)
         if not news:
-            return asked
+            return to_probe
         self._known.outbox.add_accusations(news, source)
         subjects = list(dict.fromkeys(a.subject for a in news))
         for subject in subjects:
             self._judge(subject, now)
-        return asked + [subject for subject in subjects if subject in self.missed.observed]
+        return to_probe + [subject for subject in subjects if subject in self.missed.observed]
 
     def read(self, fates: Iterable[Fate], source: str, now: float) -> list[str]:
         """Process fates from another peer's table: members that left, and members that are suspect
@@ -184,12 +197,15 @@ class Detector:
         self._against.get(peer, {}).pop(me, None)
         fates = (fate,) if fate is not None and fate.can_be_told else ()
         if peer in self.missed.observed and peer not in self._known.graph.watched:
-            # The end of a walk along the ring: this member may miss the same members.
+            # This member is not a direct ring neighbour, so this peer has reached it by passing
+            # over missed members. It may miss the same members, so send it all these accusations.
             return fates, tuple(self.missed.accusations)
         return fates, tuple(by[me] for by in self._against.values() if me in by)
 
     def _keep(self, incoming: Iterable[Accusation], now: float, *, old: bool) -> list[Accusation]:
-        """Store the accusations that are new, and return them."""
+        """Store the accusations that are new, and return them. `old` is true if they come from
+        another peer's table.
+        """
         news = []
         for accusation in incoming:
             subject = accusation.subject
@@ -206,7 +222,9 @@ class Detector:
         return news
 
     def _is_near(self, observer: str, subject: str) -> bool:
-        """Whether to keep an accusation by `observer`: it counts here, or may count elsewhere."""
+        """Check whether to keep an accusation by `observer` against `subject`: it counts at this
+        peer, or may count at a peer with a slightly different table.
+        """
         if observer == self._table.my_id and subject in self.missed:
             return True
         if observer in self._known.graph.nearby(subject, REACH):
@@ -216,13 +234,16 @@ class Detector:
     # Deriving the state of members.
 
     def lost(self, peer: str, now: float) -> None:
-        """The link to a member has ended, so the accusations can now make the member dead."""
+        """Judge a member again after its link has ended. While the link was up, accusations could
+        not make the member dead.
+        """
         if peer in self._against:
             self._judge(peer, now)
 
     def listen(self, now: float) -> None:
-        """A message arrived from a neighbour. Extend the suspicion timeouts by the preceding pause
-        if it was long: this peer may have been cut off."""
+        """Note that a message has arrived from a neighbour. If no message had arrived for a long
+        time, extend the suspicion timeouts by that time, because this peer may have been cut off.
+        """
         if now - self._heard_at > self._max_quiet_s:
             self._extend_timeouts(now - self._heard_at)
         self._heard_at = now
@@ -232,8 +253,9 @@ class Detector:
         return self._profile.heartbeat_s + 2 * self._profile.trip_s
 
     def _mark_around(self, peer: str) -> None:
-        """A member was accused, died or returned: mark the accused members that it observes, so
-        that `run` computes their state again."""
+        """Mark the accused members that `peer` observes, so that `run` computes their state again.
+        Call this when `peer` was accused, has died or has returned.
+        """
         if any(subject != peer for subject in self._against):
             self._changed |= self._known.graph.nearby(peer) & self._against.keys()
 
@@ -288,13 +310,17 @@ class Detector:
             peer = record.peer_id
             if State.SUSPECT not in (state, before):
                 self._mark_around(peer)
-            by = self._against.get(peer)
-            if by is None or state is State.SUSPECT:
+            accusations = self._against.get(peer)
+            if accusations is None or state is State.SUSPECT:
                 continue
             is_alive = state is State.ALIVE
-            left = {o: a for o, a in by.items() if is_alive and a.incarnation >= record.incarnation}
-            if left:
-                self._against[peer] = left
+            remaining = {
+                o: a
+                for o, a in accusations.items()
+                if is_alive and a.incarnation >= record.incarnation
+            }
+            if remaining:
+                self._against[peer] = remaining
             else:
                 self._drop(peer)
 
@@ -308,8 +334,8 @@ class Detector:
         against = self._against
         observers = self._known.graph.observers(subject)
         accusers = against.get(subject, {})
-        # Against this peer itself, every accusation counts: other peers may have a different table,
-        # in which its author is an observer.
+        # If this peer itself is the subject, every accusation counts. Other peers may have a
+        # different table, in which the author is an observer.
         counted = {o: a for o, a in accusers.items() if subject == me or o in observers}
         refusals = sum(self._is_refusal(a) for o, a in counted.items() if table.is_live(o))
         is_alone = me in accusers and subject in self.missed and self.missed.is_alone
@@ -325,7 +351,9 @@ class Detector:
             if table.state(subject) is State.SUSPECT:
                 self._known.acquit(subject, now)
             return
-        # The member's accusers cannot lower the majority by accusing its other observers too.
+        # `standing` is the number of observers from which the majority is computed. An observer is
+        # left out only if a member other than the subject's accusers accuses it. So the accusers
+        # cannot lower the majority by accusing the other observers too.
         authors = counted.keys() - {me}
         standing = sum(o in counted or against.get(o, {}).keys() <= authors for o in observers)
         if subject != me and refusals >= max(min_accusers, quorum(standing)):
@@ -337,6 +365,8 @@ class Detector:
         since = self._since.setdefault(subject, now)
         if table.state(subject) is State.ALIVE:
             all_refused = all(map(self._is_refusal, counted.values()))
+            # If all accusations are refused dials, wait a little before declaring a suspicion. A
+            # majority of refusals may still arrive and prove the death at once.
             due = since + (self._profile.hard_wait_s if all_refused else 0.0)
             if now < due:
                 self._due[subject] = due
@@ -350,8 +380,10 @@ class Detector:
         )
         slowness = self._profile.observed(self.health.trip_s).trip_s / self._profile.trip_s
         self._due[subject] = due = since + wait_s * max(self.health.patience, slowness)
+        # If this peer has heard nothing for a while, it may be cut off itself, so it postpones the
+        # verdict.
         if now >= due and not is_alone and now - self._heard_at > self._max_quiet_s:
-            self._due[subject] = now + self._max_quiet_s  # this peer may be cut off
+            self._due[subject] = now + self._max_quiet_s  # check again later
         elif now >= due:
             self._declare(subject, counted, State.DEAD, now)
 
@@ -397,11 +429,12 @@ def quorum(observers: int) -> int:
 
 
 def timeout_s(confirmations: int, *, wanted: int, shortest_s: float, longest_s: float) -> float:
-    """The suspicion timeout: how long a member has to refute after `confirmations` further
-    observers agreed.
+    """Return the suspicion timeout: how long a member has to refute, after `confirmations` further
+    observers have agreed with the first accuser.
 
-    longest − (longest − shortest) · log(c + 1) / log(k + 1), as in Lifeguard (Dadgar, Phillips &
-    Currey, DSN-W 2018, section IV-B). Without a further observer to ask (k = 0) it is the shortest.
+    The timeout is longest − (longest − shortest) · log(c + 1) / log(k + 1), where c is
+    `confirmations` and k is `wanted`, as in Lifeguard (Dadgar, Phillips & Currey, DSN-W 2018,
+    section IV-B). If there is no further observer to ask (k = 0), the timeout is the shortest.
     """
     if wanted <= 0:
         return shortest_s

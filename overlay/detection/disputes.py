@@ -1,19 +1,22 @@
 """Settles *disputes*: members that are dead in one member table, and live in a neighbour's. This
 peer dials such a member, and the result decides.
 
-Accusations settle nearly all failures. But after a large failure, a long cut or a restart with an
-old table, peers disagree about who observes whom, so the same accusations convince one peer and not
-the next. Anti-entropy shows such a difference again and again.
+Normally, signed *accusations* by a member's *observers* decide whether it is dead
+(`overlay.detection.detector`). The result is the member's *fate*: its state, with these accusations
+as *votes*. But after a large failure, a long network split or a restart with an old table, peers
+disagree about who observes whom. Then the same accusations convince one peer and not the next, and
+each comparison of their tables shows the difference again.
 
 Rules kept here:
-- a dispute first gets the longest suspicion timeout, in which accusations or a refutation may end
-  it. After that, this peer dials the member;
-- a death elsewhere is accepted if two members have signed it and this peer's dial fails too;
-- a death here ends with a link to the member;
+- a dispute is first left alone for the longest suspicion timeout, in which new accusations or a
+  refutation may end it. After that time it is *overdue*, and this peer dials the member;
+- a death in a neighbour's table is accepted if two members have signed it, and this peer's dial
+  fails too;
+- a death in this peer's table ends when a link to the member opens;
 - a peer that was cut off, alone or with a few others, has declared members dead with few
   signatures, or has declared most members dead. If such a member turns out to be alive, the peer
   withdraws all its verdicts that a neighbour's table contradicts. Otherwise each of those members
-  would need a dial, or flood a refutation.
+  would need a dial, or would flood the network with a refutation.
 
 Pure: time is an argument.
 """
@@ -28,8 +31,9 @@ from overlay.membership.view import Knowledge
 from overlay.timing import Profile
 from overlay.wire.records import AGREEING, MAX_VOTES, Fate, Record, State
 
-# For how many heartbeats after a wrong verdict the neighbours' tables overrule the others. Tables
-# are compared every two to six heartbeats, and the neighbours may have been cut off too.
+# After a wrong verdict, the neighbours' tables overrule this peer's other verdicts for this many
+# heartbeats. Tables are compared every two to six heartbeats, and the neighbours may have been cut
+# off too.
 OVERRULED_BEATS = 30
 
 
@@ -40,8 +44,10 @@ class Disputes:
         self._known = known
         self._table = known.table
         self._profile = profile
-        self._deaths: dict[str, Fate] = {}  # of members that are live here, with all votes seen
-        self._since: dict[str, float] = {}  # for disputes of both kinds
+        # For members that are live here and dead elsewhere: their fate, with all votes seen so far.
+        self._deaths: dict[str, Fate] = {}
+        self._since: dict[str, float] = {}  # by member: when its dispute began
+        # The members to dial.
         self._looks: list[str] = []
         self._overruled_until = -math.inf
 
@@ -77,7 +83,9 @@ class Disputes:
         return looks
 
     def not_found(self, peer: str, now: float) -> None:
-        """A dial of a member failed: accept a death that two have signed, once it is overdue."""
+        """Note that a dial of a member has failed. If its dispute is overdue and two members have
+        signed its death, accept that death.
+        """
         self._table.unchecked.discard(peer)
         if not self._is_overdue(peer, now):
             return
@@ -87,10 +95,12 @@ class Disputes:
             self._known.judge([fate], "", now, tell=False)
 
     def found(self, peer: str, now: float) -> Fate | None:
-        """A link to a member is up. Returns the fate that it has to refute.
+        """Note that a link to a member is up. Returns the fate that the member has to refute, if
+        any.
 
-        The member refutes what two others have signed, and so returns in all tables at once. This
-        peer withdraws a fate by itself only if that cannot be expected, or has not happened.
+        A member refutes a fate that two other peers have signed, and so becomes alive in all tables
+        at once. This peer withdraws a fate by itself only if it has too few signatures for that, or
+        if the refutation is overdue.
         """
         here = self._table.fate(peer)
         elsewhere = self._deaths.get(peer)

@@ -22,27 +22,35 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
+# The highest score, Lifeguard's S.
 WORST = 8
 # An event-loop lag of at least this fraction of a heartbeat interval is a sign of overload. That
 # time does not count as silence of a neighbour.
 LAG_SHARE = 0.5
-# About so many passes of the event loop receive a message and send its answer, through TLS,
-# websocket and queues. A timer is late by about one pass.
+# Receiving a message and sending its answer takes about this many passes of the event loop, through
+# TLS, websocket and queues. A timer is late by about one pass.
 PASSES = 10
 LAG_GAIN = 1 / 8  # as for TCP's smoothed round-trip time (RFC 6298)
 
 
 @dataclass(slots=True)
 class LocalHealth:
-    """The local health of this peer: a `score` of 0 is healthy, WORST means that it barely runs."""
+    """The local health of this peer.
+
+    - `heartbeat_s`: the interval between two heartbeats;
+    - `score`: 0 means healthy, and WORST means that this process barely runs.
+    """
 
     heartbeat_s: float
     memory_s: float  # silences within this time count as one event; also the length of the pause
     score: int = 0
     hold_until: float = -math.inf  # no neighbour counts as silent before this time
     trip_s: float = 0.0  # how long this process needs to answer a message
+    # Whether there was trouble in the current heartbeat interval.
     _troubled: bool = False
+    # The times at which neighbours have recently fallen silent.
     _silences: list[float] = field(default_factory=list)
+    # Whether the current series of silences has already caused a pause.
     _has_held: bool = False
 
     @property
@@ -55,7 +63,9 @@ class LocalHealth:
         return late_s >= LAG_SHARE * self.heartbeat_s
 
     def woke(self, late_s: float) -> None:
-        """A timer ran `late_s` late, which was no stall."""
+        """Update the estimate `trip_s` after a timer has run `late_s` late, which was too little
+        for a stall.
+        """
         self.trip_s += LAG_GAIN * (PASSES * late_s - self.trip_s)
 
     def lagged(self, late_s: float) -> None:
@@ -67,16 +77,18 @@ class LocalHealth:
         self._worsen(1)
 
     def is_it_me(self, links: int, now: float) -> bool:
-        """One of `links` neighbours fell silent. Returns whether the fault is probably at this
-        peer, because most neighbours (at least two) fell silent. Then no neighbour counts as silent
-        for `memory_s`. This pause happens only once: if the silence lasts, they have really
-        failed."""
+        """Note that one of this peer's `links` neighbours has fallen silent. Returns whether the
+        fault is probably at this peer, because most neighbours (at least two) have fallen silent.
+
+        In that case, no neighbour counts as silent for `memory_s`. This pause happens only once: if
+        the silence lasts, the neighbours have really failed.
+        """
         self._silences = [at for at in self._silences if now - at < self.memory_s]
         silent = len(self._silences) + 1
-        known = links + len(self._silences)
+        neighbours = links + len(self._silences)
         if silent == 1:
             self._has_held = False
-        if silent >= 2 and 2 * silent > known and not self._has_held:
+        if silent >= 2 and 2 * silent > neighbours and not self._has_held:
             self._has_held = True
             self.hold_until = now + self.memory_s
             self._troubled = True

@@ -1,17 +1,22 @@
 """Tracks the members that do not answer this peer, and observes further members beyond them.
 
-A member is *missed* from this peer's own accusation until it has a link, a new incarnation or a
-verdict. Usually the verdict comes within a second. If it does not, the member's other observers may
-have failed too. This peer then *passes* it on the rings: it also observes and dials the next
-member, and so on until one answers. So two survivors walk towards each other from both ends of a
-gap, link up, and both accuse every member in between. A peer that misses all members is alone.
+The members are arranged on several *rings*, and each member is *observed* by its neighbours on
+them. An observer *accuses* a member that does not answer. A *verdict* is the decision that the
+member is dead (`overlay.detection.detector`).
+
+This peer *misses* a member from its own accusation until the member has a link, a new incarnation
+or a verdict. Usually the verdict comes within a second. If it does not, the member's other
+observers may have failed too. This peer then *passes* the member: it also observes and dials the
+next member on the ring, and so on until a member answers. So two survivors walk towards each other
+from both ends of a gap, link up, and both accuse every member in between. A peer that misses all
+members is *alone*.
 
 Rules kept here:
-- only this peer's own failed dials and silent links move its view. Accusations by others never do,
-  so a member that accuses falsely gains no further subjects;
-- a member that this peer does not observe any more is not missed any more;
-- a passed member that is no neighbour is not dialled like one, and members are passed only with a
-  heartbeat. So a walk makes at most six new dials in each heartbeat interval.
+- only this peer's own failed dials and silent links make it pass a member. Accusations by others
+  never do, so false accusations cannot make their author an observer of further members;
+- a member that this peer no longer observes is no longer missed;
+- a passed member is not dialled again unless it is a regular neighbour, and members are passed only
+  at a heartbeat. So the walk makes at most six new dials in each heartbeat interval.
 
 Pure: time is an argument.
 """
@@ -26,19 +31,24 @@ from overlay.wire.messages import Accusation
 
 
 class MissedMembers:
-    """One peer's own view of the rings."""
+    """The members that this peer misses, and the further members that it observes because of
+    that.
+    """
 
     def __init__(self, table: Membership, graph: Neighbourhood, *, wait_s: float) -> None:
-        """A missed ring neighbour is passed after `wait_s`, any other at the next heartbeat."""
+        """A missed ring neighbour is passed after `wait_s`. Any other missed member is passed at
+        the next heartbeat.
+        """
         self._table = table
         self._graph = graph
         self._wait_s = wait_s
-        self._accusations: dict[str, Accusation] = {}  # this peer's, by subject
-        self._pass_at: dict[str, float] = {}  # for missed members that are not passed yet
+        self._accusations: dict[str, Accusation] = {}  # this peer's accusations, by accused member
+        # When to pass each missed member that is not passed yet.
+        self._pass_at: dict[str, float] = {}
         self._passed: set[str] = set()
         self._observed: frozenset[str] | None = None
         self._sought: frozenset[str] | None = None
-        self._wanted: frozenset[str] | None = None  # from which `_sought` was computed
+        self._wanted: frozenset[str] | None = None  # the set from which `_sought` was computed
 
     def __contains__(self, peer: str) -> bool:
         return peer in self._accusations
@@ -55,7 +65,9 @@ class MissedMembers:
 
     @property
     def observed(self) -> frozenset[str]:
-        """The members that this peer observes: its ring neighbours, and any beyond them."""
+        """The members that this peer observes: its ring neighbours, and the members beyond passed
+        neighbours.
+        """
         if not self._passed:
             return self._graph.watched
         if self._observed is None:
@@ -64,8 +76,9 @@ class MissedMembers:
 
     @property
     def sought(self) -> frozenset[str]:
-        """The members to keep links to: those that the graphs want, and the first member beyond
-        each run of passed ones. The same object is returned while nothing changes."""
+        """The members to keep links to: the regular neighbours, and the first member beyond each
+        run of passed members. The same object is returned while nothing changes.
+        """
         wanted = self._graph.all_wanted
         if not self._passed:
             return wanted
@@ -75,8 +88,9 @@ class MissedMembers:
         return self._sought
 
     def observers(self, peer: str) -> frozenset[str]:
-        """A member's observers in this peer's view: on each ring and in both directions, all live
-        members up to the first one that is not passed."""
+        """Return a member's observers in this peer's view. On each ring and in both directions,
+        they are all live members up to and including the first member that is not passed.
+        """
         beyond = self._graph.rings.up_to(peer, MEMBERSHIP_RINGS, self._table.is_live, self._passed)
         return self._graph.observers(peer) | beyond
 

@@ -1,13 +1,20 @@
-"""How a ticket's holder finds a member of the ticket's network, and verifies it.
+"""Connects a peer that wants to join a network to one of its members, and verifies that member
+before any secret is sent.
 
-The member first sends the certificate of the network's authority. The holder compares it with the
-fingerprint in its ticket and closes the connection. It then opens a second connection, and verifies
-the member with this authority. If the member's certificate is a founder's or an issuer's, the
-holder sends the ticket's secret on that connection. Any other member is asked for a connection to
-an issuer (`links.forwarding`), and cannot read the secret.
+The joining peer is the *holder* of a *ticket*, which has the network's id, some members' addresses
+and a secret. The network's id is the fingerprint of its certificate *authority*. An *issuer* is a
+member that may issue certificates; the *founder* is an issuer too. A *relay* is a member that only
+forwards connections.
 
-Members before protocol version 20 hang up at that request. The holder then connects a third time
-and sends the secret to the member, which asks the issuers itself. It never does so with a relay.
+The member first sends the authority's certificate. The holder compares it with the id in its
+ticket, and closes the connection. The holder then opens a second connection, and verifies the
+member with this authority. If the member is an issuer, the holder sends the ticket's secret on that
+connection. Any other member is asked to forward the connection to an issuer
+(`overlay.links.forwarding`), and cannot read the secret.
+
+Members before protocol version 20 hang up at that request. The holder then connects a third time,
+and sends the secret to the member, which asks the issuers itself. The holder never sends the secret
+to a relay.
 """
 
 from __future__ import annotations
@@ -57,8 +64,11 @@ from overlay.wire.messages import ENROL_PATH
 
 T = TypeVar("T")
 
+# The timeout for one step of joining, such as connecting or getting an answer.
 LIMIT_S = 10.0
-PASS_ON_S = 2.0  # the new peer waits meanwhile
+# The timeout for a member that passes a request on to an issuer. It is short, because the new peer
+# waits meanwhile.
+PASS_ON_S = 2.0
 HOME_ADVICE = (
     "This ticket names only addresses in the network of whoever made it; elsewhere, you need one of"
     " a peer that others can reach"
@@ -68,9 +78,12 @@ HOME_ADVICE = (
 async def with_member(
     tcp: Tcp, ticket: Ticket, talk: Callable[[WebSocket, bytes, trio.CancelScope], Awaitable[T]]
 ) -> T:
-    """The result of `talk` with the verified member that answers first. It gets the websocket, the
-    authority's certificate (DER) and the scope that limits its time. Raises Denied or
-    Unreachable."""
+    """Try all addresses of the ticket, and call `talk` with the first member that can be verified.
+    Returns the result of `talk`. Raises Denied or Unreachable.
+
+    `talk` gets the websocket, the authority's certificate (DER), and the cancel scope that limits
+    its time.
+    """
     reasons: list[str] = []
     denied: Denied | None = None
     has_connected = False
@@ -100,7 +113,8 @@ async def with_member(
                         denied = error
                     else:
                         raise
-            # In a private network, a stranger may have the same address.
+            # A peer of another network is not a final answer: in a private network, a stranger may
+            # have the same address.
             elif isinstance(answer, Denied):
                 denied = denied or answer
             has_connected |= isinstance(answer, HandshakeFailed | ConnectionLost)
@@ -120,7 +134,9 @@ async def _fetch_authority(
     network: str,
     send: trio.MemorySendChannel[tuple[str, bytes | Exception]],
 ) -> None:
-    """Send the authority's certificate if a member of the network answers, or what is wrong."""
+    """Fetch the authority's certificate from `address`, and check that it belongs to the ticket's
+    `network`. Puts the certificate or the error into the channel `send`.
+    """
     try:
         with trio.fail_after(LIMIT_S):
             server = await connect(tcp, address, tls.anonymous_context(None))
@@ -145,8 +161,10 @@ async def connect(tcp: Tcp, address: str, context: ssl.SSLContext) -> PeerStream
 
 
 async def connect_to_issuer(network: Dialling, address: str) -> PeerStream:
-    """Connect a member with a founder or an issuer. A relay on the way has a certificate too, and
-    could answer in its place. Raises one of FAILURES."""
+    """Connect this member to a founder or an issuer, and check the role of the peer that answers. A
+    relay on the way has a valid certificate too, and could answer in the issuer's place. Raises one
+    of FAILURES.
+    """
     server = await network.connect(address)
     if not _is_issuer(server):
         await trio.aclose_forcefully(server.stream)
@@ -181,7 +199,8 @@ async def _ask_to_forward(member: PeerStream, address: str) -> trio.abc.Stream:
     async with open_enrolment(member, address) as (socket, _):
         await socket.send(ENROL.encode(Forward()))
         answer = ENROL.decode(await socket.receive())
-        if isinstance(answer, Refused):  # never final: this member has not seen the ticket
+        # No refusal is final here, because this member has not seen the ticket.
+        if isinstance(answer, Refused):
             if answer.kind == "away":
                 raise Denied("away", AWAY)
             raise HandshakeFailed("too many peers are joining through this member")
@@ -196,7 +215,9 @@ async def _ask_to_forward(member: PeerStream, address: str) -> trio.abc.Stream:
 async def open_enrolment(
     server: PeerStream, address: str
 ) -> AsyncIterator[tuple[WebSocket, bytes]]:
-    """The websocket, and the authority's certificate that the member sent (DER)."""
+    """Open the enrolment websocket. Yields it with the authority's certificate (DER), which is the
+    member's first message.
+    """
     async with open_client(
         server.stream, host=host_of(address), path=ENROL_PATH, max_message_bytes=MAX_ENROL_BYTES
     ) as socket:

@@ -1,4 +1,11 @@
-"""The messages by which a new peer exchanges its ticket for a certificate, and the refusals."""
+"""The messages by which a new peer exchanges its ticket for a certificate, and the errors of that
+exchange. `overlay.enrolment.protocol` describes their order.
+
+A *ticket* is the secret that admits a peer to a network. An *issuer* is a member that makes tickets
+and certificates. The *authority* is the network's root certificate. A *chain* is a member's
+certificate, followed by its issuer's certificate if an issuer made it. Before it joins, a ticket's
+holder can ask for a *preview* of the network's training job.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +20,9 @@ from overlay.wire.revocation import Revocation
 
 # Enough for a certificate chain or the authority's certificate.
 MAX_ENROL_BYTES = 16 * 1024
+# The bytes of a job in one `Part`, leaving room for the message's framing.
 PART_BYTES = MAX_ENROL_BYTES - 64
-# A job with its columns and its code, as large as the learner reads it.
+# The size limit for a job with its columns and its code. It is the largest job that a peer reads.
 MAX_PREVIEW_BYTES = 1 << 23
 MAX_OTHERS = 20  # names of other jobs in one message
 MAX_NAME = 128  # characters of a job's name
@@ -23,9 +31,17 @@ AWAY = "an issuer is not online, and no other member knows this ticket"
 
 
 class Denied(Exception):
-    """The member refused a certificate, or to show a job. `kind` is stable: unknown (secret), used,
-    expired, revoked, role, malformed, authority, away (the issuer); for a job also older, busy,
-    job."""
+    """The member has refused to issue a certificate, or to show a job.
+
+    Programs may rely on `kind`, which is one of:
+    - "unknown", "used", "expired", "revoked": the state of the ticket or certificate;
+    - "role": the member may not issue this certificate;
+    - "malformed": the request is invalid;
+    - "authority": the member belongs to another network;
+    - "away": the ticket's issuer is not online;
+    - "older", "busy", "job": only for a preview, if the member is too old, is busy, or cannot show
+      that job.
+    """
 
     def __init__(self, kind: str, reason: str) -> None:
         super().__init__(reason)
@@ -37,7 +53,7 @@ class Unreachable(Exception):
 
 
 class IssuerAway(Unreachable):
-    """A member of the network answers, and does not reach the member that made the ticket."""
+    """A member of the network answers, but cannot reach the issuer that made the ticket."""
 
 
 class Authority(Packed, frozen=True, tag="authority"):
@@ -61,8 +77,12 @@ class Apply(Packed, frozen=True, tag="apply"):
 
 
 class Renew(Packed, frozen=True, tag="renew"):
-    """The certificate signing request of a member with this chain; with a new key, `revocation`
-    revokes the old id."""
+    """A member asks for a new certificate.
+
+    - `chain`: the member's current chain;
+    - `request`: a certificate signing request (DER);
+    - `revocation`: if the request is for a new key, the revocation of the old id; else None.
+    """
 
     chain: tuple[bytes, ...]
     request: bytes
@@ -84,15 +104,16 @@ class Granted(Packed, frozen=True, tag="granted"):
 
 
 class Refused(Packed, frozen=True, tag="refused"):
-    """`Denied`, as a message."""
+    """The error `Denied` as a message, with the same `kind`."""
 
     kind: Text
     reason: Text
 
 
 class Ask(Packed, frozen=True, tag="ask"):
-    """A ticket's holder asks for the job with this name, '' for the one that a new member trains.
-    Members before protocol version 18 close the connection."""
+    """A ticket's holder asks for a preview of the job named `job`. '' stands for the job that a new
+    member would train. Members before protocol version 18 close the connection.
+    """
 
     secret: bytes
     job: Name
@@ -110,7 +131,9 @@ class Accepted(Packed, frozen=True, tag="accepted"):
 
 
 class Shown(Packed, frozen=True, tag="shown"):
-    """The job follows in parts, of `size_bytes` together. `others`: names of the other jobs."""
+    """Announces a job, which follows in `Part` messages. `size_bytes` is the job's total size, and
+    `others` has the names of the network's other jobs.
+    """
 
     size_bytes: int
     others: tuple[Name, ...]
@@ -127,12 +150,13 @@ class Part(Packed, frozen=True, tag="part"):
 
 
 class Forward(Packed, frozen=True, tag="forward"):
-    """Join this connection with one to an issuer (`links.forwarding`). Members before protocol
-    version 20 close the connection."""
+    """Asks the member to forward this connection to an issuer (`overlay.links.forwarding`). Members
+    before protocol version 20 close the connection.
+    """
 
 
 class Forwarded(Packed, frozen=True, tag="forwarded"):
-    """What follows goes to an issuer and comes from it."""
+    """Confirms `Forward`. All further bytes on the connection are exchanged with an issuer."""
 
 
 ENROL = Codec(

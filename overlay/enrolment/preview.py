@@ -1,13 +1,15 @@
-"""Shows a job to a ticket's holder, who can then check its data before it joins.
+"""Shows a network's training job to a peer that has not joined yet, so that its user can check the
+data first. That peer is the *holder* of a *ticket*, the secret that admits it to the network. An
+*issuer* is a member that makes tickets.
 
 The holder sends `Ask`. The member answers `Accepted` as soon as it knows that the ticket is valid,
-then `Shown` and the job in parts. A member that did not make the ticket asks the issuers, as for a
-peer that joins. The overlay does not read the job.
+then `Shown`, and then the job in parts. A member that did not make the ticket asks the issuers, as
+it does for a peer that joins. The overlay treats the job as opaque bytes.
 
 Rules kept here:
 - the holder sends nothing but the secret and a job's name, and only to a verified member;
-- until the ticket is accepted, a connection has the limits of every handshake;
-- afterwards it has TRANSFER_S, and the job has at most MAX_PREVIEW_BYTES.
+- until the ticket is accepted, the connection has the same limits as every handshake;
+- after that, the transfer may take TRANSFER_S, and the job may have MAX_PREVIEW_BYTES.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ OLDER = (
     " which shows its job only to members"
 )
 
-# To be called once, when the ticket is known to be valid.
+# A function that sends `Accepted`. Call it once, when the ticket is known to be valid.
 Accept = Callable[[], Awaitable[None]]
 
 
@@ -73,7 +75,9 @@ async def serve_preview(
     show: Callable[[Accept], Awaitable[Preview]],
     handshake_done: Callable[[], None],
 ) -> None:
-    """Answer `Ask` with what `show` returns. Raises Denied as that does, and ConnectionLost."""
+    """Answer an `Ask` with the job that `show` returns. `handshake_done` lifts the connection's
+    time limit once the ticket is accepted. Raises Denied if `show` does, and ConnectionLost.
+    """
 
     async def accept() -> None:
         handshake_done()
@@ -87,7 +91,9 @@ async def serve_preview(
 
 
 async def ask_for_job(tcp: Tcp, ticket: Ticket, name: str = "") -> Preview:
-    """The job with this name, without using the ticket up. Raises Denied or Unreachable."""
+    """Fetch the job with this name, without using up the ticket. '' stands for the job that a new
+    member would train. Raises Denied or Unreachable.
+    """
 
     async def talk(socket: WebSocket, _: bytes, limit: trio.CancelScope) -> Preview:
         await _ask(socket, Ask(ticket.secret, name[:MAX_NAME]), limit)
@@ -97,8 +103,9 @@ async def ask_for_job(tcp: Tcp, ticket: Ticket, name: str = "") -> Preview:
 
 
 async def pass_question_on(network: Dialling, address: str, asked: Ask, accept: Accept) -> Preview:
-    """The answer of the issuer at `address` to a ticket's holder that has asked this member. Raises
-    Denied or Unreachable."""
+    """Pass a holder's `Ask` on to the issuer at `address`, and return the issuer's answer. Raises
+    Denied or Unreachable.
+    """
     try:
         with trio.fail_after(PASS_ON_S) as limit:
             connected = await connect_to_issuer(network, address)
@@ -120,7 +127,9 @@ async def _ask(socket: WebSocket, asked: Ask, limit: trio.CancelScope) -> None:
 
 
 async def receive_preview(socket: WebSocket) -> Preview:
-    """What follows `Accepted`. Raises Denied, ConnectionLost or WireError."""
+    """Receive the job, which follows the message `Accepted`. Raises Denied, ConnectionLost or
+    WireError.
+    """
     shown = await _next(socket, Shown)
     job = bytearray()
     while len(job) < shown.size_bytes:

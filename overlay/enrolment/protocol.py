@@ -1,15 +1,23 @@
 """The enrolment protocol: exchanges a ticket for a certificate, and renews certificates.
 
-It uses a websocket with its own request path. The new peer verifies the member (`dialling`), and
-sends the ticket's secret with a certificate signing request. The answer is its certificate.
+A *ticket* has a secret that admits one peer to the network. An *issuer* is a member that may issue
+certificates, and a *relay* is a member that only forwards connections. A *chain* is a member's
+certificate, followed by its issuer's certificate. The *authority* is the network's root
+certificate.
+
+The protocol uses a websocket with its own request path. The new peer verifies the member
+(`overlay.enrolment.dialling`), and sends the ticket's secret with a certificate signing request.
+The answer is the new peer's certificate.
 
 Rules kept here:
 - the new peer sends the secret only to a verified member of the ticket's network, and never to a
   relay;
-- a peer without a certificate can apply, ask for the job (`preview`), or ask for a connection to an
-  issuer (`links.forwarding`); a member can renew, for its own key or a new one;
+- a peer without a certificate can apply for one, ask to see the job (`preview`), or ask for a
+  connection to an issuer (`overlay.links.forwarding`). A member can renew its certificate, for the
+  same key or for a new key;
 - a refusal tells the user the reason;
-- the new peer rejects a certificate that is not valid now: one of the two clocks is wrong.
+- the new peer rejects a certificate that is not valid now, which means that one of the two clocks
+  is wrong.
 """
 
 from __future__ import annotations
@@ -80,11 +88,14 @@ class Registrar(Protocol):
         """Issue a certificate for a ticket's secret. Raises Denied."""
 
     async def ask_issuers(self, application: Apply) -> Chain:
-        """The answer of the member that made the ticket, if this one did not. Raises Denied."""
+        """Pass an application on to the issuers, because this member did not make its ticket.
+        Returns the chain that they grant. Raises Denied.
+        """
 
     async def show_job(self, asked: Ask, accept: Accept, *, passes_on: bool) -> Preview:
-        """The job for a ticket's holder. With `passes_on`, the issuers are asked about a ticket
-        that was not made here. Raises Denied."""
+        """Return the job for a ticket's holder. If `passes_on` is true and this member did not make
+        the ticket, it asks the issuers. Raises Denied.
+        """
 
     async def renew(
         self, chain: Chain, key: Ed25519PublicKey, revocation: Revocation | None
@@ -103,8 +114,13 @@ async def serve_enrolment(
     handshake_done: Callable[[], None] = lambda: None,
     forward: Callable[[WebSocket, Callable[[], None]], Awaitable[None]] | None = None,
 ) -> None:
-    """Answer one request. `handshake_done` lifts the caller's limits, for a job that takes longer.
-    Raises ConnectionLost or WireError for a fault of the client."""
+    """Answer one request on an incoming enrolment connection. Raises ConnectionLost or WireError
+    for a fault of the client.
+
+    `handshake_done` lifts the connection's time limit, for a transfer that takes longer. `forward`
+    serves a request to forward the connection to an issuer; it is None if this member does not
+    forward.
+    """
     await socket.send(ENROL.encode(Authority(registrar.authority)))
     with trio.move_on_after(TRANSFER_S):
         try:
@@ -200,8 +216,9 @@ async def renew(
 async def pass_on(
     network: Dialling, address: str, application: Apply, *, authority: bytes
 ) -> Chain:
-    """The answer of the issuer at `address` to a new peer that has asked this one. Raises Denied or
-    Unreachable."""
+    """Pass a new peer's application on to the issuer at `address`, and return the chain that it
+    grants. Raises Denied or Unreachable.
+    """
     try:
         with trio.fail_after(PASS_ON_S):
             connected = await connect_to_issuer(network, address)
@@ -215,6 +232,7 @@ async def pass_on(
 
 
 def _granted(data: bytes, authority: bytes, key: Ed25519PrivateKey | Ed25519PublicKey) -> Chain:
+    """Decode the issuer's answer, and check that it is a valid chain for `key`."""
     answer = ENROL.decode(data)
     if isinstance(answer, Refused):
         raise Denied(answer.kind, answer.reason)

@@ -1,12 +1,16 @@
 """Tickets: one line of text with which a new peer can join a network.
 
-A ticket contains the network's id (the fingerprint of its authority), the addresses of its issuer,
-a secret that only the issuer accepts, and an expiry time. Anyone who has the ticket can join, so it
-must be handled like a password. A four-byte checksum detects copying errors.
+A ticket contains the network's id, the addresses of its *issuer* (the member that made the ticket),
+a secret that only the issuer accepts, and an expiry time. The network's id is the fingerprint of
+its certificate authority. Anyone who has the ticket can join, so it must be handled like a
+password. A four-byte checksum detects copying errors.
 
-The text is PREFIX and, in URL-safe Base64 without padding, the msgpack array followed by the first
-four bytes of SHA-256("gossipd ticket" + array). A ticket that names a relay has `true` as a further
-element. Releases before protocol version 20 cannot read it: they would send the relay its secret.
+The text is PREFIX, followed by URL-safe Base64 without padding. The encoded bytes are a msgpack
+array, and the first four bytes of SHA-256("gossipd ticket" + array).
+
+If the addresses include a *relay*, a member that only forwards connections, the array has `true` as
+a further element. That makes the ticket unreadable for releases before protocol version 20, which
+would send the secret to the relay.
 """
 
 from __future__ import annotations
@@ -27,12 +31,22 @@ SECRET_BYTES = 16
 MAX_TICKET = 4096
 _CHECK_BYTES = 4
 _ENCODED = re.compile(rf"[\w-]{{1,{(MAX_TICKET + 8) * 4 // 3}}}", re.ASCII)
-_QUOTED = re.compile(r"^[>\s]+|=$", re.MULTILINE)  # "> " in an answer, "=" of quoted-printable
+# What mail programs add: "> " before a quoted line, and "=" at a soft line break of
+# quoted-printable.
+_QUOTED = re.compile(r"^[>\s]+|=$", re.MULTILINE)
+# White space, soft hyphens and zero-width characters.
 _BETWEEN = re.compile("[\\s\u00ad\u200b-\u200d\ufeff]+")
 
 
 class Ticket(Packed, frozen=True, tag="1"):
-    """`network` is the authority's id, `expires_at` Unix seconds; `repr` hides the secret."""
+    """The contents of a ticket. `repr` hides the secret.
+
+    - `network`: the id of the network's certificate authority;
+    - `addresses`: where to dial the network;
+    - `secret`: the bytes that the issuer checks;
+    - `expires_at`: the end of the ticket's validity, in Unix seconds;
+    - `names_relay`: whether one of the addresses belongs to a relay.
+    """
 
     network: str
     addresses: tuple[str, ...]
@@ -72,8 +86,9 @@ def to_text(prefix: str, data: bytes) -> str:
 
 
 def read_ticket(text: str) -> Ticket:
-    """The ticket in a text, which may be a whole mail that wraps its lines. Raises ValueError; the
-    message never quotes the text, which has a secret."""
+    """Find and decode the ticket in a text, which may be a whole mail with wrapped lines. Raises
+    ValueError. The error never quotes the text, because the text has a secret.
+    """
     ticket: Ticket | None = from_text(PREFIX, text, _CODEC)
     if ticket is None:
         raise ValueError("the ticket is damaged: copy all of it again, or ask for a new one")
@@ -84,7 +99,8 @@ def from_text(prefix: str, text: str, codec: Codec) -> Any:
     """Return the message that `to_text` has written somewhere in a text, or None."""
     match = _ENCODED.match(_joined(text).partition(prefix)[2])
     encoded = match[0] if match else ""
-    # Without the spaces, the next words may follow the ticket: its checksum tells where it ends.
+    # All spaces were removed, so the following words may stick to the ticket. Try each length until
+    # the checksum fits. No Base64 text has a length of 1 modulo 4.
     for end in range(len(encoded), 0, -1):
         if end % 4 != 1 and (message := _decoded(encoded[:end], codec)) is not None:
             return message
@@ -92,7 +108,9 @@ def from_text(prefix: str, text: str, codec: Codec) -> Any:
 
 
 def _joined(text: str) -> str:
-    """Without line breaks, spaces and what mail programs put at the ends of lines."""
+    """Remove line breaks, spaces, and what mail programs add to the beginnings and ends of
+    lines.
+    """
     return _BETWEEN.sub("", _QUOTED.sub("", text))
 
 

@@ -1,18 +1,21 @@
 """Certificates (X.509, RFC 5280) of one network: who is a member, in which role, and until when.
 
-A network is its certificate authority: the network's id is that of the authority's key. The founder
-holds that key. It certifies members, and members of role issuer, who certify others in turn: an
-issuer's certificate is an authority's of path length zero, so it appoints no further issuers.
+A network is identified by its certificate *authority*: the network's id is the hash of the
+authority's key. The *founder*, the peer that created the network, holds that key. It certifies
+ordinary members and *issuers*, and an issuer can certify further members. An issuer's certificate
+is a CA certificate with path length zero, so an issuer cannot appoint further issuers.
 
 Rules kept here:
-- a certificate names the id of its key (common name) and its role (organizational unit); the id is
-  computed from the key, never read. It may name a site, the member's institution (organization);
-- a relay has the role member and the title `relay` (OID 2.5.4.12 in its subject). Releases before
-  protocol version 20 would take a new role for a forgery; they ignore the title;
-- a chain is the member's certificate and, if an issuer made it, that issuer's: as DER, without the
-  authority's own;
-- a certificate expires no later than its issuer's. Its validity begins `BACKDATED` ago, because
-  the issuer's clock may be ahead, and those of others behind.
+- a certificate has the id of its key as its common name, and the member's role as its
+  organizational unit. The id is always computed from the key, and never read from the name. The
+  certificate may name the member's *site*, such as a hospital, as its organization;
+- a *relay*, a member that only forwards connections, has the role member and the title `relay` (OID
+  2.5.4.12 in its subject). Releases before protocol version 20 ignore the title, whereas they would
+  take a new role for a forgery;
+- a *chain* is the member's certificate, followed by its issuer's certificate if an issuer made it.
+  Both are DER, and the authority's certificate is not included;
+- a certificate expires no later than its issuer's certificate. Its validity begins `BACKDATED`
+  before it was made, because the issuer's clock may be ahead of other peers' clocks.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ from overlay.identity.ids import MAX_CHAIN, short
 from overlay.identity.keys import key_id, public_bytes
 
 Role = Literal["founder", "issuer", "member"]
-# By rank.
+# From the highest rank to the lowest.
 ROLES: tuple[Role, ...] = ("founder", "issuer", "member")
 Chain = tuple[bytes, ...]
 
@@ -46,14 +49,16 @@ BACKDATED = datetime.timedelta(days=7)
 # A member's certificate has about 400 bytes, and a chain two of them.
 MAX_CERTIFICATE_BYTES = 2048
 MAX_SITE = 64  # characters (RFC 5280, ub-organization-name)
-ORGANIZATION = bytes.fromhex("060355040a")  # that attribute's identifier in DER
+ORGANIZATION = bytes.fromhex("060355040a")  # the OID of that attribute, in DER
+# The OID of the attribute "title", in DER.
 TITLE = bytes.fromhex("060355040c")
 RELAY = "relay"
 
 
 class BadCertificate(Exception):
-    """A chain that does not make its owner a member; `kind` is stable: malformed, foreign (of
-    another authority), expired, early (not valid yet)."""
+    """A chain does not make its owner a member. Programs may rely on `kind`, which is "malformed",
+    "foreign" (from another authority), "expired" or "early" (not valid yet).
+    """
 
     def __init__(self, kind: str, reason: str) -> None:
         super().__init__(reason)
@@ -75,7 +80,7 @@ class Certified:
 
 
 def found_authority(key: Ed25519PrivateKey) -> bytes:
-    """The self-signed certificate of a network's new authority: DER."""
+    """Create the self-signed certificate of a new network's authority, as DER."""
     name = _name(key_id(key), "authority")
     now = datetime.datetime.now(datetime.UTC)
     end = now + datetime.timedelta(days=365 * AUTHORITY_YEARS)
@@ -93,17 +98,20 @@ def certify(
     site: str = "",
     is_relay: bool = False,
 ) -> Chain:
-    """The chain of a new member. `issuer` is the chain of the issuing member, empty when
-    `issuer_key` is the authority's. Raises ValueError if that one may not appoint this role."""
+    """Issue a certificate for `public_key`, and return the new member's chain.
+
+    `issuer` is the chain of the issuing member; it is empty if `issuer_key` is the authority's key.
+    Raises ValueError if the issuing member may not grant this role.
+    """
     if role != "member" and issuer:
         raise ValueError("only the network's founder appoints issuers")
-    by = _load(issuer[0] if issuer else authority)
+    issuer_certificate = _load(issuer[0] if issuer else authority)
     now = datetime.datetime.now(datetime.UTC)
-    end = min(now + datetime.timedelta(seconds=lifetime_s), by.not_valid_after_utc)
+    end = min(now + datetime.timedelta(seconds=lifetime_s), issuer_certificate.not_valid_after_utc)
     path_length = None if role == "member" else 0
     name = _name(key_id(public_key), role, site, is_relay=is_relay)
     certificate = _build(
-        name, by.subject, public_key, issuer_key, now, end, path_length=path_length
+        name, issuer_certificate.subject, public_key, issuer_key, now, end, path_length=path_length
     )
     return (certificate, *issuer)
 
@@ -130,18 +138,25 @@ def read_chain(chain: Chain) -> Certified:
 
 
 def site_of(chain: Chain) -> str:
-    """The site in a chain that was checked before, or ''. Most have none, and are not parsed: a
-    network may have more members than `read_chain` remembers."""
+    """Return the site in a chain that was verified before, or ''.
+
+    Most certificates have no site, which a search for the OID shows without parsing. That matters,
+    because a network may have more members than the cache of `read_chain` holds.
+    """
     return read_chain(chain).site if chain and ORGANIZATION in chain[0] else ""
 
 
 def is_relay(chain: Chain) -> bool:
-    """Whether a chain that was checked before is a relay's. As in `site_of`, few are parsed."""
+    """Check whether a chain that was verified before belongs to a relay. As in `site_of`, a search
+    for the OID avoids parsing most chains.
+    """
     return bool(chain) and TITLE in chain[0] and read_chain(chain).is_relay
 
 
 def request(key: Ed25519PrivateKey) -> bytes:
-    """A certificate signing request (PKCS #10, RFC 2986), DER: proves that the key is held."""
+    """Create a certificate signing request (PKCS #10, RFC 2986) as DER. It proves that the sender
+    holds the key.
+    """
     builder = x509.CertificateSigningRequestBuilder().subject_name(_name(key_id(key), "member"))
     return builder.sign(key, None).public_bytes(serialization.Encoding.DER)
 
@@ -159,8 +174,9 @@ def read_request(der: bytes) -> Ed25519PublicKey:
 
 
 def founded_at(authority: bytes) -> float:
-    """Return when the network of an authority (DER) began, in Unix seconds. A clock that shows less
-    is wrong."""
+    """Return the start of the validity of an authority's certificate (DER), in Unix seconds. A
+    clock that shows an earlier time is wrong.
+    """
     return _load(authority).not_valid_before_utc.timestamp()
 
 
@@ -194,8 +210,9 @@ def from_pem(text: bytes) -> Chain:
 
 @functools.lru_cache(maxsize=4096)
 def _verified(chain: Chain, authority: bytes) -> Certified:
-    """Verify a chain's signatures and return its contents. Cached, because records arrive
-    repeatedly."""
+    """Verify a chain's signatures and return its contents. The result is cached, because the same
+    members' certificates arrive again and again.
+    """
     parsed = _parsed_chain(chain)
     for below, above in zip(parsed, (*parsed[1:], _load(authority)), strict=True):
         try:
@@ -244,14 +261,16 @@ def _contents_of(parsed: tuple[x509.Certificate, ...]) -> Certified:
         max(certificate.not_valid_before_utc.timestamp() for certificate in parsed),
         min(certificate.not_valid_after_utc.timestamp() for certificate in parsed),
         tuple(issuers),
-        site if len(site) <= MAX_SITE and site.isprintable() else "",  # terminals show it
+        # A site is printed in terminals.
+        site if len(site) <= MAX_SITE and site.isprintable() else "",
         any(title.value == RELAY for title in titles),
     )
 
 
 def _path_length(certificate: x509.Certificate) -> int | None:
-    """Return how many authorities may follow below,
-    or None if the certificate may not issue any."""
+    """Return how many CA certificates may follow below this certificate, or None if it may not
+    issue any certificate.
+    """
     try:
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except (x509.ExtensionNotFound, ValueError):
@@ -276,7 +295,8 @@ def _parsed(der: bytes) -> x509.Certificate:
 
 def _load(der: bytes) -> x509.Certificate:
     with warnings.catch_warnings():
-        # A serial number below 1 (RFC 5280, section 4.1.2.2) is taken with a warning for now.
+        # Refuse a serial number below 1 (RFC 5280, section 4.1.2.2), which the library so far
+        # accepts with a warning.
         warnings.simplefilter("error", CryptographyDeprecationWarning)
         return x509.load_der_x509_certificate(der)
 

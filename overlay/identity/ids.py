@@ -1,8 +1,9 @@
 """Peer ids and network ids, and their written form for people.
 
 An id is the SHA-256 of an Ed25519 public key in lower-case base32: 52 characters, no padding. A
-peer's id is that of its own key, and a network's that of its certificate authority. The owner of
-the key can prove the id on a link; a name is only a label.
+peer's id comes from the peer's own key, and a network's id from the key of its certificate
+authority. A peer proves its id with its key when it opens a link. Its name, in contrast, is only a
+label.
 
 For people, an id is written in groups of six with two check digits (ISO/IEC 7064, MOD 1271-36),
 which detect typing errors. A network without TLS has random ids, which cannot be proved.
@@ -16,7 +17,8 @@ import re
 import secrets
 
 SIGNATURE_BYTES = 64  # Ed25519, RFC 8032
-# The member's certificate, and that of an issuer who made it.
+# The most certificates in a chain: the member's own, and the certificate of the member that issued
+# it.
 MAX_CHAIN = 2
 ID_PATTERN = re.compile(r"[a-z2-7]{52}")
 _LETTERS = "0123456789abcdefghijklmnopqrstuvwxyz"
@@ -44,7 +46,7 @@ def short(identity: str) -> str:
 
 
 def spelled(identity: str) -> str:
-    """An id with its check digits, in groups: what people copy."""
+    """Format an id for people to copy: in groups, with its check digits."""
     whole = identity + _check_digits(identity)
     return "-".join(whole[start : start + _GROUP] for start in range(0, len(whole), _GROUP))
 
@@ -54,7 +56,9 @@ class Mistyped(ValueError):
 
 
 def read_id(text: str) -> str:
-    """The id in `text`, spelled out or bare. Raises ValueError that says what is wrong."""
+    """Parse an id, which may be bare or in the form of `spelled`. Raises ValueError, whose message
+    says what is wrong.
+    """
     plain = re.sub(r"[\s-]", "", text).lower()
     if is_id(plain):
         return plain
@@ -68,7 +72,9 @@ def read_id(text: str) -> str:
 
 
 def _check_digits(identity: str) -> str:
-    """The two characters that make the whole ≡ 1 modulo 1271 in base 36."""
+    """Return the two characters that, appended to the id, make it ≡ 1 modulo 1271 as a number in
+    base 36.
+    """
     rest = (1 - int(identity, 36) * 36 * 36) % 1271
     return _LETTERS[rest // 36] + _LETTERS[rest % 36]
 

@@ -1,10 +1,11 @@
 """Ed25519 keys (RFC 8032): a peer's own, and that of a network's certificate authority.
 
 Rules kept here:
-- a private key is written once, to a private file that appears whole or not at all, and a file
-  that others may read is refused;
-- what is signed is the msgpack of a list that begins with what it is for and the network's id, so
-  that no signature is valid for another purpose or network.
+- a private key is written once and atomically, to a file that only this user can read. A key file
+  that other users can read is refused;
+- a signature covers the msgpack encoding of a list: the signature's purpose, the network's id, and
+  then the fields of the statement (`words`). So no signature is valid for another purpose or
+  another network.
 """
 
 from __future__ import annotations
@@ -28,8 +29,9 @@ from overlay.identity.ids import id_of_key
 
 KEY_BYTES = 32  # a public key
 
-# The checks of longer messages are not cached. 8192 messages of this size are 16 MB, but of the
-# longest allowed record 100 MB. An honest record has a third of this size.
+# Signature checks are cached only for messages up to this size. That bounds the cache's memory,
+# which a malicious member could otherwise fill with the largest allowed messages. An honest
+# member's signed entry has a third of this size.
 MAX_REMEMBERED_BYTES = 2048
 
 
@@ -54,7 +56,9 @@ def key_id(key: Ed25519PrivateKey | Ed25519PublicKey) -> str:
 
 
 def sign(key: Ed25519PrivateKey, purpose: str, network: str, words: Sequence[object]) -> bytes:
-    """The signature, 64 bytes, of `words` (what msgpack knows) for one purpose in one network."""
+    """Sign the fields `words` for one purpose in one network, and return the 64 bytes. The fields
+    may be any values that msgpack can encode.
+    """
     return key.sign(_signed_bytes(purpose, network, words))
 
 
@@ -69,7 +73,7 @@ def is_signed(
 
 
 def to_pem(key: Ed25519PrivateKey) -> bytes:
-    """PKCS #8, not encrypted: the file is private."""
+    """Encode a key as PKCS #8. It is not encrypted, because only this user can read its file."""
     return key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
@@ -96,7 +100,7 @@ def read_key(path: Path) -> Ed25519PrivateKey | None:
 
 
 def write_secret(path: Path, data: bytes) -> None:
-    """Write a private file that is there whole, and on the disk, or not at all."""
+    """Write a file that only this user can read, atomically, and flush it to the disk."""
     write_whole(path, data, private=True)
 
 

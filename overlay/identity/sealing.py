@@ -1,8 +1,9 @@
-"""Encrypt something small for one member, so that others can carry it: HPKE (RFC 9180).
+"""Encrypts a small secret for one member with HPKE (RFC 9180), so that other members can forward it
+without reading it.
 
-A member has an Ed25519 key, which only signs. The same secret gives an X25519 key for encryption:
-its private half as RFC 8032 (section 5.1.5) derives it, and its public half by the map between the
-two forms of the curve (RFC 7748, section 4.1).
+A member has only an Ed25519 key, which can sign but not encrypt. So an X25519 key is derived from
+it. The private key is derived as in RFC 8032 (section 5.1.5). The public key follows from the map
+between the two forms of the curve (RFC 7748, section 4.1).
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from cryptography.hazmat.primitives.hpke import AEAD, KDF, KEM, Suite
 
 SUITE = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.CHACHA20_POLY1305)
 PRIME = 2**255 - 19
-HALF = 32  # bytes of the hash of an Ed25519 secret that are its scalar
+HALF = 32  # the scalar is the first 32 bytes of the SHA-512 of an Ed25519 secret
 
 
 class NotForThisKey(ValueError):
@@ -26,13 +27,14 @@ class NotForThisKey(ValueError):
 def seal_for(public_key: bytes, secret: bytes, *, purpose: str) -> bytes:
     """Encrypt `secret` for the holder of an Ed25519 key, for one `purpose`."""
     y = int.from_bytes(public_key, "little") & (2**255 - 1)  # without the sign of x
+    # Map the Edwards coordinate y to the Montgomery coordinate u = (1 + y) / (1 − y).
     u = (1 + y) * pow(1 - y, -1, PRIME) % PRIME
     receiver = X25519PublicKey.from_public_bytes(u.to_bytes(HALF, "little"))
     return SUITE.encrypt(secret, receiver, purpose.encode())
 
 
 def unseal(key: Ed25519PrivateKey, sealed: bytes, *, purpose: str) -> bytes:
-    """Decrypt it with the private key. Raises NotForThisKey."""
+    """Decrypt a result of `seal_for` with the receiver's private key. Raises NotForThisKey."""
     scalar = hashlib.sha512(key.private_bytes_raw()).digest()[:HALF]
     receiver = X25519PrivateKey.from_private_bytes(scalar)
     try:

@@ -1,10 +1,18 @@
-"""Accepts incoming connections and checks which kind of link each may open.
+"""Accepts incoming connections from other peers, and passes each to the handler for its websocket
+path.
+
+There are four paths:
+- a *control link* is the lasting connection between two members, for all small messages;
+- a *data link* accompanies a control link, and transfers tensors;
+- a *relay* connection asks this peer to join two other members that cannot dial each other;
+- *enrolment* gives a new peer its certificate.
 
 Rules kept here:
-- until its handshake is complete, a connection has a deadline and takes one of a limited number of
+- until its handshake is complete, a connection has a deadline, and takes one of a limited number of
   slots (`admission`);
 - a peer without a certificate can only use enrolment;
-- each connection has one catch boundary: a misbehaving peer loses its connection, nothing else.
+- all errors of a connection are caught in one place, so a misbehaving peer loses its connection and
+  causes no other harm.
 """
 
 from __future__ import annotations
@@ -63,7 +71,9 @@ class Acceptor:
         self._forwarder = Forwarder(links.ways_to_issuers, links.network.open_stream)
 
     async def accept(self, stream: trio.abc.Stream, way: Way = "direct") -> None:
-        """Serve one incoming connection until it ends."""
+        """Serve one incoming connection until it ends. `way` says whether it came directly or
+        through a relay.
+        """
         if self._admission.is_too_fast(remote_host(stream), trio.current_time()):
             await trio.aclose_forcefully(stream)
             return
@@ -74,7 +84,8 @@ class Acceptor:
                 await self._serve(stream, scope, pending, way)
             if scope.cancelled_caught:
                 log.info("incoming connection dropped: it did not complete the handshake in time")
-        except (HandshakeFailed, ConnectionLost) as error:  # such as a scan, or a second dial
+        # These are usual, for example after a port scan or a duplicate dial.
+        except (HandshakeFailed, ConnectionLost) as error:
             log.debug("incoming connection dropped: %s", error)
         except (WireError, Forged) as error:
             log.info("incoming connection dropped: %s", error)
@@ -102,7 +113,8 @@ class Acceptor:
         ) as socket:
             if socket.path == ENROL_PATH:
                 assert self._registrar is not None
-                # An issuer forwards no caller, who could otherwise go back and forth between two.
+                # Only ordinary members forward a new peer to an issuer of certificates. If issuers
+                # forwarded too, a caller could go back and forth between two of them.
                 is_issuer = read_chain(self._links.machine.table.me.chain).role != "member"
                 forward = None if is_issuer else self._forwarder.serve
                 await serve_enrolment(socket, self._registrar, connected, handshake_done, forward)
@@ -152,6 +164,8 @@ class Acceptor:
         is_adopting = links.adopting > 0
         refuse = refuse or refusal(hello, machine, is_adopting=is_adopting, now=now)
         if refuse is not None:
+            # "homeless" means that this peer has no network yet. If the other peer has none either,
+            # the two compare their ids to decide which of them founds the network.
             if refuse.kind == "homeless" and hello.candidacy is not None:
                 links.step(MetHomeless(hello.candidacy, ""))
             await socket.send(CONTROL.encode(refuse))

@@ -1,15 +1,16 @@
 """Limits the number of incoming connections in the handshake, in total and per IP address.
 
 Rules kept here:
-- idle connections cannot block new ones: a new connection is always accepted. If it exceeds a
-  limit, the oldest connection of the address with the most connections is closed (an honest
-  handshake takes milliseconds, a stalled one gets old);
-- one address is one IPv4 address or one IPv6 /64, because a single customer gets a /64 (RFC 6177);
-- one address starts `per_second` handshakes a second, after a burst: each costs 3 ms of CPU time,
-  and 290 a second would occupy a core;
+- idle connections cannot block new connections, because a new connection is always accepted. If
+  that exceeds a limit, the oldest connection of the address with the most connections is closed. An
+  honest handshake takes milliseconds, so the oldest is probably stalled;
+- one *address* is one IPv4 address or one IPv6 /64, because a single customer gets a /64 (RFC
+  6177);
+- after an initial burst, one address may start `per_second` handshakes a second. Each handshake
+  costs 3 ms of CPU time, and 290 a second would occupy a core;
 - loopback, and streams without an address, have no limit per address.
 
-Pure: the caller closes the connections.
+This module does no I/O: the caller closes the connections.
 """
 
 from __future__ import annotations
@@ -23,16 +24,24 @@ import trio
 from overlay.addresses import is_loopback
 from overlay.transport.endpoints import remote_end
 
-MAX_ADDRESSES = 4096  # the most whose rate is tracked; quiet ones are forgotten first
+# The most addresses whose rate is tracked. Beyond that, the addresses that have been quiet are
+# forgotten.
+MAX_ADDRESSES = 4096
 
 
 @dataclass(frozen=True, slots=True)
 class AdmissionSettings:
-    """`total`: if 10,000 peers reconnect within a minute, a seed gets 170 dials per second. A
-    handshake takes 0.1 s on a slow connection, so 17 are open at once; the limit is several times
-    that. `per_address`: a quarter of `total`, so an attacker needs four addresses to use all slots.
-    To push out an honest peer behind the same address, it must open 32 connections during that
-    peer's handshake."""
+    """The limits for connections in the handshake.
+
+    - `total`: the most at a time. If 10,000 peers reconnect within a minute, a well-known peer gets
+      170 dials per second. A handshake takes 0.1 s on a slow connection, so 17 are open at once.
+      The limit is several times that;
+    - `per_address`: the most at a time from one address. It is a quarter of `total`, so an attacker
+      needs four addresses to use all slots. To push out an honest peer behind the same address, the
+      attacker must open 32 connections during that peer's handshake;
+    - `per_second`: the average rate of new handshakes from one address;
+    - `burst`: the handshakes that one address may start at once.
+    """
 
     total: int = 128
     per_address: int = 32
@@ -96,8 +105,9 @@ class Admission:
         return len(self._pending)
 
     def _address_to_reduce(self, newest: str) -> str | None:
-        """The address that must lose a connection, None if no limit is exceeded. `newest` is the
-        address of the newest connection; at a tie, another address loses one."""
+        """Return the address that must lose a connection, or None if no limit is exceeded. `newest`
+        is the address of the newest connection; in a tie, another address is chosen.
+        """
         if newest and self._counts[newest] > self._settings.per_address:
             return newest
         if len(self._pending) <= self._settings.total:
@@ -106,8 +116,9 @@ class Admission:
 
 
 def address_group(host: str) -> str:
-    """What counts as one address: an IPv4 address or an IPv6 /64; '' for loopback and for text that
-    is not an IP address."""
+    """Return the key under which a host is counted: its IPv4 address or its IPv6 /64. It is '' for
+    loopback, and for text that is not an IP address.
+    """
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:

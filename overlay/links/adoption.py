@@ -1,18 +1,21 @@
-"""How a relay becomes a member: an issuer dials it, and brings it a certificate.
+"""Makes a new relay a member of a network, which is called *adoption*.
 
-A relay cannot use a ticket, because it may be unable to dial any member. Since protocol version 20:
+A *relay* is a member that only forwards connections between members that cannot reach each other.
+Other peers join by dialling a member with a ticket. A relay cannot do that, because it may be
+unable to dial any member. So an *issuer*, a member that may issue certificates, dials the relay and
+brings it a certificate. Since protocol version 20:
 
-1. The relay makes a key, and shows a `RelayCode` to its operator. Its text is written like that of
-   a ticket (`enrolment.tickets`), with PREFIX. The relay serves TLS 1.3 with a certificate from an
-   authority of its own.
+1. The relay makes a key, and shows a `RelayCode` to its operator. The code is encoded like a ticket
+(`overlay.enrolment.tickets`), with PREFIX. The relay serves TLS 1.3 with a certificate from its own
+temporary authority.
 2. The issuer connects without a certificate. It verifies no chain, but checks that the id of the
-   server's key is the one in the code. If the certificate is a relay's already, it goes on at step
-   5. Otherwise it opens the websocket at ADOPT_PATH.
-3. The issuer sends `Adopt`: the code's secret, and a relay's certificate for the server's key.
-4. The relay checks and stores them, and answers `Adopted`; or it answers `Refused`, of the kind
-   unknown (secret), used, malformed (certificate) or storage.
-5. The relay listens anew at the same port, as a member, and the issuer opens a control link to it.
-   A member answers ADOPT_PATH with HTTP 404, so a code works once.
+server's key equals the id in the code. If the server already has a relay's certificate, the issuer
+continues at step 5. Otherwise it opens the websocket at ADOPT_PATH.
+3. The issuer sends `Adopt`, with the code's secret and a relay's certificate for the server's key.
+4. The relay checks and stores the certificate, and answers `Adopted`. Or it answers `Refused`, of
+the kind "unknown" (wrong secret), "used", "malformed" (bad certificate) or "storage".
+5. The relay listens again at the same port, now as a member, and the issuer opens a link to it. A
+member answers ADOPT_PATH with HTTP 404, so a code works only once.
 """
 
 from __future__ import annotations
@@ -78,8 +81,13 @@ class RelayCode(Packed, frozen=True, tag="relay"):
 
 
 class Adopt(Packed, frozen=True, tag="adopt"):
-    """The code's secret, the authority's certificate and the relay's chain (DER), and the name of
-    the issuer's time constants (`timing.PROFILES`)."""
+    """The issuer's offer to a relay.
+
+    - `secret`: the secret from the relay's code;
+    - `authority`: the network's root certificate (DER);
+    - `chain`: the relay's new certificate chain (DER);
+    - `profile`: the name of the network's time constants (`overlay.timing.PROFILES`).
+    """
 
     secret: bytes
     authority: bytes
@@ -115,8 +123,12 @@ def read_code(text: str) -> RelayCode:
 
 
 async def adopt(tcp: Tcp, code: RelayCode, offer: Callable[[Ed25519PublicKey], Adopt]) -> str:
-    """Send the relay the `offer` for its key, unless it has been adopted before, by any network.
-    Returns the address at which it answers. Raises Denied or Unreachable."""
+    """Adopt the relay with this code, and return the address at which it answers. Raises Denied or
+    Unreachable.
+
+    `offer` builds the message for the relay's public key. Nothing is sent if any network has
+    adopted the relay before.
+    """
     reasons = []
     for address in code.addresses:
         try:
@@ -156,7 +168,9 @@ class Candidate:
     def __init__(
         self, relay: str, secret: bytes, context: ssl.SSLContext, keep: Callable[[Adopt], None]
     ) -> None:
-        """`keep` stores a verified offer, or raises Denied."""
+        """`relay` is this relay's id, and `secret` is the secret in its code. `keep` stores a
+        verified offer, or raises Denied.
+        """
         self._relay = relay
         self._secret = secret
         self._context = context

@@ -1,4 +1,11 @@
-"""Outgoing links: dial a peer's addresses, perform the handshake, and run the link."""
+"""Opens outgoing links: dials a peer's addresses, performs the handshake, and runs the link.
+
+The *machine* (`overlay.machine`) decides whom to dial, without any I/O. This module performs its
+`Dial` effects, and reports the results as events with `links.step`. A dial's *target* is a peer's
+id, or an address if the id is not known yet. In the handshake, this peer sends a `Hello`, and the
+other peer answers with a `Welcome` or a `Refuse`. A peer that has no network yet *adopts* the
+network of the peer that it dials.
+"""
 
 from __future__ import annotations
 
@@ -43,25 +50,32 @@ from overlay.wire.messages import (
 
 log = logging.getLogger("gossipd.overlay")
 
-# Peers of versions before 12 refuse new fields in a hello, and hang up without an answer. The next
-# hello to such a peer has the first form, so that it answers which version it speaks.
+# Peers before protocol version 12 refuse a hello with new fields, and hang up without an answer.
+# The next hello to such a peer is encoded in this old version, so that the peer answers with the
+# version that it speaks.
 FIRST_VERSION = 5
-MAX_FAILURES = 256  # targets whose last failure is kept; overflow rule: the oldest is forgotten
-MAX_CAUSES = 3  # of one dial, which may try several addresses and relays
-MAX_CAUSE_LENGTH = 400  # another peer may have written it
+# The most targets whose last failure is kept. Beyond that, the oldest is forgotten.
+MAX_FAILURES = 256
+MAX_CAUSES = 3  # the most causes kept for one dial, which may try several addresses and relays
+MAX_CAUSE_LENGTH = 400  # in characters; another peer may have written the text
 
 
 @dataclass(frozen=True, slots=True)
 class DialFailure:
-    """Why a target's last dial has failed, for the owner. `may_be_off`: nothing but refused or
-    unanswered connections was seen, as if no daemon ran there."""
+    """Why the last dial of a target has failed, to be shown to the user.
+
+    - `cause`: the error messages;
+    - `may_be_off`: true if all connections were refused or unanswered, as if no daemon ran there.
+    """
 
     cause: str
     may_be_off: bool
 
 
 class JoinFailed(Exception):
-    """The peer at the address gave no link; `kind` is refused, unreachable or declined."""
+    """No link could be opened to the given address. `kind` is "refused", "unreachable" or
+    "declined".
+    """
 
     def __init__(self, kind: DialOutcome, reason: str) -> None:
         super().__init__(reason)
@@ -116,12 +130,14 @@ class Connector:
                 errors = [error]
                 outcomes = {"declined"}
                 reason = str(error)
+                # "duplicate" means that the two peers have dialled each other at the same time.
                 crossed = error.answer.kind == "duplicate"
                 self._handle_refusal(error.answer, dial.target)
                 break
             except (OSError, ValueError, Forged, HandshakeFailed, ConnectionLost) as error:
                 errors.append(error)
-                if way_of(address) == "direct":  # others say nothing about the target
+                # A failure through a relay says nothing about the target itself.
+                if way_of(address) == "direct":
                     outcomes.add("unreachable")
                     reason = str(error)
             except Exception:
@@ -147,14 +163,15 @@ class Connector:
             del self.failures[next(iter(self.failures))]
 
     async def dial_back(self, effect: DialBack) -> None:
-        """Find out whether a linked member can be dialled: connect to all its addresses, check who
-        answers, hang up."""
+        """Find out whether a linked member can be dialled: connect to each of its addresses, check
+        who answers, and hang up.
+        """
 
         async def try_address(address: str) -> None:
             with suppress(OSError, ValueError, DialRefused, HandshakeFailed):
-                line = await self._links.network.connect(address)
-                await trio.aclose_forcefully(line.stream)
-                if line.peer_id in ("", effect.peer):
+                connected = await self._links.network.connect(address)
+                await trio.aclose_forcefully(connected.stream)
+                if connected.peer_id in ("", effect.peer):
                     self._links.step(Reached(effect.peer))
 
         with trio.move_on_after(effect.timeout_s + self._links.machine.dial_delay_s):
@@ -176,7 +193,8 @@ class Connector:
                     welcome, link_id = await self._shake_hands(dial.target, socket, verified_id)
                 except Declined as error:
                     if error.answer.kind == "duplicate" and verified_id in self._links.by_peer:
-                        self._answer_join(dial.target, verified_id)  # it has what it asked for
+                        # The link that the join has asked for exists already.
+                        self._answer_join(dial.target, verified_id)
                     raise
                 scope.deadline = float("inf")
                 peer = welcome.record.peer_id
@@ -207,14 +225,14 @@ class Connector:
         hello = make_hello(
             machine, instance=links.instance, link_id=link_id, adopting=adopting, now=now
         )
-        form = FIRST_VERSION if target in self._unanswered else None
+        forced_version = FIRST_VERSION if target in self._unanswered else None
         self._unanswered.discard(target)
         links.adopting += int(adopting)
         try:
-            await socket.send(CONTROL.encode(hello, form))
+            await socket.send(CONTROL.encode(hello, forced_version))
             answer = CONTROL.decode(await socket.receive())
         except ConnectionLost:
-            if form is None:
+            if forced_version is None:
                 self._unanswered.add(target)
             raise
         finally:
@@ -223,7 +241,8 @@ class Connector:
             if answer.kind == "version" and (spoken := read_versions(answer.reason)):
                 address = "" if is_id(target) else target
                 links.speaks_otherwise(verified_id or target, address, *spoken)
-            if answer.kind in ("self", "network") and is_id(target):  # not the target's answer
+            # These refusals mean that another peer than the target answers at its address.
+            if answer.kind in ("self", "network") and is_id(target):
                 raise HandshakeFailed(answer.reason)
             raise Declined(answer)
         if not isinstance(answer, Welcome):
@@ -241,6 +260,9 @@ class Connector:
         return answer, link_id
 
     def _handle_refusal(self, answer: Refuse, target: str) -> None:
+        """Use what a refusal carries: the other peer's candidacy for founding a network, or proof
+        that this peer was revoked.
+        """
         links = self._links
         if answer.candidacy is not None:
             links.step(MetHomeless(answer.candidacy, target))

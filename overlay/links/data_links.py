@@ -1,11 +1,14 @@
-"""The data link of each control link: a second websocket, which transfers tensors.
+"""Opens and runs the *data links*. Two neighbours have a *control link*, a websocket for small
+messages. Its data link is a second websocket, which transfers tensors, so that a large transfer
+does not delay heartbeats.
 
 Rules kept here:
-- the peer that dialled the control link also dials the data link, and dials it again after a loss,
-  until the control link ends. If neither peer has a learner, it dials with its first fetch;
-- a protocol error on the data link ends the control link too; a lost data link only ends the
+- the peer that dialled the control link also dials the data link. It dials again after a loss,
+  until the control link ends. If neither peer trains (has a *learner*), the data link is dialled
+  only when the first transfer is requested;
+- a protocol error on the data link ends the control link too. A lost data link only ends the
   transfers in progress;
-- a control link has one data link: a newer one replaces the older.
+- a control link has at most one data link: a newer data link replaces the older.
 """
 
 from __future__ import annotations
@@ -53,7 +56,9 @@ class DataLinks:
         dial_timeout_s: float,
         resources: Resources,
     ) -> None:
-        """`links` are the control links; `provide(peer, want)` returns the requested blob."""
+        """`links` are the control links. `provide(peer, want)` returns the data (a *blob*) that a
+        neighbour requests with the message `want`.
+        """
         self._links = links
         self._provide = provide
         self._dial_timeout_s = dial_timeout_s
@@ -96,7 +101,9 @@ class DataLinks:
     async def take_over(
         self, websocket: WebSocket, *, is_client: bool
     ) -> AsyncIterator[DataSocket]:
-        """Go on with the connection of a websocket, whose other end waits for an answer."""
+        """Take the connection from a `WebSocket`, and yield it as a `DataSocket`, which is faster
+        for large messages. Call this only while the other end waits for an answer.
+        """
         socket = DataSocket(
             await websocket.release(),
             self._resources,

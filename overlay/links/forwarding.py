@@ -1,21 +1,25 @@
-"""Joins a ticket's holder with an issuer that the holder cannot dial.
+"""Forwards a joining peer's connection to an issuer that the joining peer cannot dial.
 
-Since protocol version 20. On the websocket at ENROL_PATH of a member that is no issuer:
+The joining peer is the *holder* of a ticket. An *issuer* is a member that may issue certificates;
+the network's *founder* is an issuer too. This works since protocol version 20, on the websocket at
+ENROL_PATH of a member that is not an issuer:
 
-1. The member sends `Authority`, as always. The holder sends `Forward`, and then waits.
-2. The member opens a connection to a live issuer, founders first, and starts no TLS on it. It dials
-   the issuer, calls it through another member, or rings it over their own link (`relays`).
-3. The member answers `Refused` of the kind `away` if it reaches no issuer, or `busy` at a limit.
-   Otherwise it answers `Forwarded`. That is the last websocket frame and the last TLS record: no
-   close frame and no close_notify follow. From then on the member only copies bytes.
-4. On the same TCP connection, the holder starts TLS anew, without a certificate. It checks that the
-   server's certificate is of the ticket's network, with the role founder or issuer. It then opens
-   ENROL_PATH, and goes on as if it had dialled the issuer (`enrolment.protocol`).
+1. The member sends `Authority`, the network's root certificate, as always. The holder sends
+`Forward`, and then waits.
+2. The member opens a connection to a live issuer, trying founders first, and starts no TLS on it.
+It dials the issuer directly or through another member, or it asks the issuer over their existing
+link to connect back, which is called a *ring* (`overlay.links.relays`).
+3. The member answers `Refused` of the kind "away" if it reaches no issuer, or "busy" if a limit is
+reached. Otherwise it answers `Forwarded`. That is the last websocket frame and the last TLS record:
+no close frame and no close_notify follow. From then on, the member only copies bytes.
+4. On the same TCP connection, the holder starts TLS again, without a certificate. It checks that
+the server's certificate belongs to the ticket's network, and has the role founder or issuer. It
+then opens ENROL_PATH, and continues as if it had dialled the issuer (`overlay.enrolment.protocol`).
 
 Rules kept here:
-- the caller does not choose the target, so it reaches only issuers;
-- callers are limited in number and rate, in all and for each IP address, and each connection in
-  bytes and time. They take none of the connections that members have at a relay.
+- the holder (the *caller*) does not choose the target, so it can reach only issuers;
+- callers are limited in number and rate, both in total and for each IP address. Each connection is
+  limited in bytes and time. Callers do not use up the connections that a relay offers to members.
 """
 
 from __future__ import annotations
@@ -41,17 +45,21 @@ from overlay.links.rate_limits import CALL, Allowance, Limits, RateTable, TokenB
 from overlay.transport.tls import leave_tls
 from overlay.transport.websocket import DialRefused, WebSocket
 
-# At a time. Half of the handshakes that an issuer allows one address (`admission`), because the
-# calls of members come from this address too. One caller's address gets a quarter.
+# The most callers at a time. That is half of the handshakes that an issuer allows from one address
+# (`admission`), because connections that this peer relays for members come from the same address.
+# One caller's address gets a quarter of the callers.
 MAX_CALLERS = 16
 MAX_CALLERS_PER_ADDRESS = 4
-# Less than half of the rings that an issuer answers (`rate_limits`), for the same reason.
+# Less than half of the rate of rings that an issuer accepts (`rate_limits`), for the same reason.
 ALL_CALLS = Allowance(rate=2, burst=40)
 CALLS_PER_ADDRESS = Allowance(rate=0.5, burst=20)
-# One message or the largest job, with room for the handshakes and frames.
+# The limits in each direction: one message to the issuer, and the largest job from it. Both leave
+# room for handshakes and frames.
 MAX_REQUEST_BYTES = 2 * MAX_ENROL_BYTES
 MAX_ANSWER_BYTES = MAX_PREVIEW_BYTES + MAX_PREVIEW_BYTES // 8
-SEARCH_S = 3 * PASS_ON_S  # three silent addresses; the caller waits for `dialling.LIMIT_S`
+# The time to find an issuer: enough for three silent addresses. The caller waits for
+# `dialling.LIMIT_S`.
+SEARCH_S = 3 * PASS_ON_S
 
 
 class Forwarder:
@@ -70,7 +78,9 @@ class Forwarder:
         self._calls = RateTable(Limits({CALL: CALLS_PER_ADDRESS}))
 
     async def serve(self, socket: WebSocket, handshake_done: Callable[[], None]) -> None:
-        """Join a caller with an issuer until one hangs up. Raises Denied or ConnectionLost."""
+        """Connect a caller to an issuer, and copy bytes until either hangs up. Raises Denied or
+        ConnectionLost.
+        """
         addresses = self._issuer_addresses()
         if not addresses:
             raise Denied("away", AWAY)
@@ -89,7 +99,8 @@ class Forwarder:
                         nursery.start_soon(_copy, holder, issuer, MAX_REQUEST_BYTES, both)
                         nursery.start_soon(_copy, issuer, holder, MAX_ANSWER_BYTES, both)
         finally:
-            self._callers -= Counter([caller])  # which drops an address without callers
+            # Subtraction also removes an address without callers.
+            self._callers -= Counter([caller])
 
     def _admits(self, caller: str) -> bool:
         if self._callers.total() >= MAX_CALLERS:

@@ -1,9 +1,13 @@
-"""One live link to a neighbour: its control websocket, its outbox, and its data link.
+"""Defines `Link`, the state of one live connection to a neighbour.
+
+A link has a *control* websocket for small messages, and an *outbox*, the queue of messages that
+wait to be sent on it. It may also have a *data link*, a second connection that transfers tensors.
 
 Rules kept here:
-- a sender never waits for a slow peer: messages go into an outbox that is bounded in messages and
-  in bytes, and a full outbox ends the link;
-- cancelling its scope ends a link at once; `close` sends the queued messages first.
+- a sender never waits for a slow peer. Messages go into the outbox, which is bounded in messages
+  and in bytes, and a full outbox ends the link;
+- cancelling the link's `scope` ends the link at once, whereas `close` sends the queued messages
+  first.
 """
 
 from __future__ import annotations
@@ -20,8 +24,8 @@ from overlay.transport.websocket import ConnectionLost, WebSocket
 from overlay.wire.codec import size_of
 from overlay.wire.messages import CONTROL, ControlMessage
 
-# Overflow rule: if more messages or bytes than this wait for a neighbour, its link ends and is
-# re-dialled. A table of 10,000 members has 1.3 MB.
+# If more messages or bytes than this wait for a neighbour, its link ends and is dialled again. For
+# comparison, a member table of 10,000 members has 1.3 MB.
 OUTBOX_MESSAGES = 4096
 OUTBOX_BYTES = 16 * 1024 * 1024
 CLOSE_S = 1.0
@@ -43,22 +47,30 @@ class Link:
     """A live control link to the neighbour `peer`."""
 
     peer: str
+    # The random id that the dialling peer chose. A data link presents it to find its control link.
     link_id: bytes
     socket: WebSocket
+    # The neighbour's rate limits.
     rates: PeerRates
-    address: str  # at which this peer has dialled it, '' if the other one dialled
+    address: str  # the address that this peer has dialled; '' if the neighbour dialled
+    # Whether the connection is direct, hole-punched or relayed.
     way: Way
-    version: int  # that both peers speak
-    is_relay: bool = False  # whether the neighbour only relays, by its certificate
+    version: int  # the protocol version that both peers speak
+    is_relay: bool = False  # whether the neighbour's certificate says that it only relays
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    # None while there is no data link.
     data: DataLink | None = None
+    # The measured speeds of transfers.
     speeds: Speeds = field(default_factory=Speeds)
+    # Set while there is a data link, and when the link has ended.
     data_ready: trio.Event = field(default_factory=trio.Event)
+    # Set once a data link is needed, which makes the dialling peer open it.
     data_wanted: trio.Event = field(default_factory=trio.Event)
+    # The last comparison with the neighbour's clock.
     clock: Reading | None = None
     closing: bool = False
     ended: trio.Event = field(default_factory=trio.Event)
-    waiting_bytes: int = 0  # in the outbox
+    waiting_bytes: int = 0  # the bytes in the outbox
     _send: trio.MemorySendChannel[_Queued | _Close] = field(init=False)
     _receive: trio.MemoryReceiveChannel[_Queued | _Close] = field(init=False)
 
@@ -99,7 +111,7 @@ class Link:
         self.data_ready.set()
 
     def detach(self, data: DataLink) -> None:
-        """This data link has ended."""
+        """Forget a data link that has ended."""
         if self.data is data:
             self.data = None
             self.data_ready = trio.Event()
@@ -114,7 +126,7 @@ class Link:
             try:
                 await self.socket.send(CONTROL.encode(queued.message, self.version))
             except ConnectionLost:
-                return  # the reader reports the reason
+                return  # the task that reads the socket reports the reason
             self.waiting_bytes -= queued.size_bytes
 
     def _put(self, queued: _Queued | _Close) -> None:

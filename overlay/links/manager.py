@@ -1,13 +1,19 @@
-"""Runs the live links. A misbehaving peer loses its link, nothing else.
+"""Runs this peer's live links to its neighbours, after their handshakes: reads and checks their
+messages, and passes them on.
+
+Messages about membership go to the *machine* (`overlay.machine`), which makes the overlay's
+decisions without I/O. *Notes*, the opaque messages about training, go to the *listener*, the
+program above the overlay. A *blob* is a large value, such as a model, which a neighbour fetches
+over a second connection, the *data link*. A *relay* is a member that only forwards connections.
 
 Rules kept here:
-- received messages are decoded, counted (`rate_limits`) and verified (`verification`) before they
-  reach the machine;
-- malformed messages, forged signatures and too many messages end the link; the peer is told the
-  reason and refused for a while (`penalties`);
-- the link of a member ends when its certificate expires;
-- the listener learns nothing of a link to a member that only relays. Its notes are dropped, and it
-  gets no data link.
+- received messages are decoded, counted (`rate_limits`) and verified
+  (`overlay.membership.verification`) before they reach the machine;
+- malformed messages, forged signatures and too many messages end the link, and do no other harm.
+  The peer is told the reason, and is refused for a while (`penalties`);
+- the link to a member ends when the member's certificate expires;
+- the listener is not told of a link to a relay. A relay's notes are dropped, and it gets no data
+  link.
 """
 
 from __future__ import annotations
@@ -57,6 +63,7 @@ from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd.overlay")
 
+# How often the neighbours' certificates are checked for expiry.
 CERTIFICATES_S = 30.0
 
 
@@ -64,10 +71,10 @@ class Listener(Protocol):
     """The program above the overlay: it gets events and provides blobs. Only `provide` may wait."""
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
-        """An event for the log and the control API."""
+        """Take an event for the log and the control API."""
 
     def note(self, peer: str, body: bytes) -> None:
-        """A neighbour's session sent a message."""
+        """Take a note that a neighbour has sent."""
 
     def linked(self, peer: str) -> None:
         """A control link to `peer` is up."""
@@ -79,7 +86,7 @@ class Listener(Protocol):
         """This peer now belongs to a network."""
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """The blob that a neighbour requests. Raises FetchFailed with the reason."""
+        """Return the blob that a neighbour requests. Raises FetchFailed with the reason."""
 
 
 class LiveLinks:
@@ -97,6 +104,7 @@ class LiveLinks:
     ) -> None:
         """`step` passes an event to the machine."""
         self.by_peer: dict[str, Link] = {}
+        # The same links, except those to members that only relay.
         self.without_relays: dict[str, Link] = {}
         self.machine = machine
         self.signer = signer
@@ -112,10 +120,14 @@ class LiveLinks:
         self.conflicts = VersionConflicts()
         self._rates = RateTable(Limits())
         self._penalties = Penalties(PenaltySettings())
-        self._issuers: tuple[int, list[str]] = (-1, [])  # with the version of the table
+        # A cache: the version of the member table, and the ids of the issuers in that version.
+        self._issuers: tuple[int, list[str]] = (-1, [])
 
     def _addresses(self, peer: str, only_reached: bool) -> tuple[str, ...]:
-        """Where to dial a member: if possible, where this peer has reached it."""
+        """Return the addresses at which to dial a member. If this peer has dialled its current link
+        directly, only that address is returned. With `only_reached`, the result is empty for a
+        member that this peer has never reached.
+        """
         link = self.by_peer.get(peer)
         record = self.machine.table.live_record(peer)
         if link is not None and link.address and link.way == "direct":
@@ -137,15 +149,20 @@ class LiveLinks:
         if link is not None and link.address:
             ways.append(link.address)
         elif link is not None and link.way == "direct" and self.transport.secured:
-            ways.append(relayed_address(self.machine.table.my_id, peer))  # it can dial this peer
+            # The neighbour has dialled this peer, so it can be asked over the link to dial again.
+            ways.append(relayed_address(self.machine.table.my_id, peer))
         ways += self.machine.reach.ways_to(peer, record.addresses)
         return [way for way in dict.fromkeys(ways) if way != NOWHERE]
 
     def ways_to_issuers(self) -> list[str]:
-        """Return the addresses of the other live founders, and then those of the issuers."""
+        """Return the addresses of the other live members that can issue certificates, founders
+        first.
+        """
         table = self.machine.table
         version, issuers = self._issuers
-        if version != table.version:  # strangers can ask, and reading all certificates is slow
+        # The list is cached, because strangers can trigger this call, and reading all certificates
+        # is slow.
+        if version != table.version:
             roles = {r.peer_id: read_chain(r.chain).role for r in table.live() if r.chain}
             issuers = [p for p, role in roles.items() if role != "member" and p != table.my_id]
             issuers.sort(key=lambda peer: roles[peer] != "founder")
@@ -153,12 +170,12 @@ class LiveLinks:
         return [way for peer in issuers for way in self.ways_to(peer)]
 
     def remove(self, peer: str) -> Link | None:
-        """Take the link to a peer out of the live ones, and return it."""
+        """Remove the link to a peer from the live links, and return it."""
         self.without_relays.pop(peer, None)
         return self.by_peer.pop(peer, None)
 
     def _may_call(self, peer: str) -> bool:
-        """Whether this peer passes on connections for another one."""
+        """Check whether `peer` may use this peer as a relay."""
         return self.machine.table.is_live(peer) and not self.penalty_s(peer)
 
     def may_adopt(self) -> bool:
@@ -182,8 +199,10 @@ class LiveLinks:
         return math.ceil(self._penalties.remaining_s(peer, trio.current_time()))
 
     def speaks_otherwise(self, peer: str, name: str, oldest: int, newest: int) -> None:
-        """Report a peer that has no protocol version in common with this one. `name` is shown to
-        the owner if that peer is no member."""
+        """Report a peer that has no protocol version in common with this peer. `oldest` and
+        `newest` are its versions. `name` is shown to the user if that peer is not in the member
+        table.
+        """
         record = self.machine.table.get(peer)
         name = (record.name if record else "") or name or short(peer)
         conflict = VersionConflict(peer, name, oldest, newest, trio.current_time())
@@ -203,9 +222,12 @@ class LiveLinks:
         target: str = "",
         address: str = "",
     ) -> None:
-        """Run the link after a successful handshake until it ends; never raises for a fault of the
-        peer. `greeting` is the other peer's; `target` and `address` are those of this peer's dial,
-        empty if the other peer dialled."""
+        """Run a link after a successful handshake, until it ends. A fault of the other peer never
+        raises.
+
+        `greeting` is the other peer's handshake message. `target` and `address` are what this peer
+        has dialled; both are empty if the other peer dialled.
+        """
         record = greeting.record
         peer = greeting.record.peer_id
         version = common_version(greeting.version)
@@ -246,17 +268,19 @@ class LiveLinks:
         finally:
             self.meter.closed(link.socket)
             link.ended.set()
-            link.data_ready.set()  # wakes those that wait for it in vain
+            link.data_ready.set()  # wake the tasks that still wait for a data link
             if self.by_peer.get(peer) is link:
                 self.remove(peer)
                 self.step(LinkDown(peer, orderly))
 
     def _needs_data_link(self, link: Link, record: Record) -> bool:
         me = self.machine.table.me
-        # An older member asks a relay for blobs too, and would wait for the link that declines.
+        # An older member does not know that this peer is a relay, and asks it for blobs. It would
+        # wait for a data link, so it gets one, on which its requests are declined.
         if link.is_relay or (is_relay(me.chain) and link.version >= RELAYS_SINCE):
             return False
-        # A job's author gives its pretrained model also if it does not train.
+        # One training peer is enough, because the peer that submitted a job serves its pretrained
+        # model even if it does not train.
         return record.learner or me.learner
 
     async def watch_certificates(self) -> None:
@@ -290,7 +314,9 @@ class LiveLinks:
             raise WireError("a handshake message after the handshake")
         now = trio.current_time()
         if exceeded := link.rates.count_message(type(message), len(data), now):
-            if isinstance(message, Ring):  # the callers exceed the limit, not the relay
+            # Too many rings are the fault of the members that call through the relay. So drop the
+            # message, but keep the link.
+            if isinstance(message, Ring):
                 return
             raise WireError(exceeded)
         match message:

@@ -1,13 +1,13 @@
 """How long this peer refuses another one that exceeded a limit.
 
 Rules kept here:
-- the first violation costs one second, and each further one twice the previous penalty, up to five
-  minutes; violations during a penalty do not extend it;
+- the first violation costs one second. Each further violation costs twice the previous penalty, up
+  to five minutes. Violations during a penalty do not extend it;
 - a penalty is forgotten ten minutes after its end;
 - the table is bounded; when it is full, the penalty that ends first is removed.
 
-A key is a peer id, or the address of a client that has no id. The address of a neighbour is never a
-key, because a whole organisation may share it.
+A penalty is stored under a *key*: a peer's id, or the IP address of a client that has no id. A
+member's IP address is never a key, because a whole organisation may share that address.
 
 Pure: time is an argument.
 """
@@ -19,11 +19,16 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class PenaltySettings:
-    """`first_s`: about the time that a flooding peer needs to exceed a limit and to reconnect, so
-    it is connected for half of the time at most. `longest_s`: the longest wait after an operator
-    has repaired a peer; a peer that continues to flood gets half a second in five minutes.
-    `forgotten_s`: twice the longest penalty, so that the next violation still doubles it.
-    `entries`: 100 bytes each."""
+    """The lengths of penalties.
+
+    - `first_s`: the first penalty. It is about the time that a flooding peer needs to reconnect and
+      exceed a limit again, so such a peer is connected for at most half of the time;
+    - `longest_s`: the longest penalty, and so the longest wait after an operator has repaired a
+      peer. A peer that keeps flooding is connected for half a second in five minutes;
+    - `forgotten_s`: the time after a penalty's end until it is forgotten. It is twice the longest
+      penalty, so that a peer that keeps flooding is still remembered;
+    - `entries`: the most penalties that are stored. Each takes 100 bytes.
+    """
 
     first_s: float = 1.0
     longest_s: float = 300.0
@@ -45,7 +50,9 @@ class Penalties:
         self._penalties: dict[str, _Penalty] = {}
 
     def punish(self, key: str, now: float) -> float:
-        """`key` exceeded a limit; returns for how many seconds from now it is refused."""
+        """Record that `key` has exceeded a limit. Returns for how many seconds from now it is
+        refused.
+        """
         before = self._penalties.get(key)
         if before is not None and now < before.until:
             return before.until - now

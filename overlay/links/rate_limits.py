@@ -1,10 +1,14 @@
 """How many messages a neighbour may send: a token bucket per peer and kind of message.
 
 Rules kept here:
-- an honest peer stays far below every limit: a rate is a multiple of the most that an honest peer
-  sends, and a burst is what it may have sent while this process was stopped;
+- an honest peer stays far below every limit. Each rate is a multiple of the most that an honest
+  peer sends. Each burst covers what an honest peer may have sent while this process was stopped;
 - a peer that sends ten thousand messages per second exceeds a limit within half a second;
 - messages are counted per peer, not per link: reconnecting does not refill the buckets.
+
+`overlay.wire.messages` defines the messages. In the comments below, a *profile* is a set of time
+constants, a *flush* sends the collected news about members, and a *page* is one message of such
+news or of the member table. A *stray* message belongs to a transfer that has already ended.
 
 Pure: time is an argument.
 
@@ -30,7 +34,7 @@ from overlay.wire.messages import (
     Want,
 )
 
-# A message class, STRAY or CONTROL_BYTES.
+# What a bucket counts: a message class, or one of the names STRAY, CONTROL_BYTES, PUNCH and CALL.
 Kind = type[Any] | str
 
 CONTROL_BYTES = "bytes"
@@ -48,43 +52,50 @@ class Allowance:
     burst: float
 
 
-# A link survives at most silence_longest_s without a message: 8.5 s with the profile `wan`. A
-# process that was stopped for so long receives all messages of this time at once.
+# A link survives at most silence_longest_s without a message, which is 8.5 s with the profile
+# `wan`. A process that was stopped for that time then receives all its messages at once.
 BACKLOG_S = 10
 # The most rounds per second of an honest peer: 40 were measured with tiny models (14,500 in 6
 # minutes), and a round between two processes takes 5 ms even without any computation.
 MAX_ROUNDS_PER_S = 200
-# A round has 2 notes (Announce, Paired) and 2 wants (the partner's model, and the outstanding step
-# of a pairwise exchange); 2.5 is a safety factor. Each want that is declined or cancelled can leave
-# one stray message.
+# A round has 2 notes (Announce, Paired) and 2 requests for data (the partner's model, and the
+# outstanding step of a pairwise exchange). 2.5 is a safety factor. Each request that is declined or
+# cancelled can leave one stray message.
 ROUND_ALLOWANCE = Allowance(rate=2.5 * 2 * MAX_ROUNDS_PER_S, burst=2 * MAX_ROUNDS_PER_S * BACKLOG_S)
 
 DEFAULT_ALLOWANCES: Mapping[Kind, Allowance] = MappingProxyType(
     {
-        # 1 or 2 per second, and one more per flush (20 per second) during a suspicion; twice that.
+        # Honest: 1 or 2 per second, and one more per flush (20 per second) during a suspicion. The
+        # rate is twice that.
         Heartbeat: Allowance(rate=50, burst=22 * BACKLOG_S),
-        # 20 flushes per second with up to 4 pages on average; more than twice that. Bursts: half of
-        # 10,000 peers die, each with a dozen accusations and two fates: 550 pages; or all of them
-        # change their records, of the largest size: 710 pages. The sum of both, times 1.5.
+        # Honest: 20 flushes per second, with up to 4 pages on average. The rate is more than twice
+        # that. The burst is 1.5 times the sum of two worst cases. If half of 10,000 peers die, each
+        # with a dozen accusations and two changes of state, that is 550 pages. If all of them
+        # change their entries, of the largest size, that is 710 pages.
         News: Allowance(rate=200, burst=2000),
-        # One per round trip (0.1 s); twice that. The answer may be this peer's whole table.
+        # Honest: one per round trip (0.1 s). The rate is only twice that, because the answer may be
+        # this peer's whole table.
         SyncRequest: Allowance(rate=20, burst=10 * BACKLOG_S),
-        # A table of 10,000 members has 79 pages with one address per member, and 710 with the
-        # largest records. Tables that remain different are requested again: five times 710.
+        # A table of 10,000 members has 79 pages with one address per member, and 710 pages with the
+        # largest entries. Tables that remain different are requested again, so the burst is about
+        # five times 710.
         SyncPage: Allowance(rate=400, burst=4000),
-        # One per minute and link, and a peer may reconnect a few times per second.
+        # Honest: one per minute and link, and a peer may reconnect a few times per second.
         Clock: Allowance(rate=20, burst=20 * BACKLOG_S),
-        # Two connections to each neighbour behind a relay, whose dials are repeated ever later.
+        # A ring asks this peer to accept a relayed connection. Each neighbour behind a relay needs
+        # two connections, and failed dials are repeated with growing pauses.
         Ring: Allowance(rate=5, burst=100),
-        CALL: Allowance(rate=2, burst=50),  # of one member at a relay
-        # A ring after which this peer dials an address that the neighbour names, some times.
+        CALL: Allowance(rate=2, burst=50),  # one member's requests to this peer as a relay
+        # A ring for hole punching, after which this peer dials an address that the neighbour names,
+        # several times.
         PUNCH: Allowance(rate=0.1, burst=20),
         Note: ROUND_ALLOWANCE,
         # On the data link.
         Want: ROUND_ALLOWANCE,
         STRAY: ROUND_ALLOWANCE,
-        # All control messages: a table of 10,000 members has 1.3 MB (20 MB at the field limits),
-        # and 30 peers that are all neighbours send notes of 0.4 MB per second at MAX_ROUNDS_PER_S.
+        # The bytes of all control messages. A table of 10,000 members has 1.3 MB (20 MB with the
+        # largest entries), and 30 peers that are all neighbours send notes of 0.4 MB per second at
+        # MAX_ROUNDS_PER_S.
         CONTROL_BYTES: Allowance(rate=8 * MIB, burst=64 * MIB),
     }
 )
@@ -94,9 +105,11 @@ OTHERS = Allowance(rate=200, burst=4000)
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """`allowances`: by kind of message; kinds without one share OTHERS.
-    `peers`: for how many peers the counts are kept (1 KiB each); the least recently used one is
-    removed first.
+    """The limits for all peers.
+
+    - `allowances`: the allowance for each kind of message. The remaining kinds share OTHERS;
+    - `peers`: for how many peers the buckets are kept (1 KiB each). The least recently used peer is
+      removed first.
     """
 
     allowances: Mapping[Kind, Allowance] = field(default_factory=lambda: DEFAULT_ALLOWANCES)
@@ -114,7 +127,9 @@ class TokenBucket:
         self._at: float | None = None
 
     def take(self, amount: float, now: float) -> bool:
-        """Take `amount` tokens, or none if there are too few; whether they were taken."""
+        """Take `amount` tokens, and return True. If there are too few, take nothing and return
+        False.
+        """
         allowance = self.allowance
         if self._at is None or now > self._at:
             elapsed = 0.0 if self._at is None else now - self._at

@@ -1,24 +1,28 @@
 """Connections between members that cannot dial each other: a third member passes on the bytes.
 
-Theory of operation. A caller dials a relay that has a link to the target, and names the target
-(Call). The relay tells the target over their control link (Ring). The target dials the relay
-(Pick), and the relay joins the two connections. From then on it only copies bytes: the caller and
-the target start TLS with each other, and a link, as on any other connection.
+Theory of operation. A *caller* wants a connection to a *target*. It dials a *relay*, a member that
+has a link to the target, and names the target (message `Call`). The relay tells the target over
+their existing link (`Ring`). The target dials the relay (`Pick`), and the relay joins the two
+connections. From then on, the relay only copies bytes. The caller and the target start TLS with
+each other, and open a link as on any other connection.
 
-A member can also be its own relay (`relay://ITSELF/TARGET`), for a further connection to a
-neighbour that it cannot dial. It sends the Ring, and after the Pick it is the TLS client on the
-target's connection. The target sees no difference.
+A member can also be its own relay (`relay://ITSELF/TARGET`), to get a further connection to a
+neighbour that it cannot dial. It sends the Ring itself. After the Pick, it acts as the TLS client
+on the connection that the target has opened. The target sees no difference.
 
-For a direct connection, the relay tells both from which address and port the other one dials, and
-they dial each other at the same time (`punching`).
+A relay can also arrange a direct connection by *hole punching*. It tells each peer from which
+address and port the other peer dials, and the two then dial each other at the same time
+(`overlay.transport.punching`).
 
 Rules kept here:
-- only members can call, and only neighbours of the relay can be called. The relay can neither read
+- only members can call, and only the relay's neighbours can be called. The relay can neither read
   the connection nor pretend to be its other end;
-- all connections end their own TLS at an agreed byte: the receiver of the last message then waits.
-  TLS inside TLS would be much slower;
-- the owner limits the number of connections (`overlay.relay`), and one member gets a part of them;
-- if one half ends, so does the other.
+- the TLS sessions with the relay end after an agreed last message, and the plain TCP connections
+  are reused. Nothing more is sent until that message has arrived. TLS inside TLS would be much
+  slower;
+- the relay's setting `overlay.relay` limits the number of connections, and a single member gets
+  only a part of them;
+- if one of the two joined connections ends, the other ends too.
 """
 
 from __future__ import annotations
@@ -61,18 +65,20 @@ T = TypeVar("T")
 M = TypeVar("M")
 
 RING_S = 1.5  # how long a relay waits for the target; a caller waits 2 s at least
-MEMBERS_PART = 4  # a member gets at most this part of a relay's connections
-MAX_RINGS = 16  # that this peer answers at the same time; more are ignored
-COPY_BYTES = 64 * 1024  # each connection may hold that much in each direction
+MEMBERS_PART = 4  # one member gets at most 1 / MEMBERS_PART of a relay's connections
+MAX_RINGS = 16  # the most rings that this peer answers at a time; more are ignored
+COPY_BYTES = 64 * 1024  # each connection may buffer this many bytes in each direction
 MAX_MESSAGE_BYTES = 1024
 
 
 class Declined(Exception):
-    """The member in between passes on no connection; the message says why."""
+    """The relay refuses to forward a connection; the message says why."""
 
 
 class RelayedNetwork:
-    """Connects through a network, and also to `relay://RELAY/TARGET` and `punch://RELAY/TARGET`."""
+    """Wraps a `Network`, so that it can also connect to `relay://RELAY/TARGET` and
+    `punch://RELAY/TARGET`.
+    """
 
     def __init__(
         self,
@@ -81,13 +87,17 @@ class RelayedNetwork:
         my_id: str,
         ring: Callable[[str], Awaitable[trio.abc.Stream]],
     ) -> None:
-        """`addresses(peer, only_reached)` are the own addresses of a member; `only_reached`: none
-        if this peer has never reached it there. `ring` is `Relay.ring` of this peer."""
+        """`addresses(peer, only_reached)` returns a member's direct addresses. With `only_reached`,
+        it returns nothing if this peer has never reached the member there. `ring` is this peer's
+        `Relay.ring`.
+        """
         self._network = network
         self._addresses = addresses
         self._my_id = my_id
         self._ring = ring
-        self.punches = True  # False: no connection may enter through the firewall in this way
+        # False forbids hole punching, so that no connection enters through the firewall in this
+        # way.
+        self.punches = True
 
     async def connect(self, address: str) -> PeerStream:
         """See Network."""
@@ -117,7 +127,7 @@ class RelayedNetwork:
             raise OSError("this peer is outbound only")
 
     async def _neighbour(self, target: str) -> PeerStream:
-        """A connection to a member behind the same router. Raises OSError."""
+        """Connect to a member behind the same router, at its own addresses. Raises OSError."""
         for address in self._addresses(target, False):
             with suppress(OSError, DialRefused, HandshakeFailed):
                 connected = await self._network.connect(address)
@@ -127,15 +137,18 @@ class RelayedNetwork:
         raise OSError("the peer is behind the same router, and does not answer there")
 
     async def answer(self, relay: str, ring: Ring) -> trio.abc.Stream | None:
-        """The connection that a member calls for; None if it will dial this peer's own address.
-        Raises OSError."""
+        """Answer a ring: dial the relay, and return the connection to the caller. Returns None if
+        the caller is behind the same router, and will dial this peer's own address. Raises OSError.
+        """
         if ring.punched:
             self._check_punching()
         pick = Pick(ring.token)
         talk: Callable[[WebSocket], Awaitable[trio.abc.Stream | None]] = (
             partial(_meet, pick) if ring.punched else partial(_pick, pick)
         )
-        return await self._ask(relay, talk, only_reached=True)  # or the relay could name any host
+        # Use only addresses that this peer has reached before. Otherwise a malicious relay could
+        # make it dial any host.
+        return await self._ask(relay, talk, only_reached=True)
 
     async def _ask(
         self,
@@ -183,7 +196,9 @@ async def _pick(pick: Pick, socket: WebSocket) -> trio.abc.Stream:
 
 
 async def _meet(message: Call | Pick, socket: WebSocket) -> trio.abc.Stream | None:
-    """Dial the other peer while it dials this one. None if both are behind one router."""
+    """Punch a hole: learn the other peer's public address from the relay, and dial it while it
+    dials this peer. Returns None if both peers are behind the same router.
+    """
     share_port(socket.stream)
     await socket.send(RELAY.encode(message))
     meet = _check(RELAY.decode(await socket.receive()), Meet)
@@ -199,7 +214,10 @@ async def _meet(message: Call | Pick, socket: WebSocket) -> trio.abc.Stream | No
 
 
 def may_meet(host: str, relay: str) -> bool:
-    """Whether a relay at this address can have a connection from `host`."""
+    """Check whether a relay at the IP address `relay` can really have seen a connection from
+    `host`. This keeps a malicious relay from making this peer dial its own machine or private
+    network.
+    """
     address = ipaddress.ip_address(host)
     is_odd = address.is_loopback or address.is_multicast or address.is_unspecified
     return not is_odd and (is_private(relay) or not is_private(host))
@@ -222,7 +240,13 @@ def _duplicate(stream: trio.abc.Stream) -> trio.abc.Stream:
 
 @dataclass(slots=True)
 class _Waiting:
-    """A caller that waits for `target`, and the connection of the latter."""
+    """A call that waits for its target.
+
+    - `target`: the id of the called member;
+    - `arrived`: set when the target has dialled this peer;
+    - `socket`: the target's connection, once it has arrived;
+    - `ended`: set when the call is over, so that the target's connection can be closed.
+    """
 
     target: str
     arrived: trio.Event = field(default_factory=trio.Event)
@@ -240,17 +264,19 @@ class Relay:
         is_member: Callable[[str], bool],
         resources: Resources,
     ) -> None:
-        """`links` are the live links by peer; members can call."""
+        """`links` has the live links by peer. `is_member` tells whether a peer may call."""
         self._is_member = is_member
         self._network = network
         self._links = links
         self._resources = resources
         self._waiting: dict[bytes, _Waiting] = {}
         self._callers: Counter[str] = Counter()
-        self._rates = RateTable(Limits())  # of the rings to each target
+        # Limits the calls of each caller and the rings to each target.
+        self._rates = RateTable(Limits())
         self._answering = 0
-        self.passed_bytes = 0  # between other members, so far
-        self._buffer = memoryview(bytearray(COPY_BYTES))  # for the moment between two sockets
+        self.passed_bytes = 0  # the bytes relayed between other members so far
+        # Shared by all connections. Data stay in it only between a read and the next copy.
+        self._buffer = memoryview(bytearray(COPY_BYTES))
         self._rings, self._to_answer = trio.open_memory_channel[tuple[str, Ring]](MAX_RINGS)
 
     @property
@@ -259,7 +285,7 @@ class Relay:
         return self._callers.total()
 
     def on_ring(self, relay: str, ring: Ring) -> None:
-        """A neighbour says that a member calls this peer."""
+        """Queue a ring, by which the neighbour `relay` says that a member calls this peer."""
         if self._answering >= MAX_RINGS:
             log.debug("a call through %s is ignored: too many", short(relay))
             return
@@ -268,7 +294,9 @@ class Relay:
             self._answering += 1
 
     async def answer_calls(self, accept: Callable[[trio.abc.Stream, Way], Awaitable[None]]) -> None:
-        """Accept the connections of callers like all others. Runs forever."""
+        """Answer the queued rings, and pass each caller's connection to `accept`, like any incoming
+        connection. Runs forever.
+        """
 
         async def answer(relay: str, ring: Ring) -> None:
             try:
@@ -296,7 +324,9 @@ class Relay:
     async def serve(
         self, socket: WebSocket, message: object, peer: str, done: Callable[[], None]
     ) -> None:
-        """Serve a member's connection; `done` is called when it is joined."""
+        """Serve a connection from the member `peer`, whose first message is a Call or a Pick.
+        `done` is called to lift the handshake's time limit.
+        """
         match message:
             case Call():
                 await self._serve_caller(socket, message, peer, done)
@@ -312,8 +342,9 @@ class Relay:
                 raise HandshakeFailed("the first message is no call")
 
     async def ring(self, target: str) -> trio.abc.Stream:
-        """Let a neighbour connect to this peer; returns the connection without TLS, which the
-        caller closes. Raises OSError."""
+        """Ask a neighbour to dial this peer. Returns the connection without TLS; close it after
+        use. Raises OSError.
+        """
         if target not in self._links:
             raise OSError(f"no link to {short(target)}")
         if self._rates.of(target).count(Ring, 1, trio.current_time()):
@@ -369,6 +400,7 @@ class Relay:
             return "has no link to that peer"
         if not self._is_member(caller):
             return "does not know you yet"
+        # The double negation rounds the division up.
         is_busy = self._callers.total() >= max_connections or self._callers[caller] >= -(
             -max_connections // MEMBERS_PART
         )
@@ -380,10 +412,12 @@ class Relay:
         return ""
 
     async def _introduce(self, caller: WebSocket, target: WebSocket) -> None:
-        """Tell each of two peers from which address the other dials,
-        and wait until both hang up."""
+        """Tell each of two peers from which address the other peer dials, and wait until both hang
+        up.
+        """
         caller_end = remote_end(caller.stream)
         target_end = remote_end(target.stream)
+        # An empty host tells the peers not to punch, because they are behind the same router.
         if caller_end is None or target_end is None or caller_end[0] == target_end[0]:
             caller_end = target_end = ("", 0)
 

@@ -1,20 +1,26 @@
-"""Decides which peers to dial and when: missing neighbours, seeds, absent members, and members
-whose failure must be verified.
+"""Decides which peers to dial and when. It is a part of the overlay's state machine, which performs
+no I/O itself. Four kinds of targets are dialled:
+- neighbours to which this peer needs a link, and has none;
+- *seeds*, the addresses through which this peer was told to join the network;
+- *absent* members, which are dead or have left, so that a split network can reunite;
+- members whose reported failure must be verified.
 
-A *seed* is an address through which this peer joins the network. Two dials *cross* if both peers
-dial each other at the same time.
+Two dials *cross* if both peers dial each other at the same time. The names that end in `_s` are
+time constants of `overlay.timing.Profile`.
 
 Rules kept here:
-- one dial per target at a time; the wait after a failure grows exponentially, with jitter;
-- of two neighbours, one dials at once, the other one after `courtesy_s`. A peer that others cannot
-  reach dials first; if that does not decide, the lower id does. This avoids double links, and works
-  if only one can dial;
-- a lost link is re-dialled at once. If the link ended right after it was opened, the dial waits;
+- there is one dial per target at a time. The wait after a failure grows exponentially, with jitter;
+- of two neighbours, one dials at once, and the other only after `courtesy_s`. A peer that others
+  cannot reach dials first; otherwise the peer with the lower id does. This avoids double links, and
+  still works if only one of the two can dial;
+- a lost link is dialled again at once. But if the link ended right after it was opened, the dial
+  waits;
 - the first dial after a lost link has a short timeout and is repeated at once, because a dying
   process may still accept a connection;
-- seeds are dialled while this peer has no link at all, and once for each `ask`. With links, a seed
-  is dialled like an absent member until the member at its address is live;
-- `redials` chooses the absent members;
+- seeds are dialled while this peer has no link at all, and once for each call of `ask`. While this
+  peer has links, a seed is dialled as rarely as an absent member, until the member at its address
+  is live;
+- `overlay.machine.redials` chooses the absent members;
 - members whose state is in doubt are verified one after the other, so a malicious peer that reports
   all members as dead causes only a few dials per second. The order is random, so that peers with
   the same doubts share the work.
@@ -42,19 +48,23 @@ MAX_CHECKS = 8
 
 @dataclass(slots=True)
 class _Attempt:
+    # When to dial next.
     at: float
+    # The wait after the next failure.
     wait_s: float
     quick: bool = False  # the first dial after a lost link: short timeout, repeated at once
 
 
 @dataclass(slots=True)
 class _Seed(_Attempt):
-    asked: bool = True  # it was not dialled since `ask`
-    again: bool = False  # it may have no network yet, while this peer has one now
-    member: str = ""  # that has answered there; this peer itself if the dials have crossed
-    absent_since: float = math.inf  # since when this peer has links, but not that member
-    retry_at: float = math.inf  # the next dial for that reason
-    is_retry: bool = False  # whether the last dial had only that reason
+    asked: bool = True  # true until the seed is dialled after `ask`
+    # Dial it once more, because this peer has a network now, and the seed may have none.
+    again: bool = False
+    # The id of the member that has answered there; this peer's own id if the dials have crossed.
+    member: str = ""
+    absent_since: float = math.inf  # since when this peer has links, but that member is not live
+    retry_at: float = math.inf  # the time of the next dial because of that absence
+    is_retry: bool = False  # whether the last dial was only because of that absence
 
 
 class Dialler:
@@ -77,7 +87,8 @@ class Dialler:
         self._attempts: dict[str, _Attempt] = {}
         self._seeds: dict[str, _Seed] = {}
         self._in_flight: dict[str, float] = {}  # target -> start time
-        self._checks: dict[str, tuple[int, bool]] = {}  # members to dial once, with `_view_of`
+        # The members to verify by one dial, each with its `_view_of` when the check was planned.
+        self._checks: dict[str, tuple[int, bool]] = {}
         self._checking: set[str] = set()
         self._check_at = now
         self._heal_at = now + self._jitter(profile.heal_s)
@@ -101,11 +112,13 @@ class Dialler:
         return at
 
     def ask(self, address: str, now: float) -> None:
-        """Join through the seed at `address`."""
+        """Plan to join the network through the seed at `address`."""
         self._seeds[address] = _Seed(now, self._profile.redial_first_s)
 
     def remembered(self) -> None:
-        """The stored members have been loaded after a restart."""
+        """Plan the dials of absent members, after the stored member table was loaded at a
+        restart.
+        """
         self._redials.start()
 
     def tell_seeds(self) -> None:
@@ -126,13 +139,16 @@ class Dialler:
         self._attempts[peer] = _Attempt(now + self._jitter(wait_s), wait_s)
 
     def hurry(self, peer: str, now: float) -> None:
-        """Others accuse a member: dial it without waiting for its own dial."""
+        """Dial a member now, without waiting for it to dial first. This is used when other peers
+        accuse the member.
+        """
         if peer not in self._attempts:
             self._attempts[peer] = _Attempt(now, self._profile.redial_first_s)
 
     def look(self, peer: str) -> None:
-        """Plan one dial to check whether a member is alive. It is skipped if its state changes
-        first."""
+        """Plan one dial to check whether a member is alive. The dial is skipped if the member's
+        state changes first.
+        """
         self._checks[peer] = self._view_of(peer)
 
     def is_retry(self, target: str) -> bool:
@@ -151,9 +167,11 @@ class Dialler:
             self._seeds[target].member = peer
 
     def failed(self, target: str, now: float, *, crossed: bool = False) -> bool:
-        """A dial failed: plan the next one, soon if the target dials this peer itself (`crossed`).
-        Returns whether it was the first dial after a lost link; that dial has a short timeout, so
-        only a refusal is evidence of a failure."""
+        """Plan the next dial after a failure. It comes soon if the dials have `crossed`.
+
+        Returns whether the failed dial was the first after a lost link. That dial has a short
+        timeout, so only a refused connection is evidence of a failure.
+        """
         self._end_dial(target)
         if crossed and target in self._seeds and not self._seeds[target].member:
             self._seeds[target].member = self._table.my_id
@@ -204,8 +222,9 @@ class Dialler:
         return [dial for peer in ready if (dial := self._dial_member(peer, now)) is not None]
 
     def _dials_before(self, peer: str) -> bool:
-        """Whether this peer dials first. A peer that others cannot reach opens the link itself; if
-        that does not decide, the lower id does."""
+        """Check whether this peer dials first. A peer that others cannot reach, and so announces
+        relays, opens the link itself. If both or neither are such peers, the lower id dials first.
+        """
         me = self._table.me
         record = self._table.get(peer)
         is_hidden = record is not None and bool(record.relays)
@@ -246,8 +265,8 @@ class Dialler:
         peers = list(self._checks)
         self._rng.shuffle(peers)
         for peer in peers:
-            is_open = self._checks.pop(peer) == self._view_of(peer)
-            if is_open and (dial := self._dial_member(peer, now)) is not None:
+            is_unchanged = self._checks.pop(peer) == self._view_of(peer)
+            if is_unchanged and (dial := self._dial_member(peer, now)) is not None:
                 self._checking.add(peer)
                 self._check_at = now + self._profile.redial_first_s
                 return [dial]

@@ -1,8 +1,8 @@
 """The inputs (events) and outputs (effects) of the overlay machine.
 
-The *machine* (`machine.machine`) makes the overlay's decisions without I/O. A *driver*, the runtime
-or the simulator, passes it events and performs its effects. A peer is *homeless* while it has no
-network yet.
+The *machine* (`overlay.machine.machine`) makes the overlay's decisions without I/O. A *driver*,
+which is the runtime or the simulator, passes it events and performs its effects. A *link* is a
+lasting connection to another member. A peer is *homeless* while it has no network yet.
 """
 
 from __future__ import annotations
@@ -15,17 +15,24 @@ from overlay.membership.view import Report
 from overlay.wire.messages import Candidacy, Hello, LinkMessage, Welcome
 from overlay.wire.records import Record
 
-# refused: no process listens on any address of the target; unreachable: no answer or an invalid
-# one; declined: the target answered and refused the link.
+# How a dial has failed:
+# - refused: no process listens on any address of the target;
+# - unreachable: there was no answer, or an invalid answer;
+# - declined: the target answered, and refused the link.
 DialOutcome = Literal["refused", "unreachable", "declined"]
 
 
 @dataclass(frozen=True, slots=True)
 class LinkUp:
-    """A control link to the member with this `record` is ready. `digest` is the digest of its
-    member table. `target` is the target of the Dial ('' if the other peer dialled). `instance`
-    identifies the run of its process. `relays` says whether it relays connections between other
-    members."""
+    """A link to another member is ready.
+
+    - `record`: that member's signed entry, with its id, name and addresses;
+    - `digest`: the hash of that member's member table;
+    - `target`: the target of this peer's Dial; '' if the other peer dialled;
+    - `instance`: random bytes that change when the other peer's process restarts;
+    - `way`: whether the connection is direct, hole-punched or relayed;
+    - `relays`: whether the other peer forwards connections between other members.
+    """
 
     record: Record
     digest: int
@@ -42,7 +49,7 @@ def link_up(greeting: Hello | Welcome, target: str, way: Way) -> LinkUp:
 
 @dataclass(frozen=True, slots=True)
 class LinkDown:
-    """A link ended. `orderly`: one side closed it; otherwise it was lost."""
+    """A link has ended. `orderly` is true if one side closed it, and false if it was lost."""
 
     peer: str
     orderly: bool
@@ -58,8 +65,9 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class DialFailed:
-    """A Dial of `target` gave no link. `crossed`: the reason is that the target is dialling this
-    peer at the same time."""
+    """A Dial of `target` has failed. `crossed` is true if the cause is that the target is dialling
+    this peer at the same time.
+    """
 
     target: str
     outcome: DialOutcome
@@ -83,8 +91,11 @@ class Arrived:
 
 @dataclass(frozen=True, slots=True)
 class MetHomeless:
-    """This peer had contact with another peer without a network; `seed` is the dialled address
-    ('' if the other peer dialled)."""
+    """This peer has had contact with another peer that has no network.
+
+    - `candidacy`: the other peer's view of which peer should found the network;
+    - `seed`: the address that this peer has dialled; '' if the other peer dialled.
+    """
 
     candidacy: Candidacy
     seed: str
@@ -159,7 +170,9 @@ class CloseLink:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Found a network: create its id and call `adopt_network`."""
+    """Found a new network: the driver creates a network id, and calls the machine's
+    `adopt_network`.
+    """
 
 
 Effect = Send | Dial | DialBack | CloseLink | Found | Report

@@ -1,18 +1,19 @@
 """Decides which peer founds the network when all peers were started with `--join`.
 
-If several peers start together, each with the others' addresses, then every peer finds only peers
-that are still joining. The one with the lowest id founds the network.
+If several peers start together, each with the others' addresses as its *seeds*, then every peer
+finds only peers that have no network either. The peer with the lowest id then founds the network.
+Peers tell each other the lowest id that they know, in a message called a *candidacy*.
 
 Rules kept here:
-- a peer founds a network only if it has heard of no lower id for a while and still has contact with
-  others: a peer that reaches no other peer continues to dial its seeds;
-- a lower id is forgotten if its owner has sent nothing for a while. Peers exchange the lowest id
-  that they know (a candidacy) with the age of this information. The age grows with every hop, so
-  peers cannot refresh it for each other;
-- while any of these peers has a seed that does not answer, no peer founds a network: an existing
-  network may be behind that seed, and two networks can never be merged. A peer with an unreachable
-  seed tells the others to wait. They forward the remaining time, reduced at every hop, so the
-  waiting ends soon after the seed answers.
+- a peer founds a network only if it has heard of no lower id for a while, and still has contact
+  with other peers. A peer that reaches no other peer keeps dialling its seeds;
+- a lower id is forgotten if the peer with that id has sent nothing for a while. A candidacy has the
+  age of its information. The age grows with every hop, so other peers cannot keep it fresh by
+  passing it around;
+- while any of these peers has a seed that does not answer, no peer founds a network. An existing
+  network may be behind that seed, and two networks can never be merged. So a peer with an
+  unreachable seed tells the others to *hold* (wait). They forward the remaining time, reduced at
+  every hop, so the waiting ends soon after the seed answers.
 
 Pure: time is an argument.
 """
@@ -23,10 +24,11 @@ import math
 
 from overlay.wire.messages import MAX_SAID_S, Candidacy
 
-# By how much a candidacy ages per hop, as a fraction of `wait_s`. This must be more than the
-# transmission takes, or two peers would refresh the information for each other forever.
+# The age that each hop adds to a candidacy, as a fraction of `wait_s`. It must exceed the time of a
+# transmission, or two peers would keep the information fresh for each other forever.
 HOP_SHARE = 1 / 10
-# A lower id is forgotten after this multiple of `wait_s` without a message from its owner.
+# A lower id is forgotten after this multiple of `wait_s` without a message from the peer with that
+# id.
 GONE_AFTER = 2.0
 
 
@@ -34,14 +36,18 @@ class Founding:
     """What a peer without a network knows about other such peers."""
 
     def __init__(self, my_id: str, wait_s: float) -> None:
+        """`wait_s` is how long the lowest id must stay unchanged before its peer founds the
+        network.
+        """
         self._my_id = my_id
         self._wait_s = wait_s
         self._lowest = my_id
-        self._lowest_sent_at = math.inf  # when the owner of the lowest id last sent its candidacy
+        self._lowest_sent_at = math.inf  # when the peer with the lowest id last sent its candidacy
         self._since = math.inf  # the first contact, or the last change of the lowest id
         self._met_at = -math.inf  # the last contact
+        # No peer may found a network before this time.
         self._hold_until = -math.inf
-        self._unreachable: set[str] = set()  # seeds
+        self._unreachable: set[str] = set()  # the seeds that do not answer
 
     def says(self, now: float) -> Candidacy:
         """The candidacy that this peer sends to others."""
@@ -53,7 +59,7 @@ class Founding:
         return Candidacy(self._lowest, min(MAX_SAID_S, max(0.0, age)), min(MAX_SAID_S, hold))
 
     def meet(self, candidacy: Candidacy, now: float) -> None:
-        """Another peer without a network sent its candidacy."""
+        """Take in the candidacy of another peer that has no network."""
         self._forget_gone(now)
         hop_s = HOP_SHARE * self._wait_s
         self._met_at = now

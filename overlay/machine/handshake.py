@@ -1,8 +1,10 @@
-"""The handshake of a control link: decides whether two peers link, and which network they share.
+"""Decides in the handshake of a link whether two peers may link, and which network they then share.
 
-The overlay and the simulator both decide by these functions. The dialling peer sends a Hello; the
-other one answers with a Welcome or a Refuse. A peer without a network joins the network of the peer
-that it links to. Peers of different networks never link.
+The real overlay and the simulator both use these functions. The dialling peer sends a `Hello`, and
+the other peer answers with a `Welcome` or a `Refuse`. The *author* of a message is its sender, and
+the message has the author's *record*: its signed id, name and addresses. A peer without a network
+is *homeless*, and *adopts* the network of the peer that it links to. Peers of different networks
+never link.
 """
 
 from __future__ import annotations
@@ -22,7 +24,11 @@ from overlay.wire.revocation import Revocation
 def make_hello(
     machine: OverlayMachine, *, instance: bytes, link_id: bytes, adopting: bool, now: float
 ) -> Hello:
-    """The dialling peer's first message; `adopting`: it would join the other's network."""
+    """Build the dialling peer's first message.
+
+    `instance` identifies this run of the process, and `link_id` the new link. `adopting` is true if
+    this peer is willing to join the other peer's network.
+    """
     table = machine.table
     return Hello(
         PROTOCOL_VERSION,
@@ -45,9 +51,11 @@ def make_welcome(machine: OverlayMachine, instance: bytes) -> Welcome:
 
 
 def version_refusal(hello: Hello, me: Record) -> Refuse | None:
-    """A Refuse if the two peers have no protocol version in common. This is checked first, because
-    the other fields may mean something else in another version. The reason names both peers,
-    because both owners read it."""
+    """Return a Refuse if the two peers have no protocol version in common, else None.
+
+    This is checked first, because the other fields may mean something else in another version. The
+    reason names both peers, because the users of both read it.
+    """
     oldest = hello.oldest or hello.version
     if hello.version >= OLDEST_VERSION and oldest <= PROTOCOL_VERSION:
         return None
@@ -65,16 +73,17 @@ def refusal(
 ) -> Refuse | None:
     """Return the reason to refuse the author of `hello`, or None to accept it.
 
-    `is_adopting`: this peer has dialled a peer whose network it would join. After a result of None,
-    a peer without a network joins the author's network, as `OverlayMachine.follows` allowed.
+    `is_adopting` is true while this peer is itself dialling a peer whose network it would join. If
+    the result is None and this peer has no network, the caller must make it join the author's
+    network.
     """
     table = machine.table
     author = hello.record.peer_id
     if author == table.my_id:
         return Refuse("self", "this is your own address")
-    if (out := revocation_of(hello.record, table)) is not None:
-        reason = f"this peer was revoked: {out.reason or 'no reason was given'}"
-        return Refuse("revoked", reason, revocation=out)
+    if (revocation := revocation_of(hello.record, table)) is not None:
+        reason = f"this peer was revoked: {revocation.reason or 'no reason was given'}"
+        return Refuse("revoked", reason, revocation=revocation)
     network = machine.network_id or (hello.network if machine.follows else "")
     if not network:
         reason = "this peer has no network yet: it is still joining one"
@@ -94,8 +103,9 @@ def refusal(
 def objection(
     welcome: Welcome, machine: OverlayMachine, *, adopting: bool, now: float
 ) -> Refuse | None:
-    """Why the dialling peer wants no link to the author of `welcome`, or None. `adopting`: without
-    an objection, it joins the author's network."""
+    """Return the reason why the dialling peer rejects the link after a `welcome`, or None to accept
+    it. `adopting` is true if it will then join the author's network.
+    """
     if revocation_of(welcome.record, machine.table) is not None:
         return Refuse("revoked", "the peer that answers there was revoked")
     if not adopting and welcome.network != machine.network_id:
@@ -106,8 +116,12 @@ def objection(
 
 
 def is_wrong_member(target: str, answering: str, table: Membership) -> bool:
-    """Whether to end a dial of `target`, because another live member answers at its address. A link
-    to a member that is not live is welcome: the address may be the only one known of it."""
+    """Check whether to end a dial of `target`, because a different live member answers at its
+    address.
+
+    If the member that answers is not live in the table, the link is accepted, because this may be
+    the only known address of that member.
+    """
     return is_id(target) and answering != target and table.is_live(answering)
 
 
@@ -115,8 +129,8 @@ def check_author(record: Record, proven: str, signer: Signer) -> Refuse | None:
     """Verify the record in a Hello or Welcome. Returns a Refuse if its certificate is not valid
     now.
 
-    `proven` is the id that TLS authenticated, '' in a network without encryption. Raises WireError
-    for another peer's record, Forged for one that its subject did not sign.
+    `proven` is the id that TLS has authenticated; '' in a network without encryption. Raises
+    WireError if the record belongs to another peer, and Forged if its signature is wrong.
     """
     if proven and record.peer_id != proven:
         raise WireError(f"{short(proven)} speaks in the name of {short(record.peer_id)}")
@@ -128,7 +142,7 @@ def check_author(record: Record, proven: str, signer: Signer) -> Refuse | None:
 
 
 def revocation_of(record: Record, table: Membership) -> Revocation | None:
-    """The revocation that keeps the subject of a record out of the network, or None."""
+    """Return the revocation that keeps the member with this record out of the network, or None."""
     revocations = table.revocations
     if not revocations or not record.chain:
         return revocations.get(record.peer_id)

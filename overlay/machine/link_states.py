@@ -1,15 +1,20 @@
-"""The state of each live link: its heartbeat intervals, suspicions of others about the peer, the
-difference between both member tables, and whether the graph contains the link.
+"""Tracks the state of each live link for the overlay's state machine. From that state it decides
+when a neighbour counts as silent, when two member tables need a repair, and when a link is no
+longer needed.
+
+A link is *wanted* if the overlay's graph contains it. Any other link is a *guest*, such as the
+first link of a peer that has just joined. A *digest* is a hash of a peer's member table.
 
 Rules kept here:
-- a link is silent after an adaptive timeout, which depends on its heartbeat intervals. The timeout
-  is shorter if others suspect the peer. It is longer if heartbeats have been late, or if this peer
-  itself is late or finds most of its neighbours silent (`local_health`);
-- heartbeats contain a digest of the sender's member table. Two tables need a repair if neither
-  changed between two heartbeats, or if they have differed for long; otherwise news is still on its
-  way;
-- the peer that dialled a link outside the graph closes it as soon as all its links in the graph are
-  up. The other peer waits longer, because a new peer may have no other link yet.
+- a link is silent after an adaptive timeout, which depends on the intervals between its heartbeats.
+  The timeout is shorter if others suspect the neighbour. It is longer if heartbeats have been late,
+  if this peer itself is slow, or if most of its neighbours are silent
+  (`overlay.detection.local_health`);
+- heartbeats contain the sender's digest. Two different tables need a repair if neither has changed
+  between two heartbeats, or if they have differed for a long time. Otherwise, the missing news is
+  probably still on its way;
+- the peer that dialled a guest link closes it as soon as all its wanted links are up. The other
+  peer waits longer, because a new peer may have no other link yet.
 
 Pure: time is an argument.
 """
@@ -24,12 +29,12 @@ from overlay.addresses import Way
 from overlay.detection.local_health import LocalHealth
 from overlay.timing import Profile
 
-# For how many heartbeats at most an unwanted link stays open while the tables differ.
+# A guest link stays open for at most this many heartbeats while the two tables differ.
 GUEST_BEATS = 20
-# For how many heartbeats two changing tables may differ before they are repaired.
+# Two tables that keep changing are repaired after they have differed for this many heartbeats.
 DIFFERENT_BEATS = 5
-# The factor by which each heartbeat reduces the remembered delay: to half after 14. It decays
-# slowly, because load comes in bursts.
+# Each heartbeat multiplies the remembered delay `late_s` by this factor, which halves it in 14
+# heartbeats. It decays slowly, because load comes in bursts.
 LATE_DECAY = 0.95
 
 
@@ -37,19 +42,22 @@ LATE_DECAY = 0.95
 class LinkState:
     """One link."""
 
+    # The timing of the neighbour's heartbeats.
     pulse: Pulse
     up_since: float
-    dialled: bool = False  # by this peer
-    instance: bytes = b""  # identifies the run of the peer's process
+    dialled: bool = False  # whether this peer has dialled the link
+    instance: bytes = b""  # changes when the neighbour's process restarts
     way: Way = "direct"  # a relayed link also ends if its relay fails
     relays: bool = False  # whether the peer relays connections for others
     beaten_at: float = math.inf  # when the last heartbeat arrived
     late_s: float = 0.0  # the longest recent delay of a heartbeat
     unwanted_since: float = math.inf
-    asked_at: float = math.inf  # when others first suspected the peer, since its last message
-    # The last compared digests (this peer's, the other's), and since when they have differed.
+    # When others first suspected the neighbour after its last message; infinity if they have not.
+    asked_at: float = math.inf
+    # The digests at the last comparison: this peer's, and the neighbour's.
     compared: tuple[int, int] = (0, 0)
     compared_at: float = -math.inf
+    # Infinity while the two tables are equal.
     differs_since: float = math.inf
 
 
@@ -100,7 +108,9 @@ class Links:
     # Silence.
 
     def heard(self, link: LinkState, now: float, *, beat: bool) -> None:
-        """A message arrived; only heartbeats (`beat`) change the adaptive timeout."""
+        """Note that a message has arrived on a link. `beat` is true for a heartbeat; only
+        heartbeats change the adaptive timeout.
+        """
         link.asked_at = math.inf
         if beat:
             link.pulse.beat(now)
@@ -111,8 +121,10 @@ class Links:
             link.pulse.last_heard_s = now
 
     def ask(self, peer: str, now: float) -> None:
-        """Others suspect a member: its link is silent if it sends nothing within `probe_s`. A
-        message within the last `probe_s` already refutes the suspicion."""
+        """Shorten the timeout of a member that others suspect: its link counts as silent if it
+        sends nothing within `probe_s`. Nothing changes if it has sent a message within the last
+        `probe_s`.
+        """
         link = self._links.get(peer)
         if link is not None and now - link.pulse.last_heard_s >= self._profile.probe_s:
             link.asked_at = min(link.asked_at, now)
@@ -182,21 +194,22 @@ class Links:
         return sum(peer not in wanted for peer in self._links)
 
     def drained(self, wanted: frozenset[str], now: float) -> list[str]:
-        """The peers whose links have been unwanted for long enough to be closed."""
-        settled = wanted <= self._links.keys()
-        wait_s = self._profile.settled_s if settled else self._profile.drain_s
-        # Without this limit, a peer whose table never matches would block a new member for ever.
+        """Return the peers whose links have been unwanted for long enough to be closed."""
+        has_all_wanted = wanted <= self._links.keys()
+        wait_s = self._profile.settled_s if has_all_wanted else self._profile.drain_s
+        # Without this limit, a guest whose table never matches would keep its slot for ever, and
+        # block new members.
         longest_s = GUEST_BEATS * self._profile.heartbeat_s
         drained = []
         self.drain_at = math.inf
         for peer, link in self._links.items():
-            is_repaired = link.differs_since < math.inf and now - link.up_since < longest_s
-            if peer in wanted or is_repaired:
+            is_being_repaired = link.differs_since < math.inf and now - link.up_since < longest_s
+            if peer in wanted or is_being_repaired:
                 link.unwanted_since = math.inf
                 continue
             link.unwanted_since = min(link.unwanted_since, now)
             ends = link.unwanted_since + wait_s
-            if not (settled and link.dialled):
+            if not (has_all_wanted and link.dialled):
                 ends = max(ends, link.up_since + longest_s)
             if now >= ends:
                 drained.append(peer)
@@ -225,7 +238,12 @@ DEVIATIONS = 4.0
 
 @dataclass(slots=True)
 class Pulse:
-    """The timing of one link's heartbeats; all in seconds."""
+    """The timing of one link's heartbeats, in seconds.
+
+    - `last_heard_s`: the time of the last message;
+    - `mean_gap_s`: the smoothed time from a message to the next heartbeat;
+    - `deviation_s`: the smoothed deviation of that time.
+    """
 
     last_heard_s: float
     mean_gap_s: float

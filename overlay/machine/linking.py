@@ -1,8 +1,16 @@
 """Reacts when a link opens, ends or falls silent, and decides which links to dial or close.
 
-The member table determines which links this peer needs. `reconcile` compares them with the existing
-links, and asks the driver to dial or to close. A lost link is re-dialled at once; if that fails,
-the member is accused (`reach` says when).
+This is a part of the overlay's state machine, and does no I/O: it appends *effects*, such as Dial
+and CloseLink, which the runtime performs.
+
+The member table determines which links this peer needs. `reconcile` compares these with the
+existing links, and dials or closes links. A lost link is dialled again at once. If that fails, this
+peer *accuses* the member, which tells the failure detector and other peers that the member may be
+dead. `overlay.machine.reach` decides whether a failed dial is evidence for that.
+
+A member's *record* is its signed entry in the table, and its *fate* is its state if it is suspect,
+dead or has left. A member *refutes* a false fate by announcing a record with a higher incarnation
+number.
 """
 
 from __future__ import annotations
@@ -69,12 +77,15 @@ class Linking:
         self._reconciled = None
 
     def on_link_up(self, event: LinkUp, now: float) -> None:
-        """Record a new link, and send its peer what it has to refute."""
+        """Record a new link. Send the other peer any record or fate of itself that it has to
+        refute.
+        """
         peer = event.record.peer_id
         is_stranger = not self._table.is_live(peer)
         if is_id(event.target) and event.target != peer:
             self.on_dial_failed(DialFailed(event.target, "unreachable", "another answers"), now)
         wanted = self._graph.all_wanted
+        # If this peer had fewer than half of its wanted links, it was probably cut off.
         if 2 * (len(self._links) - self._links.guests(wanted)) < len(wanted):
             self._detector.reconnected(now)
         self._links.up(
@@ -121,6 +132,7 @@ class Linking:
         is_retry = self._dialler.is_retry(target)
         is_first = self._dialler.failed(target, now, crossed=event.crossed)
         is_inconclusive = is_first and event.outcome == "unreachable"
+        # The target is an address that the user has given for joining, not a known member.
         if not is_id(target):
             has_answered = event.outcome == "declined"
             if has_answered:
@@ -134,7 +146,7 @@ class Linking:
             self._not_found(target, refused=event.outcome == "refused", now=now)
 
     def _not_found(self, peer: str, *, refused: bool, now: float) -> None:
-        """A member has not answered a dial."""
+        """Handle a failed dial of a member, and accuse the member if the failure is evidence."""
         self._detector.disputes.not_found(peer, now)
         record = self._table.live_record(peer)
         if record is None:
@@ -146,7 +158,9 @@ class Linking:
         others.missed(peer, record.incarnation)
         if self._reach.is_reached(peer) or self._detector.is_refusing(peer):
             self._detector.accuse(peer, refused=refused, now=now)
-        elif peer not in self._graph.watched:  # it has no reason to dial this peer: do not wait
+        # This member is not a direct ring neighbour, so it has no reason to dial this peer. Do not
+        # wait for that.
+        elif peer not in self._graph.watched:
             others.hurry(peer, 0.0)
             self.accuse_absent(now)
 
@@ -169,13 +183,16 @@ class Linking:
         missing = sorted(self._missed.observed.difference(self._links))
         records = {p: r.incarnation for p in missing if (r := self._table.live_record(p))}
         for peer in self._reach.others.absent(records, now):
-            if peer not in self._missed.sought:  # passed on the rings, so no other dial checks it
+            # The failure detector has moved on to members beyond this one, so no other dial checks
+            # it.
+            if peer not in self._missed.sought:
                 self.look_for([peer])
             self._detector.accuse(peer, refused=False, now=now)
 
     def confirm(self, accused: Iterable[str], now: float) -> None:
-        """Others have accused these members. Repeat this peer's own accusations against them, so
-        that both are known at the same time."""
+        """Repeat this peer's own accusations against members that other peers have just accused. A
+        single accusation is soon forgotten, so both must be known at the same time.
+        """
         for peer in accused:
             if peer in self._missed or self._reach.others.was_accused(peer):
                 self._detector.accuse(peer, refused=False, now=now)

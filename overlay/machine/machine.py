@@ -1,13 +1,18 @@
 """The overlay's decisions: events in, effects out. No sockets, clocks or tasks.
 
-Theory of operation. The machine holds what this peer knows (`view`: member table, graphs, outbox),
-the live links, and the failure detector (`detector`). It forwards news once, on every link except
-the one that it came from. So news floods the overlay in as many hops as the graph's diameter. The
-table determines which links this peer needs; `linking` dials them, and replaces lost ones.
+Theory of operation. The machine holds what this peer knows (`overlay.membership.view`), the state
+of its live links, and the failure detector. A *driver*, which is the runtime or the simulator,
+passes it events and performs its effects.
 
-Tables that stay different are compared part by part (`anti_entropy`). A peer without a network asks
-its seeds until one has a network, or until the peers without a network agree which of them founds
-one (`founding`).
+*News* is a change of a member's entry or state, an accusation that a member has failed, or a
+revocation. The machine forwards news once, on every link except the link that it came from. So news
+floods the overlay in as many hops as the graph's diameter. The member table determines which links
+this peer needs; `linking` dials them, and replaces lost links.
+
+Member tables that stay different are compared part by part (`overlay.membership.anti_entropy`). A
+peer without a network dials its *seeds*, the addresses that it was told to join. It goes on until a
+seed has a network, or until the peers without a network agree which of them founds one
+(`founding`).
 
 Rules kept here:
 - `handle(event, now)` never blocks, never fails on what a peer sent, and returns every effect;
@@ -70,8 +75,8 @@ from overlay.wire.revocation import Revocation
 # about half a second each, to learn their neighbours. So a hundred peers that join at once are
 # admitted within a few seconds.
 MAX_GUESTS = 32
-# If two peers get a second link within this time, both dialled at once. After this time, a new link
-# replaces a broken one.
+# If a second link between two peers opens within this time, both have dialled at once. After this
+# time, a second link is taken to replace a broken link.
 RACE_S = 2.0
 
 
@@ -219,10 +224,13 @@ class OverlayMachine:
         return self._finish(now)
 
     def heard(self, peer: str, now: float) -> None:
-        """A neighbour has sent a note for the session. It proves that the neighbour is alive, while
-        its heartbeat may wait behind many more. This has no effects, and so is no event."""
+        """Note that a neighbour has sent a message about training. That proves that the neighbour
+        is alive, even if its heartbeat waits behind many such messages. This causes no effects, so
+        it is not an event.
+        """
         link = self._links.get(peer)
-        # After a stall, the next event moves all times of the links.
+        # Ignore the message after a stall of this process, because the next event shifts all times
+        # of the links.
         if link is not None and not self._detector.health.is_lag(now - self._wake_at):
             self._links.heard(link, now, beat=False)
 
@@ -239,10 +247,10 @@ class OverlayMachine:
     def revoke(self, revocation: Revocation, now: float, *, source: str = "") -> None:
         """Exclude a member. `source` is the neighbour that sent the revocation ('' for this peer).
         The next `handle` returns the effects."""
-        out = self._known.revoke(revocation, source, now) or []
-        if self.table.my_id in out:
-            out = list(self._links)
-        for peer in out:
+        revoked_peers = self._known.revoke(revocation, source, now) or []
+        if self.table.my_id in revoked_peers:
+            revoked_peers = list(self._links)
+        for peer in revoked_peers:
             if peer in self._links:
                 self._linking.turn_away(peer, revocation, now)
 
@@ -277,8 +285,10 @@ class OverlayMachine:
     def average_exactly(
         self, but: frozenset[str] | None, now: float, job: str = ""
     ) -> list[Effect]:
-        """Also keep the links of the graph that averages a job's learners exactly (`graph.exact`),
-        without those in `but`. None removes that graph."""
+        """Also keep the links of a second graph, which computes the exact average of a job's
+        training peers (`JobGraph.exact`). `but` has the peers to leave out. None removes that
+        graph.
+        """
         self.graph.average_exactly(but, job)
         return self.handle(Wake(), now)
 
@@ -372,7 +382,8 @@ class OverlayMachine:
                 if fate.peer_id in self._links:
                     self._linking.send(fate.peer_id, *pages((), [fate]))
             self._effects += self.reach.beat(now)
-            # A peer that may be cut off accuses only after failed dials.
+            # Accuse without a dial only while some observed member is linked. Otherwise this peer
+            # may be cut off itself.
             if not self._detector.missed.observed.isdisjoint(self._links):
                 self._linking.accuse_absent(now)
             self._links.look_again()  # better local health shortens the timeouts
@@ -380,7 +391,9 @@ class OverlayMachine:
             for peer in self._links:
                 self._linking.send(peer, beat)
         for peer in self._links.silent(now):
-            if now >= self._detector.health.hold_until:  # the previous peer may have begun a pause
+            # The silence of the previous peer in this loop may have started a pause of all
+            # accusations.
+            if now >= self._detector.health.hold_until:
                 self._linking.on_silence(peer, now)
 
     def _flush(self, now: float) -> None:

@@ -1,13 +1,18 @@
 """Chooses between direct and relayed connections, to other members and to this peer.
 
-A peer is *hidden* if others cannot dial it, for example behind a router.
+A peer is *hidden* if others cannot dial it, for example behind a router. A *relay* is a member that
+forwards connections to such a peer. A peer's *observers* are the neighbours that watch it for
+failure. This module is a part of the overlay's state machine, and does no I/O.
 
-Theory of operation. Members that observe each other dial each other back once (`reachability`). So
-a peer notices if others cannot dial it: at least half of its observers never connect to its own
-addresses. It then announces two relays: members that it has dialled itself and that forward
-connections. It keeps links to them, and others reach it through them. While a link is relayed, the
-peer tries a direct connection from time to time. The peer counts only the connections that arrive,
-and trusts no report, so a malicious member can only withhold its own connection.
+Theory of operation. When a link opens between two members that observe each other, each *dials
+back* the other's address once (`overlay.machine.reachability`). So a peer notices that it is hidden
+if at least half of its observers never connect to its own addresses. It then announces two relays,
+chosen among the members that it has dialled itself and that forward connections. It keeps links to
+these relays, and other members reach it through them. While a link is relayed, the peer tries from
+time to time to *upgrade* it to a direct connection.
+
+A peer counts only the connections that really arrive, and trusts no report. So a malicious member
+can only withhold its own connection.
 
 Pure: time is an argument, randomness is injected.
 """
@@ -36,13 +41,19 @@ from overlay.timing import Profile
 # How many relays a peer announces if others cannot dial it. One may crash; more would cost links.
 RELAYS = 2
 MAX_CALLS = 3  # how many relays one dial tries at most
+# The longest pauses between two attempts to upgrade a link, and between two searches for relays.
 LONGEST_UPGRADE_S = 3600.0
 LONGEST_LOOK_S = 600.0
 
 
 @dataclass(slots=True)
 class _Upgrade:
-    """The attempts to replace a relayed link by a direct one; the member has these addresses."""
+    """The attempts to replace a relayed link by a direct link.
+
+    - `addresses`: the member's own addresses. If they change, the attempts start anew;
+    - `at`: the time of the next attempt;
+    - `wait_s`: the pause after that attempt.
+    """
 
     addresses: tuple[str, ...]
     at: float
@@ -67,6 +78,7 @@ class Reach:
         self.others = Reachability(
             absent_s=profile.silence_longest_s, refused_s=profile.hard_wait_s
         )
+        # Whether this peer forwards connections for others.
         self.passes_on = is_active
         # Whether at least half of the observers cannot dial this peer; None until one has tried.
         self.is_hidden: bool | None = None
@@ -79,7 +91,8 @@ class Reach:
         self._rng = rng
         self._is_active = is_active
         self._arrived: set[str] = set()  # members that have dialled this peer
-        self._observed_since: dict[str, float] = {}  # by observer
+        # By observer: since when it has observed this peer.
+        self._observed_since: dict[str, float] = {}
         self._upgrades: dict[str, _Upgrade] = {}
         # The search for relays.
         self._look_at = 0.0
@@ -105,7 +118,9 @@ class Reach:
     def ways_to(
         self, target: str, addresses: tuple[str, ...], *, with_relays: bool = True
     ) -> Iterator[str]:
-        """The addresses to dial, in order, for a member that announces `addresses`."""
+        """Yield the addresses to dial, in order, for a member that announces `addresses`. If the
+        member announces relays, they are tried first. Otherwise its own addresses come first.
+        """
         own = [address for address in addresses if not is_relayed(address)]
         if len(own) == len(addresses):
             yield from own
@@ -115,17 +130,22 @@ class Reach:
         yield from own
 
     def _relays_to(self, target: str) -> list[str]:
-        """The members to try as relays to `target`. First come those that the target announces,
-        then linked members that this peer has reached, with the target's observers first. Empty if
-        this peer has reached the target directly: then a failed dial is evidence of a failure."""
+        """Return the members to try as relays to `target`.
+
+        The relays that the target announces come first. Then come linked members that this peer has
+        reached, starting with the target's observers. The list is empty if this peer has reached
+        the target directly before, because a failed direct dial is then evidence of a failure.
+        """
         record = self._table.get(target)
         if record is None or self.is_reached(target):
             return []
-        near = self._graph.observers(target)
-        common = [peer for peer in self._links if peer != target and self.is_reached(peer)]
-        common.sort(key=lambda peer: (peer not in near, peer))
+        target_observers = self._graph.observers(target)
+        reached_neighbours = [
+            peer for peer in self._links if peer != target and self.is_reached(peer)
+        ]
+        reached_neighbours.sort(key=lambda peer: (peer not in target_observers, peer))
         announced = [peer for peer in record.relays if self._table.is_live(peer)]
-        relays = dict.fromkeys([*announced, *common])
+        relays = dict.fromkeys([*announced, *reached_neighbours])
         relays.pop(self._table.my_id, None)
         return list(relays)[:MAX_CALLS]
 
@@ -136,28 +156,32 @@ class Reach:
         self._arrived.add(peer)
 
     def linked(self, event: LinkUp, now: float) -> None:
-        """A link is up."""
+        """Record what a new link shows about who can dial whom."""
         record = event.record
         peer = event.record.peer_id
         is_dialled = bool(event.target) and event.way == "direct"
         self.others.linked(peer, event.instance, record.own_addresses, dialled=is_dialled)
         if event.way == "direct" and not event.target:
             self._arrived.add(peer)
-        elif peer in self._arrived:  # it may be unable to dial this peer now: test that again
+        # The member has dialled this peer before, but not this time. Test again whether it still
+        # can.
+        elif peer in self._arrived:
             self._arrived.discard(peer)
             self._observed_since.pop(peer, None)
         if self.is_hidden and len(self._table.me.relays) < RELAYS:
             self._announce_relays(now)
 
     def addresses(self, own: tuple[str, ...]) -> tuple[str, ...]:
-        """What to announce if this peer listens at its `own` addresses."""
+        """Return the addresses to announce if this peer listens at the addresses `own`: these, and
+        its relays.
+        """
         if own != self._table.me.own_addresses:  # test again whether others can dial this peer
             self._arrived.clear()
             self._observed_since.clear()
         return self._with_relays(own, self._table.me.relays)
 
     def beat(self, now: float) -> list[Dial | DialBack]:
-        """What to dial; called with each heartbeat."""
+        """Return the dials to start. This is called at each heartbeat."""
         if not self._is_active:
             return [*self._dial_backs()]
         self._judge_own_reach(now)
@@ -165,10 +189,14 @@ class Reach:
         return [*self._dial_backs(), *self._upgrade_dials(now)]
 
     def _judge_own_reach(self, now: float) -> None:
-        """Decide whether others can dial this peer. A linked observer that has not connected to
-        this peer's address after a while could not dial it. If no observer is linked, all of them
-        count: a new peer has no link to observers that cannot be dialled either."""
-        observers = self._graph.watched if self._links else frozenset()  # no link: it is cut off
+        """Decide whether this peer is hidden.
+
+        An observer that has not connected to this peer's address after a while is assumed to be
+        unable to. Only linked observers count. But if no observer is linked, all observers count: a
+        new hidden peer has no link to observers that are hidden too.
+        """
+        # Without any link, this peer is cut off, and cannot judge.
+        observers = self._graph.watched if self._links else frozenset()
         self._observed_since = {p: self._observed_since.get(p, now) for p in observers}
         self._arrived = {peer for peer in self._arrived if self._table.is_live(peer)}
         wait_s = self._profile.dial_timeout_s
@@ -221,8 +249,9 @@ class Reach:
         return record is not None and bool(record.relays)
 
     def _look_for_relays(self) -> None:
-        """Dial unlinked members that seem to be reachable; `linked` then announces them as
-        relays."""
+        """Dial some unlinked members that seem to be reachable. When such a link opens, `linked`
+        announces the member as a relay.
+        """
         strangers = [
             peer
             for peer in sorted(self._table.live_ids())
@@ -241,7 +270,9 @@ class Reach:
     # Dialling back, and replacing relayed links.
 
     def _dial_backs(self) -> list[DialBack]:
-        """Observed members that are linked, and that this peer has not reached yet."""
+        """Return the dial-backs to start: one for each observed and linked member that was not yet
+        tested at its current addresses.
+        """
         watched = self._graph.watched
         places = {}
         for peer in watched:

@@ -1,4 +1,9 @@
-"""Tracks which observed members this peer can dial, and whether a failed dial is evidence.
+"""Tracks which members this peer can dial, and decides whether a failed dial is evidence that a
+member has failed.
+
+It covers the members that this peer *observes*, which means watches for failure. If an observed
+member seems to have failed, this peer *accuses* it. A member that is alive *refutes* an accusation
+by raising its *incarnation* number.
 
 A router refuses connections for the peers behind it, and a firewall drops them, while those peers
 are alive. So a failed dial proves something only if this peer has reached the member's address
@@ -6,13 +11,15 @@ before, and the member has not restarted since.
 
 Rules kept here:
 - an incoming link does not prove that the member's address works. So this peer dials the member
-  back once, and again when its addresses change;
+  back once, and again when the member's addresses change;
 - a member counts as never reached if its addresses have changed since the last successful dial, or
-  if dials fail although it refutes the accusation;
-- a member that this peer never reached is accused of silence only after some time without a link,
-  in which it could have dialled this peer. That time is shorter if its port refuses connections;
-- the accusation is repeated ever more rarely. If the member refutes it, it is alive but
-  unreachable, and the pause grows much faster. It never ends, because the member may fail later.
+  if dials fail although the member refutes the accusation;
+- a member that this peer has never reached is accused only after some time without a link, in which
+  the member could have dialled this peer. That time is shorter if the member's port refuses
+  connections;
+- the accusation is repeated with growing pauses. If the member refutes it, the member is alive but
+  unreachable, and the pauses grow much faster. The accusations never stop, because the member may
+  fail later.
 
 Pure: time is an argument.
 """
@@ -22,19 +29,27 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-# The longest pause between two accusations of a member, in multiples of `absent_s`: about one
-# minute with the profile `lan`, and ten minutes if the member has refuted the last one.
+# The longest pause between two accusations of a member, in multiples of `absent_s`. With the time
+# constants for a LAN, that is about one minute, or ten minutes if the member has refuted the last
+# accusation.
 MAX_PAUSE = 16
 MAX_REFUTED_PAUSE = 160
 
 Place = tuple[bytes, tuple[str, ...]]
-"""The `instance` that identifies the run of a member's process, and the member's own addresses."""
+"""Where a member runs: the random `instance` of its process, which changes at a restart, and its
+own addresses.
+"""
 
 
 @dataclass(slots=True)
 class _Absence:
-    """An observed member without a link, and when to accuse it. `accused` is its incarnation at the
-    last accusation (−1: not accused yet)."""
+    """An observed member without a link.
+
+    - `since`: when its absence began;
+    - `accuse_at`: when to accuse it next;
+    - `wait_s`: the current pause between two accusations;
+    - `accused`: its incarnation at the last accusation; −1 if it was not accused yet.
+    """
 
     since: float
     accuse_at: float
@@ -46,11 +61,14 @@ class Reachability:
     """What one peer knows of the addresses of the members that it observes."""
 
     def __init__(self, *, absent_s: float, refused_s: float) -> None:
-        """A member is accused after `absent_s` without a link, after `refused_s` if its port
-        refuses."""
+        """A member is accused after `absent_s` without a link, or after `refused_s` if its port
+        refuses connections.
+        """
         self._absent_s = absent_s
         self._refused_s = refused_s
+        # By member: where a dial has succeeded.
         self._reached: dict[str, Place] = {}
+        # By member: where a dial was tried, with or without success.
         self._probed: dict[str, Place] = {}
         self._missed: dict[str, int] = {}  # incarnation at the first failed dial after a link
         self._absent: dict[str, _Absence] = {}
@@ -59,8 +77,9 @@ class Reachability:
     def linked(
         self, peer: str, instance: bytes, addresses: tuple[str, ...], *, dialled: bool
     ) -> None:
-        """A link is up. `dialled`: this peer dialled it directly. `instance` identifies the run of
-        the other process, and `addresses` are the addresses that the member announces."""
+        """Record that a link is up. `dialled` is true if this peer has dialled it directly.
+        `instance` and `addresses` are the member's `Place`.
+        """
         self._refusing.discard(peer)
         self._absent.pop(peer, None)
         self._missed.pop(peer, None)
@@ -73,7 +92,7 @@ class Reachability:
             self._reached.pop(peer, None)
 
     def reached(self, peer: str) -> None:
-        """Dialling the member back succeeded."""
+        """Record that dialling the member back has succeeded."""
         if peer in self._probed:
             self._reached[peer] = self._probed[peer]
 
@@ -88,7 +107,9 @@ class Reachability:
         return peer in self._refusing
 
     def is_reached(self, peer: str, addresses: tuple[str, ...]) -> bool:
-        """Whether a failed dial of a member at these addresses proves anything."""
+        """Check whether this peer has reached the member at these addresses. Only then is a failed
+        dial evidence.
+        """
         return peer in self._reached and self._reached[peer][1] == addresses
 
     def refused(self, peer: str) -> None:
@@ -107,15 +128,18 @@ class Reachability:
         return peer in self._absent and self._absent[peer].accused >= 0
 
     def to_dial_back(self, linked: Mapping[str, Place]) -> list[str]:
-        """Which of these observed and linked members to dial back now."""
+        """Return the members in `linked` that were not yet dialled at their current place, and mark
+        them as dialled.
+        """
         unknown = [peer for peer, place in linked.items() if self._probed.get(peer) != place]
         for peer in unknown:
             self._probed[peer] = linked[peer]
         return unknown
 
     def absent(self, missing: Mapping[str, int], now: float) -> list[str]:
-        """The members to accuse of silence now; `missing`: those that are observed and not linked,
-        with their incarnations."""
+        """Return the members to accuse now. `missing` has the incarnation of each observed member
+        that has no link.
+        """
         for peer in self._absent.keys() - missing.keys():
             del self._absent[peer]
         due = []
@@ -123,7 +147,8 @@ class Reachability:
             absence = self._absent.get(peer)
             if absence is None:
                 self._absent[peer] = _Absence(now, now + self._absent_s, self._absent_s)
-            elif 0 <= absence.accused < incarnation:  # it has refuted: alive, but unreachable
+            # The member has refuted, so it is only unreachable.
+            elif 0 <= absence.accused < incarnation:
                 absence.accused = incarnation
                 absence.wait_s = min(8 * absence.wait_s, MAX_REFUTED_PAUSE * self._absent_s)
                 absence.accuse_at = now + absence.wait_s

@@ -1,17 +1,21 @@
-"""Chooses which absent members to dial. Without these dials, a split network would never reunite.
+"""Chooses which *absent* members to dial. A member is absent if it is dead, has left, or has been
+gone so long that it is only a *former* member. Without these dials, a split network would never
+reunite. `overlay.machine.dialer` calls this every `heal_s`, a time constant of
+`overlay.timing.Profile`.
 
 Rules kept here:
-- a member that is dead, has left or is a former member is dialled ever more rarely, but for as long
-  as this peer knows it (`Profile.redial_absent_s`);
-- each peer dials at that rate only the dead members that it has reached before. For any other
-  absent member, that is the rate of all live members together: its address may now belong to an
+- an absent member is dialled with growing pauses, for as long as this peer knows it
+  (`Profile.redial_absent_s`);
+- a peer dials at that full rate only the dead members that it has reached before. Any other absent
+  member is dialled at that rate by all live members together. Its address may now belong to an
   unrelated host, and a member that has left dials by itself when it starts again;
-- at most two members are dialled every `heal_s`, however many are absent: the one that has gone
-  last, so that a new split heals soon, and the one that is most overdue, so that each has its turn;
-- after a start, each absent member is dialled once more, FIRST_DIALS at a time: this peer may have
-  a new address, which none of them knows;
-- the absent relays are dialled every `heal_s` by about one live member, and by each peer without
-  links: a relay cannot dial the members that need it.
+- at most two members are dialled every `heal_s`, however many are absent. The first is the member
+  that went last, so that a new split heals soon. The second is the most overdue member, so that
+  each member is dialled eventually;
+- after a start, each absent member is dialled once more, FIRST_DIALS at a time, because this peer
+  may have a new address that none of them knows;
+- absent *relays* (members that only forward connections) are dialled every `heal_s` by about one
+  live member, and by each peer without links. A relay cannot dial the members that need it.
 
 Pure: time is an argument, randomness is injected.
 """
@@ -25,7 +29,8 @@ from overlay.membership.table import Membership
 from overlay.timing import Profile
 from overlay.wire.records import Member, State
 
-# At most so many members share the dials of an absent one. Perhaps only one of them can reach it.
+# The dials of an absent member are spread over at most this many members, because perhaps only one
+# of them can reach it.
 MAX_SHARERS = 32
 FIRST_DIALS = 8
 
@@ -39,10 +44,11 @@ class Redials:
         self._rng = rng
         self._reached: set[str] = set()  # members that this peer has dialled with success
         self._dialled_at: dict[str, float] = {}
-        self._undialled: list[str] = []  # since the start; the longest absence first
+        # The members that were not dialled since the start, with the longest absence first.
+        self._undialled: list[str] = []
 
     def start(self) -> None:
-        """The stored members have been loaded."""
+        """Plan the first dials, after the stored members have been loaded."""
         self._undialled = [m.record.peer_id for m, _ in self._table.absent() if _may_listen(m)]
 
     def reached(self, peer: str) -> None:
@@ -50,7 +56,9 @@ class Redials:
         self._reached.add(peer)
 
     def choose(self, now: float, *, alone: bool) -> list[str]:
-        """The absent members to dial now; call it every `heal_s`. `alone`: there is no link."""
+        """Return the absent members to dial now. Call this every `heal_s`. `alone` is true if this
+        peer has no link.
+        """
         table = self._table
         self._reached = {p for p in self._reached if table.get(p) or p in table.former}
         first = [peer for peer in self._undialled[-FIRST_DIALS:] if not table.is_live(peer)]
@@ -67,11 +75,14 @@ class Redials:
             if not _may_listen(member):
                 continue
             wait_s = self._wait_s(member, now - since)
-            if peer not in before:  # at a random time, or all live members would dial at once
+            # Pretend that the last dial was at a random time. Otherwise all live members would dial
+            # at once.
+            if peer not in before:
                 before[peer] = now - self._rng.uniform(0, wait_s)
             self._dialled_at[peer] = before[peer]
             due_at[peer] = before[peer] + wait_s
-        # The next call comes up to 1.5 times `heal_s` later, so this one is about on time.
+        # Include the members that are due within `heal_s`, because the next call may come up to 1.5
+        # times `heal_s` later.
         due = [peer for peer, at in due_at.items() if at <= now + self._profile.heal_s]
         if not due:
             return []
@@ -95,5 +106,7 @@ class Redials:
 
 
 def _may_listen(member: Member) -> bool:
-    """Whether a dial can find an absent member. A dead one without a port may have a relay."""
+    """Check whether a dial could reach an absent member. A member that has left and had no
+    listening port cannot be reached. A dead member without a port may still have a relay.
+    """
     return member.state is State.DEAD or NOWHERE not in member.record.addresses

@@ -1,11 +1,15 @@
 """Chooses the protocol version of a link, and remembers the peers that have no version in common
 with this one.
 
+Each release speaks a range of protocol versions. A *conflict* is a peer whose range does not
+overlap with this release's range. Conflicts are shown to the user, with the advice which peer to
+upgrade.
+
 Rules kept here:
-- a version conflict is forgotten when a link to the peer opens, or FORGET_S after the peer's last
+- a conflict is forgotten when a link to the peer opens, or FORGET_S after the peer's last
   handshake;
-- any peer can start a handshake, so only the newest MAX_CONFLICTS entries are kept;
-- a refusal is read by older and by newer versions, so the wording of `speaks` must not change.
+- any peer can start a handshake, so only the newest MAX_CONFLICTS conflicts are kept;
+- older and newer releases parse the text of a refusal, so the wording of `speaks` must not change.
 """
 
 from __future__ import annotations
@@ -15,14 +19,15 @@ from dataclasses import dataclass
 
 from overlay.wire.messages import OLDEST_VERSION, PROTOCOL_VERSION
 
-# Refused peers are dialled again after 8 heartbeats at the latest (`redial_last_s`).
+# A conflict that still exists is renewed well within this time, because a refused peer is dialled
+# again after at most 8 heartbeats (`redial_last_s`).
 FORGET_S = 300.0
 MAX_CONFLICTS = 32
 SPOKEN = re.compile(r"speaks (?:the )?protocol versions? ([0-9]{1,9})(?: to ([0-9]{1,9}))?")
 
 
 def common_version(announced: int) -> int:
-    """The protocol version of a link to a peer that announces this version."""
+    """Return the protocol version for a link to a peer whose newest version is `announced`."""
     return max(OLDEST_VERSION, min(announced, PROTOCOL_VERSION))
 
 
@@ -35,7 +40,12 @@ def speaks(name: str, oldest: int, newest: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class VersionConflict:
-    """A peer that speaks only other protocol versions, and when it was last heard of."""
+    """A peer that has no protocol version in common with this peer.
+
+    - `peer`, `name`: its id and its name;
+    - `oldest`, `newest`: the range of versions that it speaks;
+    - `at`: the monotonic time of its last handshake.
+    """
 
     peer: str
     name: str
@@ -71,11 +81,11 @@ class VersionConflicts:
         return known is None or (known.oldest, known.newest) != (conflict.oldest, conflict.newest)
 
     def linked(self, peer: str) -> None:
-        """A link to a peer is up."""
+        """Forget the conflict with a peer, because a link to it has opened."""
         self._by_peer.pop(peer, None)
 
     def at(self, now: float) -> tuple[VersionConflict, ...]:
-        """The present entries."""
+        """Return the conflicts that are not yet forgotten at the time `now`."""
         return tuple(c for c in self._by_peer.values() if now - c.at < FORGET_S)
 
 

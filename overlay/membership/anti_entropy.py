@@ -1,23 +1,28 @@
 """Repairs differences between two member tables, part by part.
 
-A table has each member's *record* (its signed name and addresses) and, unless the member is alive,
-its *fate* (suspect, dead or left). A *page* is one message with such entries.
+Every peer keeps a table of all members. It has each member's *record* (its signed name, addresses
+and incarnation number) and, unless the member is alive, its *fate* (suspect, dead or left, with the
+signatures that prove it). A table is divided into *parts* by the members' ids, and each part has a
+hash, its *digest*. A *page* is one message with table entries.
 
-News is sent only once, so a peer misses it if a link breaks or the network is partitioned. The
-digests in heartbeats show that two tables differ (`link_states`). One peer then sends the digests
-of all parts of its table, and the other one answers with its entries in the parts that differ.
+Changes are broadcast only once, so a peer misses them if a link breaks or the network is
+partitioned. The digests in heartbeats show that two tables differ (`overlay.machine.link_states`).
+One peer then sends the digests of all parts of its table, and the other peer answers with its
+entries in the parts that differ.
 
 Rules kept here:
-- at most one request per round trip: the answer usually repairs the differences to other neighbours
-  too;
-- a new peer, which knows few members, gets the whole table, including the addresses of dead
-  members, because it must be able to re-dial them. Other peers know these addresses already;
-- the record and the fate of such a member are in one page, so that it never counts as alive;
-- a fate is sent with signatures that others can verify (`Membership.testimony`);
-- a dead member that was unknown here is only stored: it is not forwarded as news;
-- a neighbour that lists an earlier incarnation of a dead member gets the last one, with its fate;
-- a member whose certificate has expired is dead, if it is in a part that differs: a neighbour that
-  does not know it cannot accept its record.
+- a peer sends at most one request per round trip, because the answer usually repairs the
+  differences to other neighbours too;
+- a new peer, which knows few members, gets the whole table. That includes the records of dead
+  members, so that it can dial them later. Other peers know these records already;
+- the record and the fate of a dead member are in the same page, so that the member never counts as
+  alive in between;
+- a fate is sent with signatures that the receiver can verify (`Membership.testimony`);
+- a dead member that was unknown here is only stored, and is not broadcast;
+- if a neighbour lists an earlier incarnation of a dead member, it is sent the latest record and the
+  fate;
+- in a part that differs, a member whose certificate has expired is declared dead. A neighbour that
+  does not know that member could never accept its record, so the tables would differ for ever.
 
 Pure: time is an argument. `detection` decides which fates in a page to accept.
 
@@ -37,8 +42,8 @@ from overlay.timing import Profile
 from overlay.wire.messages import BUCKETS, Revoked, SyncPage, SyncRequest
 from overlay.wire.records import Fate, Record, State
 
-# In how many parts one request lets this peer check the certificates. A part of a table with 10,000
-# members takes about 15 ms.
+# For each request, this peer checks the certificates in at most this many parts. A part of a table
+# with 10,000 members takes about 15 ms.
 MAX_CHECKED_PARTS = 4
 
 
@@ -49,7 +54,7 @@ class AntiEntropy:
         self._known = known
         self._trip_s = profile.trip_s
         self._asked_at = -math.inf
-        self._checked_part = 0  # the last one in which this peer has looked for expired members
+        self._checked_part = 0  # the last part that was checked for expired certificates
 
     def ask(self, now: float) -> SyncRequest | None:
         """The request to a neighbour whose table differs; None if the last one was just sent."""
@@ -61,17 +66,19 @@ class AntiEntropy:
     def answer(self, request: SyncRequest) -> list[Revoked | SyncPage]:
         """This table's entries in the parts that differ; revocations come first."""
         table = self._known.table
+        # An empty part has the digest 0, so a peer with mostly empty parts is new.
         is_newcomer = request.digests.count(0) > BUCKETS // 2
         parts = range(BUCKETS) if is_newcomer else table.differing(request.digests)
         return [*_revocations(table, parts), *_rows(table, parts, with_gone=is_newcomer)]
 
     def find_expired(self, request: SyncRequest, now: float) -> None:
-        """Declare the members dead whose certificates have expired, in some parts that differ."""
+        """Declare members with expired certificates dead, in a few of the parts that differ."""
         table = self._known.table
         if table.has_expired(table.me):  # this peer's clock may be wrong
             return
         parts = table.differing(request.digests)
-        parts.sort(key=lambda part: part <= self._checked_part)  # each part has its turn
+        # Start after the part that was checked last.
+        parts.sort(key=lambda part: part <= self._checked_part)
         parts = parts[:MAX_CHECKED_PARTS]
         if not parts:
             return
@@ -82,8 +89,10 @@ class AntiEntropy:
         self._known.judge(fates, "", now, tell=False)
 
     def learn(self, page: SyncPage, source: str, now: float) -> list[Record]:
-        """Store the records of a neighbour's table, and return those that are live there. An
-        unknown member that the page lists as dead or left is stored in that state."""
+        """Store the records from a page of a neighbour's table, and return the records of the
+        members that are live in that table. An unknown member that the page lists as dead or left
+        is stored in that state.
+        """
         table = self._known.table
         fates = {fate.peer_id: fate for fate in page.fates}
         live = []
@@ -100,8 +109,10 @@ class AntiEntropy:
         return live
 
     def corrections(self, live: Iterable[Record]) -> list[SyncPage]:
-        """Build pages with the entries of absent members that a neighbour still has as `live`, in
-        an earlier incarnation."""
+        """Build pages that correct a neighbour. `live` has the records that the neighbour lists as
+        live. If this peer knows a later incarnation of such a member as dead or left, the pages
+        have that entry.
+        """
         table = self._known.table
         entries = []
         for record in live:
@@ -119,6 +130,9 @@ def _revocations(table: Membership, parts: Iterable[int]) -> list[Revoked]:
 
 
 def _rows(table: Membership, parts: Iterable[int], *, with_gone: bool) -> list[SyncPage]:
+    """Build the pages for these parts of the table. `with_gone` also includes the records of
+    members that are dead or have left.
+    """
     records = []
     fates = []
     entries = []
@@ -128,11 +142,13 @@ def _rows(table: Membership, parts: Iterable[int], *, with_gone: bool) -> list[S
             records.append(member.record)
         if fate is None:
             continue
-        # A leave without its signature would be a death to a peer that does not know the member.
+        # If a member has left but its signed goodbye is not available, send only its fate. A peer
+        # that does not know the member would store it as dead.
         if with_gone and not member.is_live and fate.state is member.state:
             entries.append((member.record, fate))
         else:
             fates.append(fate)
-    # The dead come last: their accusations count only if their authors are known.
+    # The dead members come last, because an accusation counts only if the receiver already knows
+    # its author.
     living = [SyncPage(page.records, page.fates) for page in pages(records, fates)]
     return living + whole_pages(entries)

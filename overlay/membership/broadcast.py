@@ -1,16 +1,22 @@
-"""Collects news for all neighbours and sends it in batches.
+"""Collects the *news* that this peer floods to its neighbours, and sends it in batches.
 
-*News* is changed records of members, fates (suspect, dead, left), accusations and revocations. A
-*page* is as much news as fits into one message.
+News has four kinds:
+- a changed *record*, which is a member's signed name and addresses;
+- a *fate*, which says that a member is suspect, is dead or has left;
+- an *accusation*, by which one member reports that another does not answer;
+- a *revocation*, which excludes a member for good.
+
+A *flush* sends all waiting news, and a *page* is as much news as fits into one message.
 
 Rules kept here:
-- after a pause, news is sent at once; further news is sent in batches, at most every `interval_s`.
-  So a crash spreads as fast as the network allows, and a thousand crashes do not need a thousand
-  messages per link. After a large batch the interval is up to MAX_DELAY times longer, because much
-  more is about to come;
-- an item is not sent back to the neighbour that it came from;
-- newer news about a member replaces older news that is still waiting: a refutation replaces the
-  suspicion, and a death or a leave replaces the accusations against the member.
+- after a quiet period, news is sent at once. Further news is sent in batches, at most every
+  `interval_s`. So a crash spreads as fast as the network allows, and a thousand crashes do not need
+  a thousand messages per link. After a large batch, the interval is up to MAX_DELAY times longer,
+  because much more news is likely to come;
+- an item is not sent back to the neighbour that it came from, its *source*;
+- newer news about a member replaces older news that is still waiting. A record that refutes a
+  suspicion replaces that suspicion, and a death or a leave replaces the accusations against the
+  member.
 """
 
 from __future__ import annotations
@@ -36,11 +42,13 @@ RECORDS_PER_PAGE = 128
 KIND_BYTES = MAX_CONTROL_BYTES // 4
 
 MAX_DELAY = 4
-# Rate limit for the changes of one member's record: RECORD_BURST are forwarded at once, then one
-# per RECORD_INTERVAL_S. A newer record replaces one that waits, so nothing is lost.
+# The rate limit for changes of one member's record: RECORD_BURST changes are forwarded at once, and
+# then one per RECORD_INTERVAL_S. A newer record replaces a waiting record, so the latest is never
+# lost.
 RECORD_BURST = 10
 RECORD_INTERVAL_S = 1.0
-# Estimated sizes. An accusation also contains the id of its subject.
+# Estimated sizes. A *vote* is an accusation inside a fate. An accusation on its own is larger,
+# because it also has the id of the accused member.
 VOTE_BYTES = 136
 ACCUSATION_BYTES = 190
 
@@ -55,7 +63,8 @@ class Outbox:
         self._fates: dict[str, Fate] = {}
         # By member: until when its forwarded records count against the rate limit
         self._rates: dict[str, float] = {}
-        # The neighbour that sent the waiting record or fate, by subject; '' if both wait.
+        # By member: the neighbour that sent the waiting record or fate. It is '' if both a record
+        # and a fate wait, so that every neighbour gets them.
         self._sources: dict[str, str] = {}
         # Both lists also name the neighbour that sent each entry.
         self._accusations: list[tuple[list[Accusation], str]] = []
@@ -69,7 +78,7 @@ class Outbox:
         return max(self._flush_at, min(map(self._record_at, self._records)))
 
     def add_record(self, record: Record, source: str) -> None:
-        """A member changed its record."""
+        """Queue a member's changed record. `source` is the neighbour that sent it, or ''."""
         peer = record.peer_id
         self._records[peer] = record
         fate = self._fates.get(peer)
@@ -79,7 +88,7 @@ class Outbox:
         self._sources[peer] = "" if peer in self._fates else source
 
     def add_fates(self, fates: Sequence[Fate], source: str) -> None:
-        """Members became suspect or dead, or left."""
+        """Queue fates: these members have become suspect or dead, or have left."""
         sources = self._sources
         records = self._records
         for fate in fates:
@@ -89,15 +98,15 @@ class Outbox:
             sources[peer] = "" if peer in records else source
 
     def add_accusations(self, accusations: list[Accusation], source: str) -> None:
-        """Observers sent accusations."""
+        """Queue accusations."""
         self._accusations.append((accusations, source))
 
     def add_revocation(self, revocation: Revocation, source: str) -> None:
-        """A member was revoked."""
+        """Queue a revocation."""
         self._revocations.append((revocation, source))
 
     def flush(self, links: Iterable[str], now: float) -> list[tuple[str, News | Revoked]]:
-        """The news that is due, as (neighbour, message) pairs."""
+        """Take the news that is due, and return it as pairs of a neighbour and a message."""
         # The rate limit does not delay a record if a fate of that member waits: the record must
         # arrive first.
         delayed = {

@@ -2,12 +2,13 @@
 valid for a limited time.
 
 Rules kept here:
-- each neighbour sends its time when a link opens and every CLOCK_INTERVAL_S;
-- the result is the median difference, so with three or more neighbours, a single malicious one can
-  neither cause nor hide a difference. With an even number, the smaller of the two middle values
-  counts;
-- a reading is ignored after this machine was suspended or its clock was set; the next one arrives
-  within CLOCK_INTERVAL_S.
+- each neighbour sends its time when a link opens, and then every CLOCK_INTERVAL_S. Each such
+  message gives a *reading*;
+- the result is the median of the differences. So with three or more neighbours, a single malicious
+  neighbour can neither cause nor hide a difference. With an even number of readings, the middle
+  value that is nearer to zero counts;
+- a reading is ignored after this machine was suspended or its clock was set. The next reading
+  arrives within CLOCK_INTERVAL_S.
 
 Pure: times are arguments, `wall_s` in Unix seconds.
 """
@@ -28,8 +29,11 @@ MAX_OFFSET_CHANGE_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """This clock was `ahead_s` ahead of a neighbour's clock, and `offset_s` ahead of this machine's
-    monotonic clock."""
+    """One comparison with a neighbour's clock.
+
+    - `ahead_s`: this machine's wall clock minus the neighbour's;
+    - `offset_s`: this machine's wall clock minus its monotonic clock, at the time of the reading.
+    """
 
     ahead_s: float
     offset_s: float

@@ -1,4 +1,6 @@
-"""Digests to compare member tables: 64 bits for each part of a table, and for the whole table.
+"""Computes the hashes (*digests*) by which two peers compare their member tables: 64 bits for each
+part of a table, and 64 bits for the whole table. Heartbeats carry the whole digest. If it differs,
+the peers compare the parts (`overlay.membership.anti_entropy`).
 
 Rules kept here:
 - a digest is the exclusive or of the hashes of all entries, so it depends on the set of entries and
@@ -39,7 +41,7 @@ class Digests:
         return tuple(self._parts)
 
     def toggle(self, peer: str, incarnation: int) -> None:
-        """Add or remove a live member."""
+        """Add a live member, or remove it. XOR makes both the same operation."""
         part, fingerprint = _fingerprint(peer, incarnation)
         self._parts[part] ^= fingerprint
         self.whole ^= fingerprint

@@ -1,15 +1,20 @@
 """Detects a second daemon with this peer's key, which happens if a data directory was copied.
 
-This peer may receive a record of itself that it did not write. The record can date from before a
-restart, if other peers remember a higher incarnation than this peer's disk does. This peer refutes
-it with an incarnation that is LEAP higher. Normal increments never get that far. So a further
-record at or above the new incarnation comes from a daemon that runs now, has the same key and has
-received the refutation. No other peer can forge such a record, because records are signed.
+A member's *record* is its signed entry in the member table. It has an *incarnation* number, and the
+record with the highest number wins.
+
+This peer may receive a record of itself that it did not write. That can be harmless: after a
+restart, other peers may remember a higher incarnation than this peer's disk does. This peer
+*refutes* such a record by announcing an incarnation that is LEAP higher. Normal increments never
+get that far. So if another foreign record arrives at or above the new incarnation, it comes from a
+daemon that runs now, has the same key, and has received the refutation. No other peer can forge
+such a record, because records are signed.
 
 Rules kept here:
-- the first such record proves nothing; one at or above the refutation proves a duplicate;
+- the first foreign record proves nothing. A second one, at or above the refutation, proves a
+  duplicate;
 - from then on, this peer refutes at most once in ANSWER_S. Otherwise the two daemons would refute
-  each other without end and without pause, and every refutation floods the network.
+  each other endlessly, and every refutation floods the network.
 
 Pure: time is an argument.
 """
@@ -22,7 +27,8 @@ from overlay.wire.records import Record
 
 LEAP = 1_000_000
 ANSWER_S = 60.0
-# Both daemons delay their refutations, so two minutes may pass between records of the other one.
+# A duplicate is reported for this long after its last record. Both daemons delay their refutations,
+# so two minutes may pass between two records of the other daemon.
 KEPT_S = 3 * ANSWER_S
 
 
@@ -35,8 +41,9 @@ class Duplicate:
         self._answered_at = -math.inf
 
     def hear(self, record: Record, now: float) -> bool:
-        """A record of this peer arrived that it did not write, with at least its own incarnation.
-        Returns whether to refute it now."""
+        """Handle a record of this peer that this peer did not write, and whose incarnation is at
+        least the current one. Returns whether to refute it now.
+        """
         is_known = self._record is not None
         if self._answered_at > -math.inf:
             self._record = record

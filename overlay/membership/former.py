@@ -1,12 +1,15 @@
-"""Former members: those that have been dead or gone for so long that the member table dropped them.
+"""Stores *former members*: members that have been dead or gone for so long that the member table
+has dropped them.
 
-Jobs and owners no longer see them. Their records are kept, so that this peer can dial them after an
-outage of any length, and does not take an old record for a new member.
+Jobs and users no longer see former members. Their *records* (signed name and addresses) are still
+kept, for two reasons. This peer can dial them after an outage of any length. And it does not
+mistake an old record for a new member.
 
 Rules kept here:
-- a former member is kept while it can have a valid certificate. An issuer that this peer cannot
-  reach may have renewed the last known one, so that is one more lifetime after its end;
-- at most MAX_FORMER are kept. Overflow rule: the longest absence is dropped.
+- a former member is kept as long as it could have a valid certificate. It may have renewed its last
+  known certificate in a part of the network that this peer cannot reach. So it is kept for one more
+  lifetime after that certificate expires;
+- at most MAX_FORMER members are kept. Beyond that, the member with the longest absence is dropped.
 
 Pure: time is an argument.
 """
@@ -21,12 +24,14 @@ from typing import NamedTuple
 from overlay.identity.certificates import read_chain
 from overlay.wire.records import Member
 
-# So many take about 15 MB, and 0.7 s at a daemon's start.
+# This many members take about 15 MB, and 0.7 s to load at a daemon's start.
 MAX_FORMER = 4000
 
 
 class Absent(NamedTuple):
-    """A former member as it is stored over a restart, with the length of its absence."""
+    """A former member in the form that is stored across a restart. It has the length of the
+    absence, because monotonic times mean nothing after a restart.
+    """
 
     member: Member
     absent_s: float
@@ -34,9 +39,15 @@ class Absent(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Former:
-    """A former member, whose state is dead or left. It is absent `since` this monotonic time. Its
-    last known certificate ends at `expires_at`, and a renewed one at `ends_at` at the latest; both
-    are Unix seconds, and infinite in a network without certificates."""
+    """A former member.
+
+    - `member`: its record, and its state, which is dead or left;
+    - `since`: the monotonic time at which its absence began;
+    - `expires_at`: when its last known certificate expires, in Unix seconds;
+    - `ends_at`: when a renewed certificate would expire at the latest, in Unix seconds.
+
+    The last two are infinite in a network without certificates.
+    """
 
     member: Member
     since: float
@@ -65,7 +76,7 @@ class FormerMembers:
         return self._by_peer.get(peer)
 
     def add(self, member: Member, since: float) -> None:
-        """Keep a member that is absent `since` that time."""
+        """Store a member that has been absent since the monotonic time `since`."""
         expires_at = ends_at = math.inf
         if self._has_certificates:
             certified = read_chain(member.record.chain)
@@ -80,7 +91,9 @@ class FormerMembers:
         return self._by_peer.pop(peer, None)
 
     def end(self, unix_s: float) -> bool:
-        """Drop those that can have no valid certificate now. Returns whether there were any."""
+        """Drop the members that cannot have a valid certificate any more. Returns whether any was
+        dropped.
+        """
         ended = [peer for peer, former in self._by_peer.items() if former.ends_at <= unix_s]
         for peer in ended:
             del self._by_peer[peer]

@@ -1,4 +1,11 @@
-"""The mixing graph of one job, among the members that take part in it."""
+"""Computes the *mixing graph* of one training job: which peers average their models with which
+others in each round.
+
+The graph's nodes are the job's *learners*, the members that train it. Every peer computes the same
+graph from its member table, without any negotiation. The job's `Choice` names the kind of graph
+(its *topology*), and the *rings* are pseudo-random cyclic orders of all members, from which the
+graphs are built (`overlay.topology`).
+"""
 
 from __future__ import annotations
 
@@ -13,8 +20,9 @@ class JobGraph:
     def __init__(
         self, table: Membership, rings: Rings, choice: Choice, takes_part: IsMember, *, seed: str
     ) -> None:
-        """`rings` contain all known peers, and `takes_part` selects those of this job. `seed` is
-        the network id."""
+        """`rings` contain all known peers, and the function `takes_part` selects the learners of
+        this job. `seed` is the network's id.
+        """
         self._table = table
         self._rings = rings
         self._takes_part = takes_part
@@ -49,13 +57,15 @@ class JobGraph:
         self.exact = exact(self.choice, self.topology, self._rings, members)
 
     def invalidate(self) -> None:
-        """The members have changed."""
+        """Drop the cached graphs, because the members have changed."""
         self.topology.invalidate()
         if self.exact is not None:
             self.exact.invalidate()
 
     def mixing(self, peer: str, number: int) -> Row:
-        """A learner's partners in round `number`, with weights; empty for other peers."""
+        """Return a learner's row of the mixing matrix in round `number`: its partners, with their
+        weights. It is empty for a peer that is not a learner.
+        """
         return self.topology.row(peer, number)
 
     def learners(self) -> list[str]:

@@ -1,15 +1,25 @@
-"""Computes each member's links, observers and mixing partners from the member table.
+"""Computes from the member table which links this peer needs, which members it observes, and with
+which members it averages models.
+
+Terms:
+- the *rings* are pseudo-random cyclic orders of all members (`overlay.topology.rings`);
+- a member's *observers* watch it for failure;
+- a *learner* is a member that trains. A job's *mixing graph* says which learners average their
+  models with each other, and its `Choice` names the graph's topology;
+- a *relay* forwards connections for members that cannot be dialled, its *clients*.
 
 Rules kept here:
 - every live member has links to its neighbours on the three membership rings. Ring neighbours
-  forward news and observe each other, independent of the job's topology. So the overlay stays
+  forward news and observe each other, whatever the job's topology is. So the overlay stays
   connected, even if a star loses its hub or a static graph is not connected;
-- each job's mixing graph contains only the members that take part in it, not trackers; its edges
-  are links too. Jobs share their links;
-- a job can be limited to some members. These are linked among themselves, whatever its topology;
-- a member that cannot be dialled has links to its relays, the members through which it is reached;
-- a member that only relays is on the rings, but in no job, whatever its record says. It passes on
-  no notes, so the others also link to the neighbours that they would have on rings without it;
+- a job's mixing graph contains only the members that take part in the job. Its edges are links too,
+  and jobs share their links;
+- a job can be limited to some members. These members are linked among themselves, whatever the
+  job's topology is;
+- a member that cannot be dialled has links to its relays;
+- a member whose certificate says that it only relays is on the rings, but in no job. It does not
+  forward messages about training. So the other members also link to the neighbours that they would
+  have on rings without it;
 - links and observers are symmetric, and equal tables give equal neighbours.
 """
 
@@ -23,6 +33,7 @@ from overlay.topology.mixing_graph import Choice, Row, Topology
 from overlay.topology.rings import IsMember, Rings
 from overlay.wire.records import State
 
+# The key of the network's first job.
 MAIN = ""
 # Degree 6: spectral gap 0.22 at 1,000 peers, and six observers for each member.
 MEMBERSHIP_RINGS = 3
@@ -33,7 +44,9 @@ class Neighbourhood:
     member that has a learner takes part in the network's first job, `main`."""
 
     def __init__(self, network_id: str, table: Membership, *, rings: Rings | None = None) -> None:
-        """`rings`: existing rings with the table's peers."""
+        """`rings` are existing rings that already have the table's peers; by default, they are
+        built here.
+        """
         self._table = table
         self._network_id = network_id
         self._choice = Choice()
@@ -41,6 +54,7 @@ class Neighbourhood:
         self._added: dict[str, tuple[Choice, frozenset[str]]] = {}
         self._limits: dict[str, frozenset[str]] = {}  # by job: the only members that may take part
         self._rings = rings or self._order(network_id)
+        # The members that announce this peer as their relay.
         self.clients = table.clients()
         self._graphs: dict[str, JobGraph] = {}
         self._make_graphs()
@@ -97,12 +111,13 @@ class Neighbourhood:
         self._wanted = None
 
     def follow(self, changes: Sequence[Change]) -> None:
-        """Members joined, died, left, or changed their records."""
+        """Update the graphs after members have joined, died, left, or changed their records."""
         for change in changes:
             if self._table.my_id in change.record.relays:
                 self.clients.add(change.record.peer_id)
             else:
                 self.clients.discard(change.record.peer_id)
+        # A member that only becomes suspect keeps its place in all graphs.
         moved = [c for c in changes if c.state is not State.SUSPECT or c.before is not State.ALIVE]
         if not moved or self._is_unaffected_by(moved):
             return
@@ -113,12 +128,12 @@ class Neighbourhood:
         self._wanted = self._watched = None
 
     def forget(self, peer: str) -> None:
-        """A member was removed from the table."""
+        """Remove a member from the rings, because the table has dropped it."""
         self._rings.discard(peer)
 
     @property
     def wanted(self) -> frozenset[str]:
-        """The members that this peer should have a link to, without those that only relay."""
+        """The members that this peer should have a link to, except members that only relay."""
         relays = self._table.relays
         return self.all_wanted - relays if relays else self.all_wanted
 
@@ -219,7 +234,8 @@ class Neighbourhood:
         self._graphs = {MAIN: self._job_graph(self._choice, limited(MAIN, self._trains))}
         for job, (choice, members) in self._added.items():
             self._graphs[job] = self._job_graph(choice, limited(job, trains(members)))
-        for job, members in self._limits.items():  # for their links alone; no job mixes by them
+        # These graphs only add links between a limited job's members. No job averages along them.
+        for job, members in self._limits.items():
             self._graphs[f"members of {job}"] = self._job_graph(Choice(), trains(members))
         for job in self._graphs.keys() & before.keys():
             self._graphs[job].average_exactly(before[job].but)

@@ -1,8 +1,10 @@
-"""The member table as the program above the overlay sees it: without relays.
+"""A view of the member table that hides the relays. The program above the overlay, which does the
+training, uses this view.
 
-A relay is a member whose certificate says that it only relays (`certificates`). It takes part in
-membership and failure detection like every member. The program above the overlay never meets it,
-so it neither sends anything to a relay nor waits for one.
+A *relay* is a member whose certificate says that it only forwards connections
+(`overlay.identity.certificates`). It takes part in membership and failure detection like every
+member. Because the training code never sees a relay, it neither sends anything to a relay nor waits
+for one.
 """
 
 from __future__ import annotations
@@ -13,7 +15,9 @@ from overlay.wire.records import Member, Record, State
 
 
 class Participants:
-    """Answers the queries of `Membership` as if the relays were unknown."""
+    """Answers the queries of `overlay.membership.table.Membership`, which documents them, as if the
+    relays were unknown.
+    """
 
     def __init__(self, table: Membership) -> None:
         self._table = table

@@ -1,12 +1,17 @@
-"""The revocations that one peer knows, and which peers they exclude.
+"""Stores the revocations that this peer knows, and decides which peers they exclude.
+
+A *revocation* is a signed statement that a member's id is no longer valid. Either the member is
+expelled, or it has changed its key. In the second case, the revocation names the member's
+*successor*, its new id. An *issuer* is a member that issues certificates, and the *authority* is
+the network's root key.
 
 Rules kept here:
-- a member that changes its key names one successor (its new id). If it names two, both are
-  excluded: otherwise one member could turn into many;
-- if an issuer is revoked, new members with a certificate from that issuer are rejected, because it
-  may have been made after the revocation. Known members stay;
-- of two revocations with the same member and successor, the one that expires last is kept, so all
-  peers end up with the same set.
+- a member that changes its key names one successor. If it names two, both are excluded as *rivals*.
+  Otherwise one member could turn into many;
+- if an issuer is revoked, new members with a certificate from that issuer are rejected, because the
+  certificate may have been made after the revocation. Known members stay;
+- of two revocations with the same member and successor, the revocation that expires last is kept,
+  so all peers end up with the same set.
 """
 
 from __future__ import annotations
@@ -26,9 +31,10 @@ class Revocations:
     """The revocations that one peer knows."""
 
     def __init__(self, known: Iterable[Revocation] = ()) -> None:
+        # By (revoked id, successor).
         self._held: dict[tuple[str, str], Revocation] = {}
         self._successors: dict[str, set[str]] = {}  # by revoked id; '' means no new key
-        self._rivals: dict[str, str] = {}  # successor -> old key, if that key has several
+        self._rivals: dict[str, str] = {}  # for each rival: the old id that named it
         for revocation in known:
             self.add(revocation)
 
@@ -46,8 +52,9 @@ class Revocations:
         return list(self._held.values())
 
     def get(self, peer: str) -> Revocation | None:
-        """The revocation that excludes a peer: its own, or that of its old key if that key has
-        several successors. None if the peer is not excluded."""
+        """Return the revocation that excludes a peer, or None. That is the peer's own revocation
+        or, if the peer is a rival, the revocation of its old id.
+        """
         revoked = peer if peer in self._successors else self._rivals.get(peer)
         if revoked is None:
             return None
@@ -62,8 +69,10 @@ class Revocations:
         return peer
 
     def held(self, revocation: Revocation) -> Revocation | None:
-        """The stored revocation that `add` would replace with this one. If a key has too many
-        successors, the smallest ids are kept, so that all peers keep the same ones."""
+        """Return the stored revocation that `add` would replace with this revocation, or None. If
+        an id has too many successors, the smallest are kept, so that all peers keep the same
+        successors.
+        """
         successors = self._successors.get(revocation.peer_id, ())
         if revocation.successor not in successors and len(successors) > MAX_SUCCESSORS:
             return self._held[revocation.peer_id, max(successors)]
@@ -76,6 +85,7 @@ class Revocations:
             return revocation.successor < held.successor
         if held is not None:
             return revocation.end > held.end
+        # A revocation without a certificate chain is signed by the authority.
         return not revocation.chain or len(self._held) < MAX_REVOCATIONS
 
     def add(self, revocation: Revocation) -> list[str]:
@@ -111,8 +121,10 @@ class Revocations:
             del self._successors[revocation.peer_id]
 
     def against(self, certified: Certified, *, known: bool) -> Revocation | None:
-        """The revocation that excludes a member: its own or, if the member is not `known`, that of
-        its issuer. None if the member is accepted."""
+        """Return the revocation that excludes a member with this certificate, or None. The member's
+        own revocation always counts. The revocation of its issuer counts only if the member is not
+        yet `known`.
+        """
         own = self.get(certified.peer_id)
         if own is not None or known:
             return own

@@ -1,12 +1,19 @@
-"""Sign this peer's statements, and check those of other members.
+"""Signs this peer's statements, and verifies the statements of other members.
 
-Records, accusations, goodbyes (a member's statement that it leaves), revocations and jobs are
-signed by their author for one network (`keys`), so a peer that passes them on cannot change them.
-Every peer checks a statement before it passes it on. A forgery therefore comes from the neighbour
-that sent it.
+The statements are:
+- a *record*, a member's entry with its name and addresses;
+- an *accusation* (also called a *vote*), by which a member reports that another member, the
+  *subject*, does not answer;
+- a *goodbye*, by which a member says that it leaves;
+- a *revocation*, which excludes a member;
+- statements of higher layers, such as a job.
 
-`NoSigner` is for networks without encryption and for simulations: its signatures are zeros, and it
-accepts everything.
+Each is signed by its author for one network (`overlay.identity.keys`), so a peer that forwards it
+cannot change it. Every peer verifies a statement before forwarding it. So the neighbour that sends
+a forgery is always the one to blame.
+
+`NoSigner` is for networks without encryption, and for simulations. Its signatures are empty, and it
+accepts unsigned statements.
 """
 
 from __future__ import annotations
@@ -59,7 +66,9 @@ class Signer(Protocol):
         """This peer's signed statement that it leaves."""
 
     def knows(self, record: Record) -> bool:
-        """Whether the certificate in a record makes its owner a member now. Raises Forged."""
+        """Check whether a record is correctly signed, with a certificate that is valid now. Returns
+        False for a certificate outside its time of validity, and raises Forged for anything worse.
+        """
 
     def has_expired(self, record: Record) -> bool:
         """Whether the certificate in a record that was accepted earlier has expired."""
@@ -68,7 +77,9 @@ class Signer(Protocol):
         """Whether `observer` signed this accusation (`vote`) against `subject`."""
 
     def has_left(self, record: Record, fate: Fate) -> bool:
-        """Whether a fate says that the member left, and the member signed it itself."""
+        """Check whether a member's state (`fate`) says that it has left, and has the member's own
+        signature.
+        """
 
     def may_revoke(self, revocation: Revocation) -> bool:
         """Whether the author of a revocation signed it and may revoke that member."""
@@ -183,7 +194,9 @@ class MemberSigner:
         *,
         successor: Ed25519PrivateKey | None = None,
     ) -> Revocation:
-        """A revocation by this member, as `Revocation` describes it."""
+        """Create and sign a revocation of `peer_id`. `subject` is that member's record, and
+        `successor` is its new key if it only changes its key (see `Revocation`).
+        """
         now = int(self._clock())
         chains = [self.chain, subject.chain if subject is not None else ()]
         end = revoking.end_of(now, *(read_chain(chain) for chain in chains if chain))
@@ -254,7 +267,9 @@ class MemberSigner:
 def seal(
     revocation: Revocation, key: Ed25519PrivateKey, network: str, *, chain: Chain
 ) -> Revocation:
-    """The same revocation, signed with the key of this chain's owner (empty: the authority)."""
+    """Return the revocation, signed with `key`. `chain` is the certificate chain of that key, and
+    is empty if the key belongs to the network's authority.
+    """
     subject = revocation.subject if chain else None  # the authority needs no proof of its right
     unsigned = msgspec.structs.replace(revocation, chain=chain, subject=subject)
     signature = sign(key, revoking.PURPOSE, network, unsigned.words)
