@@ -1,7 +1,10 @@
-"""The overlay for other Trio programs: members, notes and blobs, without a daemon or PyTorch.
+"""A small public API with which other Trio programs can use gossipd's overlay network, without a
+daemon or PyTorch. A program sees the network's members, sends *notes* (small messages) to its
+neighbours, and publishes *blobs* (large data) that its neighbours fetch.
 
-This module is the overlay's only documented import (`examples/overlay`), so that the others can
-change. Its links are plain: every program that reaches the port can join, and read the traffic.
+This module is the overlay's only documented import (`examples/overlay`), so that the other modules
+can change. Its links are not encrypted: every program that reaches the port can join, and can read
+the traffic.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ __all__ = ["Event", "Peer", "open_peer"]
 
 log = logging.getLogger("gossipd.overlay")
 
-# Overflow rule: while so many events are unread, further ones are dropped with a warning.
+# While this many events are unread, further events are dropped with a warning.
 MAX_EVENTS = 1024
 MAX_NOTE_BYTES = MAX_CONTROL_BYTES - 1024  # leaves room for the message around it
 MAX_KEY_BYTES = 1024  # as `codec.Text`
@@ -35,8 +38,12 @@ MAX_KEY_BYTES = 1024  # as `codec.Text`
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that concerns the member with the id `peer`. `kind` is "note", with its `body`, or
-    one of the daemon's events `member.*` and `link.*`."""
+    """Something that has happened in the network.
+
+    - `kind`: "note", or the name of one of the daemon's events `member.*` and `link.*`;
+    - `peer`, `name`: the id and name of the member that the event is about, or that sent the note;
+    - `body`: the note's bytes; empty for other events.
+    """
 
     kind: str
     peer: str
@@ -87,7 +94,9 @@ class Peer:
         self._overlay.send_note(neighbour, body)
 
     def publish(self, key: str, data: bytes | None) -> None:
-        """Let neighbours fetch `data` under a key, in place of earlier data. None removes them."""
+        """Let neighbours fetch `data` under a key. It replaces earlier data with that key, and None
+        removes the key.
+        """
         _check_key(key)
         if data is None:
             self._host.blobs.pop(key, None)
@@ -104,7 +113,8 @@ class Peer:
                 raise FetchFailed(f"its {offer.size_bytes} bytes are more than max_bytes")
 
         _check_key(key)
-        # A second request for one stream would end the first, so each has a scope of its own.
+        # A second request with the same scope and key would cancel the first, so each request gets
+        # its own scope.
         scope = new_id()
         try:
             _, data = await self._overlay.fetch(neighbour, scope, key, 0, check=check_size)
@@ -122,7 +132,8 @@ async def open_peer(
     `listen` is the `host:port` at which the other members dial this one. Raises ConnectionError if
     it cannot join, and OSError if it cannot listen.
     """
-    # As a learner, a peer opens its data links at once, so both ends of a link can fetch.
+    # Register as a training peer (`learner`). Such a peer opens the connections for large data at
+    # once, so both ends of a link can fetch.
     record = Record(new_id(), name, (), incarnation=1, learner=True, part=-1)
     async with open_overlay(
         record,

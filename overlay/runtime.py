@@ -1,15 +1,18 @@
-"""The overlay on Trio: performs the machine's effects, and transfers the session's notes and blobs.
+"""Runs the overlay network on Trio. `Overlay` is the object through which the daemon sees the
+members, sends messages to its neighbours, and fetches their models.
 
-The *machine* (`overlay.machine`) makes all decisions. A *note* is a small opaque message for a
-neighbour, and a *blob* is large data, such as a model, that a neighbour fetches.
+The *machine* (`overlay.machine`) makes all decisions, without I/O. This module passes events to it,
+and performs the *effects* that it returns. A *note* is a small opaque message for a neighbour. A
+*blob* is large data, such as a model, that a neighbour fetches over a second connection, the *data
+link*. The *host* is the program that runs the overlay.
 
-Each connection has its own task with one catch boundary: a misbehaving peer loses its connection,
-nothing else. These tasks and one timer call the machine. Its effects are performed at once and
-never wait (a full outbox ends the link instead).
+Each connection has its own task, which catches all its errors. So a misbehaving peer loses its
+connection, and causes no other harm. These tasks and one timer call the machine. Its effects are
+performed at once and never wait: if a link's queue of messages is full, the link ends instead.
 
-Members that only relay are hidden from the program above: `members`, `links`, `graph.wanted`, the
-mixing graphs, notes, blobs and the events about members and links leave them out. Only `table`,
-`all_links` and the events `relay.*` show them.
+A *relay* is a member that only forwards connections. Relays are hidden from the host: `members`,
+`links`, `graph.wanted`, the mixing graphs, notes, blobs, and the events about members and links
+leave them out. Only `table`, `all_links` and the events `relay.*` show them.
 """
 
 from __future__ import annotations
@@ -68,14 +71,15 @@ log = logging.getLogger("gossipd.overlay")
 
 # How long a fetch waits for the data link.
 DATA_LINK_S = 30.0
-# How long a transfer waits for a new link after a lost one.
+# How long an interrupted transfer waits for a new link.
 RELINK_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
 class PassedOn:
-    """The connections between other members that lead through this peer now, and their bytes so
-    far."""
+    """What this peer relays between other members: the number of `connections` now, and the total
+    `bytes` so far.
+    """
 
     connections: int
     bytes: int
@@ -169,16 +173,22 @@ class Overlay:
         return OLDEST_VERSION if link is None else link.version
 
     def dial_failures(self) -> dict[str, DialFailure]:
-        """Why the last dial has failed, by the member's id or the seed's address; read-only."""
+        """Why the last dial of each target has failed; read-only. The key is a member's id, or an
+        address that was given for joining.
+        """
         return self._connector.failures
 
     def version_conflicts(self) -> tuple[VersionConflict, ...]:
-        """The peers that cannot link with this one, because one of both is too old."""
+        """The peers that cannot link with this peer, because their release or this release is too
+        old.
+        """
         return self._live.conflicts.at(trio.current_time())
 
     @property
     def is_hidden(self) -> bool | None:
-        """Whether most others cannot dial this peer; None while too few have tried."""
+        """Whether at least half of the members that watch this peer cannot dial it; None until one
+        has tried.
+        """
         return self._machine.reach.is_hidden
 
     def duplicate(self) -> Record | None:
@@ -211,7 +221,9 @@ class Overlay:
     # Actions.
 
     def limit_relaying(self, connections: int) -> None:
-        """How many connections to pass on between other members at a time."""
+        """Set how many connections between other members this peer relays at a time; 0 stops
+        relaying.
+        """
         self._resources.relayed = connections
         self._machine.reach.passes_on = connections > 0
         if not connections:
@@ -224,7 +236,7 @@ class Overlay:
         self._resources.download.bytes_per_s = download_bytes_s
 
     def send_note(self, peer: str, body: bytes) -> None:
-        """Send a message to a neighbour's session; ignored if there is no link."""
+        """Send a note to a neighbour. It is dropped if there is no link."""
         link = self.links.get(peer)
         if link is not None:
             link.put(Note(body))
@@ -241,7 +253,9 @@ class Overlay:
         ahead: bool = False,
     ) -> tuple[Offer, memoryview]:
         """Fetch a blob from a neighbour, as soon as its data link is up. If the link is lost, the
-        transfer goes on over the next one. See `DataLink.fetch`. Raises FetchFailed."""
+        transfer continues over the next link. `DataLink.fetch` explains the arguments. Raises
+        FetchFailed.
+        """
         assembly = None
         lost = None
         while True:
@@ -261,12 +275,16 @@ class Overlay:
                 lost = data
 
     async def _data_link(self, peer: str, lost: DataLink | None) -> DataLink:
-        """The data link to a neighbour, as soon as it is up. After a `lost` one, live peers dial
-        each other at once. Raises FetchFailed."""
+        """Wait for the data link to a neighbour, and return it. Raises FetchFailed.
+
+        `lost` is the data link on which a transfer was just interrupted, or None. After such a
+        loss, this also waits for a new control link, because live peers dial each other again at
+        once.
+        """
         link = self.links.get(peer)
         data = None if link is None or link.ended.is_set() else link.data
         if lost is None and data is not None and not data.ended.is_set():
-            return data  # as in each round, without the cost of a deadline
+            return data  # the usual case, which avoids the cost of a cancel scope
         with trio.move_on_after(DATA_LINK_S if lost is None else RELINK_S):
             if lost is not None:
                 await lost.ended.wait()
@@ -306,8 +324,9 @@ class Overlay:
         self.step(Wake())
 
     def end_lost_connections(self) -> None:
-        """End the links from addresses that this machine no longer has. Live peers connect
-        again."""
+        """End the links whose local address this machine no longer has. Live peers then connect
+        again.
+        """
         for link in list(self.all_links.values()):
             end = local_end(link.socket.stream)
             if end is not None and not is_local(end[0]):
@@ -330,8 +349,9 @@ class Overlay:
         self._perform(self._machine.limit_job(job, members, trio.current_time()))
 
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
-        """Keep links for a graph that averages exactly all learners of a job except those in `but`
-        (`graph.exact`). None removes that graph."""
+        """Keep the links of a second graph, which computes the exact average of a job's training
+        peers (`graph.exact`). `but` has the peers to leave out. None removes that graph.
+        """
         self._perform(self._machine.average_exactly(but, trio.current_time(), job))
 
     def describe_me(self, **changes: Any) -> None:
@@ -370,7 +390,9 @@ class Overlay:
         return peer in self.table.relays and peer != self.my_id
 
     def _on_relay_report(self, report: Report) -> None:
-        """Report a relay's new state, and end the links through one that was removed."""
+        """Report a relay's new state. If the relay was revoked, end the links that lead through
+        it.
+        """
         subject, _, change = report.kind.partition(".")
         if subject != "member":
             return
@@ -425,9 +447,17 @@ async def open_overlay(
     """Listen at `listen` (`host:port`) and take part in the network until the block ends; yields
     the result of `make_host(overlay)`.
 
-    `remembered` are the members, `former` the former members and `revoked` the revocations of an
-    earlier run; `signer` signs and verifies (default: no signatures); `resources` are those of the
-    data links. Raises OSError if it cannot listen at the address.
+    Arguments:
+    - `me`: this peer's own entry for the member table;
+    - `network_id`: the id of its network; '' if it has yet to join one;
+    - `advertise`: the addresses to announce; by default, the address at which it listens;
+    - `profile`: the time constants;
+    - `remembered`, `former`, `revoked`: the members, the long-absent members and the revocations
+      that were stored before a restart;
+    - `signer`: signs and verifies statements; by default, nothing is signed;
+    - `resources`: the limits and the memory for data links.
+
+    Raises OSError if it cannot listen at the address.
     """
     now = trio.current_time()
     machine = OverlayMachine(
@@ -437,9 +467,9 @@ async def open_overlay(
     for revocation in revoked:
         machine.revoke(revocation, now)
     async with open_unwrapping_nursery() as nursery:
-        signs = signer or NoSigner(me.peer_id)
-        shared = resources or Resources()
-        overlay = Overlay(machine, network, profile, nursery, signs, shared, make_host)
+        own_signer = signer or NoSigner(me.peer_id)
+        link_resources = resources or Resources()
+        overlay = Overlay(machine, network, profile, nursery, own_signer, link_resources, make_host)
         overlay.address = await nursery.start(overlay.run, network, listen)
         overlay.describe_me(addresses=advertise or (overlay.address,))
         yield cast("H", overlay.host)

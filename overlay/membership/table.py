@@ -1,17 +1,30 @@
-"""The member table: each member's record (what it says about itself) and, unless it is alive, its
-fate (suspect, dead, left or revoked). "Live" means alive or suspect.
+"""The member table, in which each peer keeps what it knows about all members of its network.
+
+Terms:
+- a member's *record* is its signed statement about itself: id, name, addresses and certificate;
+- the *incarnation* is a counter in the record. A member raises it with every change, and to
+  *refute* a false claim that it has failed. The record with the highest incarnation wins;
+- a member's *fate* is its state unless it is alive: suspect, dead, left or revoked. A fate has
+  *votes*, the signatures that prove it;
+- a *live* member is alive or suspect. An *absent* member is dead or has left;
+- a *relay* is a member that only forwards connections;
+- the *digest* is a hash by which two peers compare their tables.
 
 Rules kept here:
-- `merge` takes any record, `judge` any fate; both return the change, or None if nothing is new;
-- this peer refutes any fate of its own with a higher incarnation, unless it has left;
+- `merge` accepts any record, and `judge` any fate. Both return the change, or None if nothing is
+  new;
+- this peer refutes any fate of itself with a higher incarnation, unless it has really left;
 - the digest covers only live members and revocations, because peers may forget a dead member at
   different times;
 - a revoked member stays excluded: no record and no fate brings it back;
-- a dead or left member stays in the table for `FORGET_S`, and is then a former member (`former`).
-  A relay stays while its certificate is valid, because it cannot dial the members that need it;
-- an old record does not make a former member alive: it returns to the table as dead or left;
-- a valid certificate replaces the expired one of an absent member, whatever the incarnations. The
-  member cannot refute an expired record, and may have a lower incarnation after a restore.
+- an absent member stays in the table for `FORGET_S`, and is then moved to the *former* members
+  (`overlay.membership.former`). A relay stays as long as its certificate is valid, because it
+  cannot dial the members that need it;
+- an old record does not make a former member alive. The member returns to the table as dead or
+  left;
+- a record with a valid certificate replaces an absent member's record with an expired certificate,
+  whatever their incarnations. The member cannot refute an expired record, and may have a lower
+  incarnation after a restore from a backup.
 """
 
 from __future__ import annotations
@@ -31,10 +44,11 @@ from overlay.membership.signatures import NoSigner, Signer
 from overlay.wire.records import AGREEING, MAX_VOTES, Fate, Member, Record, State, Vote
 from overlay.wire.revocation import Revocation
 
-# For so long, jobs and owners still see an absent member, and new members learn of it.
+# For this time, jobs and users still see an absent member, and new members learn of it.
 FORGET_S = 24 * 3600.0
-# An honest incarnation never reaches this. Higher ones are rejected, so that a member can always
-# refute a false claim: a fate must be below this limit, and the refuting record may equal it.
+# An honest incarnation never reaches this limit. Higher incarnations are rejected, so that a member
+# can always refute a false claim: a fate must be below this limit, and the refuting record may
+# equal it.
 MAX_HEARD_INCARNATION = 2**52
 
 
@@ -66,7 +80,9 @@ _LIVE = (State.ALIVE, State.SUSPECT)
 
 
 class Membership:
-    """All records by peer id, this peer's own among them, and the fates of those not alive."""
+    """The records of all members by peer id, including this peer's own, and the fates of the
+    members that are not alive.
+    """
 
     def __init__(self, me: Record, *, signer: Signer | None = None) -> None:
         self._signer: Signer = signer or NoSigner(me.peer_id)
@@ -80,6 +96,7 @@ class Membership:
         # Read-only for callers.
         self.former = FormerMembers(has_certificates=bool(self._signer.authority))
         self._digests = Digests()
+        # Whether `_records` is shared with a fork, and must be copied before a change.
         self._shared = False
         self._revocations = Revocations()
         self.duplicate = Duplicate()
@@ -188,8 +205,9 @@ class Membership:
         return (peer for peer in self._records if peer not in self._since)
 
     def absent(self) -> Iterator[tuple[Member, float]]:
-        """The other members that are dead or have left, former ones included, each with the time
-        since when. The longest absence comes first."""
+        """Yield the other members that are dead or have left, including former members, each with
+        the time at which its absence began. The longest absence comes first.
+        """
         for former in self.former:
             yield former.member, former.since
         for peer, since in self._since.items():
@@ -200,9 +218,10 @@ class Membership:
     def testimony(self, peer: str) -> Fate | None:
         """A member's fate in a form that others can verify; None if it is alive or revoked.
 
-        A restart loses the signatures of a death or a leave, and others may not know their authors.
-        This peer then signs the death itself, so that a neighbour with an old table can count it.
-        It signs no death that is `unchecked`.
+        The votes for a death or a leave are lost at a restart, or other peers may not know their
+        authors. In these cases this peer adds its own signed vote, so that a neighbour with an old
+        table can count the death. It does not sign for a member in `unchecked`, which it has never
+        dialled itself.
         """
         fate = self._fates.get(peer)
         if fate is None or fate.state is State.REVOKED:
@@ -232,7 +251,9 @@ class Membership:
         return {peer for peer, record in self._records.items() if through_me in record.addresses}
 
     def differing(self, their_digests: Sequence[int]) -> list[int]:
-        """The parts of the table in which another peer's digests differ from this table's."""
+        """Return the indices of the parts of the table for which another peer's digests differ from
+        this peer's.
+        """
         return [part for part, digest in enumerate(self.digests) if digest != their_digests[part]]
 
     def parts(self, numbers: Iterable[int]) -> list[Member]:
@@ -309,7 +330,8 @@ class Membership:
             if self._since.pop(peer, None) is None:
                 self._toggle(record)
             self._since[peer] = now  # inserted last: `forget` relies on this order
-        elif peer in self._since:  # suspect in a later incarnation than its death: it has returned
+        # A suspicion of a later incarnation shows that the member has returned.
+        elif peer in self._since:
             del self._since[peer]
             self._toggle(record)
         return Change(record, fate.state, before)
@@ -327,8 +349,9 @@ class Membership:
         return Change(record, State.ALIVE, held.state)
 
     def judge_many(self, fates: Iterable[Fate], now: float) -> list[Change]:
-        """`judge` for a page of fates. A fast path handles the death of a member that was alive
-        until now, because thousands of these arrive when half of a network fails."""
+        """Apply many fates like `judge`. A fast path handles the death of a member that was alive
+        until now, because thousands of such fates arrive when half of a network fails.
+        """
         records = self._records
         held = self._fates
         since = self._since
@@ -404,7 +427,9 @@ class Membership:
         return fate
 
     def forget(self, now: float) -> list[str]:
-        """Drop the members that are not live after FORGET_S. Returns their ids."""
+        """Remove the members that have not been live for FORGET_S, and return their ids. Unless
+        they are revoked, they become former members.
+        """
         old = []
         for peer, since in self._since.items():  # the oldest entry first
             if now - since <= FORGET_S:
@@ -432,8 +457,9 @@ class Membership:
         return State.ALIVE if fate is None else fate.state
 
     def _reinstate(self, record: Record, now: float) -> bool:
-        """A record of a former member has arrived. Unless it is newer than the one kept, put the
-        member back into the table with its fate, and return True."""
+        """Handle a record that may belong to a former member. If it is no newer than the stored
+        record, put the member back into the table as dead or left, and return True.
+        """
         former = self.former.pop(record.peer_id)
         if former is None:
             return False
@@ -452,6 +478,9 @@ class Membership:
         return held.peer_id in self._since and self._is_renewed(held, record)
 
     def _is_renewed(self, held: Record, record: Record) -> bool:
+        """Check whether `record` has a valid certificate in place of the expired certificate in
+        `held`.
+        """
         if held.chain == record.chain or not self.has_expired(held):
             return False
         try:

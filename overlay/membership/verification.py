@@ -1,16 +1,27 @@
-"""Check everything in a message of a neighbour before this peer acts on it or passes it on.
+"""Verifies everything in a neighbour's message about membership, before this peer acts on it or
+forwards it. `overlay.links.manager` calls `believed` for each such message.
+
+Terms:
+- a *record* is a member's signed entry. Its *incarnation* is a counter that the member raises to
+  refute a claim that it has failed;
+- an *accusation* is such a claim, signed by an *observer* of the member;
+- a *fate* says that a member is suspect, is dead or has left. Its *votes* are the accusations that
+  prove it;
+- a *revocation* excludes a member for good.
 
 Rules kept here:
-- an item that changes nothing (it is old, or known already) is dropped before its signature is
-  checked: a check takes a tenth of a millisecond, and every message arrives several times. Old
-  records in a neighbour's table stay if their members are dead here: they only show the difference;
-- a forgery ends the link to its sender (`Forged`), because honest peers check before they pass on;
-- an accusation by an unknown observer cannot be checked and is dropped. So are a record whose
-  certificate is not valid now, and a new accusation by a member whose certificate has expired.
-  Its votes inside a death stay valid, because later members must be able to learn of that death;
-- an accusation against a higher incarnation than the member's is dropped, because it would force
-  the member to jump above that number. A record is sent before the accusations against it, so
-  honest accusations are never ahead.
+- an item that changes nothing, because it is old or known, is dropped before its signature is
+  checked. A check takes a tenth of a millisecond, and every message arrives several times. There is
+  one exception: if a neighbour's table has an old record of a member that is dead here, that record
+  is kept unchecked, only to show that the tables disagree;
+- a forgery ends the link to its sender (`Forged`), because honest peers verify before they forward;
+- an accusation by an unknown observer cannot be checked, and is dropped. A record whose certificate
+  is not valid now is dropped too, and so is a new accusation by a member whose certificate has
+  expired. That member's votes inside a death stay valid, because later members must be able to
+  learn of the death;
+- an accusation against a higher incarnation than the member has is dropped, because it would force
+  the member to jump above that number. A record is always sent before the accusations against it,
+  so honest accusations are never ahead.
 """
 
 from __future__ import annotations
@@ -34,9 +45,11 @@ def believed(
     table: Membership,
     is_news: Callable[[Accusation], bool] = lambda accusation: True,
 ) -> LinkMessage:
-    """Verify a message, and return it without the dropped items. Raises Forged. `is_news`: whether
-    an accusation would change anything; the others are dropped before their signatures are
-    checked."""
+    """Verify a message, and return it without the dropped items. Raises Forged.
+
+    `is_news` tells whether an accusation would change anything. Other accusations are dropped
+    before their signatures are checked.
+    """
     match message:
         case News():
             records = _records(message.records, signer, table)
@@ -60,7 +73,9 @@ def believed(
 
 
 class _Known:
-    """Records of the table, and of the message that is being read."""
+    """Looks up a member's record, first in the message that is being verified, and then in the
+    table.
+    """
 
     def __init__(self, table: Membership, records: Iterable[Record]) -> None:
         self.table = table
@@ -88,7 +103,9 @@ def _records(records: tuple[Record, ...], signer: Signer, table: Membership) -> 
 
 
 def _is_disputed(record: Record, table: Membership) -> bool:
-    """Whether the record is no news, and its member is dead or has left."""
+    """Check whether the record is not new, and its member is dead or has left in this peer's
+    table.
+    """
     return table.state(record.peer_id) in (State.DEAD, State.LEFT) and not table.would_learn(record)
 
 
@@ -105,6 +122,7 @@ def _fates(fates: tuple[Fate, ...], signer: Signer, known: _Known) -> tuple[Fate
 
 
 def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
+    """Verify one fate. Returns it with only its valid votes, or None to drop it. Raises Forged."""
     if not fate.is_live and known.table.fates.get(fate.peer_id) == fate:
         return fate
     if fate.state is State.REVOKED:

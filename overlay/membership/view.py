@@ -1,9 +1,16 @@
-"""What this peer knows: the member table, the graphs computed from it, and the news to forward.
+"""Defines `Knowledge`, which keeps three things consistent: the member table, the graphs of links
+that are computed from it, and the *outbox* of news that this peer still has to forward to its
+neighbours.
+
+A member's *record* is its signed entry in the table, and its *fate* says that it is suspect, is
+dead or has left. *News* is a changed record, a fate or a revocation. A *former* member is one that
+has been gone for so long that the table has dropped it.
 
 Rules kept here:
 - all news goes through this module, which updates the table and the graphs, queues the news for the
   neighbours, and reports it to the user;
-- a claim that this peer is suspect, dead or has left is refuted, never accepted.
+- a claim that this peer itself is suspect, dead or has left is never accepted. This peer *refutes*
+  it, by announcing its record with a higher incarnation number.
 
 Pure: time is an argument.
 """
@@ -45,7 +52,9 @@ class Knowledge:
         self._doubted = False
 
     def listen(self, tell: Listener) -> None:
-        """`tell(changes, now)` is called with each change of the table, several at a time."""
+        """Register the function that is called as `tell(changes, now)` after each change of the
+        table.
+        """
         self._tell = tell
 
     def remember(self, members: Iterable[Member], now: float) -> None:
@@ -83,8 +92,9 @@ class Knowledge:
             self._take(change, source, now)
 
     def judge(self, fates: Iterable[Fate], source: str, now: float, *, tell: bool = True) -> None:
-        """Apply fates to the table. With `tell=False` they are not forwarded, because the other
-        peers derive them on their own."""
+        """Apply fates to the table. `source` is the neighbour that sent them, or ''. With
+        `tell=False` they are not forwarded, because the other peers derive them on their own.
+        """
         changes = self.table.judge_many(fates, now)
         me = self.table.my_id
         refutations = [change for change in changes if change.record.peer_id == me]
@@ -97,7 +107,7 @@ class Knowledge:
         self._follow(others, now)
 
     def acquit(self, peer: str, now: float) -> None:
-        """A suspect or dead member is alive after all, in the same incarnation."""
+        """Make a suspect or dead member alive again, without a new incarnation."""
         if (change := self.table.acquit(peer)) is not None:
             self._follow([change], now)
 
@@ -119,10 +129,10 @@ class Knowledge:
         changes = self.table.revoke(revocation, now)
         self.outbox.add_revocation(revocation, source)
         self._follow(changes, now)
-        out = [change.record.peer_id for change in changes]
-        if self.table.my_id in out:
+        excluded_peers = [change.record.peer_id for change in changes]
+        if self.table.my_id in excluded_peers:
             self.report("network.revoked", self.table.my_id, reason=revocation.reason)
-        return out
+        return excluded_peers
 
     def leave(self, now: float) -> None:
         """Announce that this peer leaves."""
@@ -141,6 +151,7 @@ class Knowledge:
         self.reports.append(Report(kind, {**about, **data}))
 
     def _take(self, change: Change, source: str, now: float) -> None:
+        """Queue a changed record for the neighbours, and update the graphs."""
         # This peer's refutation goes to all neighbours, including the one that sent the claim.
         is_own = change.record.peer_id == self.table.my_id
         self.outbox.add_record(change.record, "" if is_own else source)
@@ -159,7 +170,7 @@ class Knowledge:
             elif state is State.ALIVE and change.appeared:
                 kind = "member.returned"
             elif state is State.DEAD and self.table.has_expired(record):
-                kind = "member.expired"  # it may run, but needs a new certificate
+                kind = "member.expired"  # the member may still run, but needs a new certificate
             else:
                 kind = _KINDS[state]
             self.reports.append(Report(kind, {"peer": record.peer_id, "name": record.name}))

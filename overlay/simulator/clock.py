@@ -27,7 +27,9 @@ class Timeline:
         heapq.heappush(self._scheduled, (self.now + delay_s, self._count, action, arguments))
 
     def skip(self, duration_s: float) -> None:
-        """Move the clock forward; the scheduled actions move with it."""
+        """Move the clock forward without running anything. The scheduled actions are postponed by
+        the same time.
+        """
         self.now += duration_s
         self._scheduled[:] = sorted(
             (entry[0] + duration_s, *entry[1:]) for entry in self._scheduled

@@ -1,11 +1,11 @@
-"""Delivers messages between simulated peers, like TCP.
+"""Delivers messages between the peers of the overlay's simulator, as TCP would.
 
 Rules kept here:
-- messages on a link arrive in the order in which they were sent, and the end of the link arrives
-  last;
-- while the path between two peers is cut, messages are delayed, including those already in transit;
-  TCP sends them again when the path works again;
-- the end of a link is not delivered over a cut path, and not sent again.
+- messages on a link arrive in the order in which they were sent, and the notice that the link has
+  ended arrives last;
+- while the path between two peers is cut, their messages are *held*, including messages that are
+  already in transit. They are delivered at TCP's next retransmission after the path works again;
+- the end of a link is not delivered over a cut path, and is not retransmitted.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Transport:
         self._network.later(delay_s, self._deliver_end, connection, closed_by, other, orderly)
 
     def release(self, peers: Iterable[SimulatedPeer]) -> None:
-        """Send the delayed messages of these peers again, where the path works again."""
+        """Deliver the held messages of these peers, on each connection whose path works again."""
         for peer in peers:
             for other_id, connection in peer.connections.items():
                 if connection.held and not self._network.is_stuck(connection, peer.id, other_id):
@@ -69,6 +69,7 @@ class Transport:
 
     def _arrival(self, connection: Connection, sender: str, delay_s: float) -> float:
         """When a message sent now arrives: not before earlier messages."""
+        # `busy_until` has one entry for each direction, indexed by this truth value.
         direction = sender == connection.dialler
         return max(connection.busy_until[direction], self._network.now + delay_s)
 

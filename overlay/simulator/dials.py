@@ -1,8 +1,11 @@
-"""How simulated peers open links: dials, directly or through another peer, and handshakes.
+"""Simulates how peers open links in the overlay's simulator: dials, directly or through a relaying
+peer, and handshakes.
 
-As in the running overlay, `machine.reach` says which addresses a dial tries in order, and
-`machine.handshake` which peers get a link. A hidden peer cannot be dialled, as behind a
-router. Hole punching always fails, as with routers that use random ports.
+The decisions come from the same code as in the real overlay. `overlay.machine.reach` says which
+addresses a dial tries, and `overlay.machine.handshake` says which peers get a link. In the
+handshake, the dialling peer sends a *hello*, and the other peer answers with a *welcome* or a
+refusal. A *hidden* peer cannot be dialled, as if it were behind a router. Hole punching always
+fails, as with routers that use random ports.
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ DIAL_MESSAGES = 4
 DIAL_BYTES = 1800
 DIAL_BACK_MESSAGES = 2
 DIAL_BACK_BYTES = 800
-# TCP and websocket handshakes before the first message: messages one after the other.
+# The number of one-way trips that the TCP and websocket handshakes take before the first message.
 HANDSHAKE = 4
 
 
@@ -60,7 +63,9 @@ class Dials:
         self._next(peer, dial, peer.machine.reach.routes(dial), "refused")
 
     def back(self, peer: SimulatedPeer, effect: DialBack) -> None:
-        """Connect to a linked member and hang up."""
+        """Simulate a dial-back, which tests whether a linked member can be dialled: connect to it,
+        and hang up.
+        """
         network = self._network
         other = next((network.listener(address) for address in effect.addresses), None)
         if other is None or not other.is_up or not self._can_dial(peer, other):
@@ -78,6 +83,7 @@ class Dials:
     def _next(
         self, peer: SimulatedPeer, dial: Dial, routes: Iterator[str], outcome: DialOutcome
     ) -> None:
+        """Try the next address in `routes`. If none is left, the dial fails with `outcome`."""
         address = next(routes, None)
         if address is None:
             self._fail(peer, dial, 0.0, outcome)
@@ -96,20 +102,20 @@ class Dials:
     ) -> None:
         network = self._network
         other = self._network.listener(address)
-        there = self._delay_s(1)
-        back = self._delay_s(1)
-        handshakes = self._delay_s(HANDSHAKE)
+        outward_s = self._delay_s(1)
+        return_s = self._delay_s(1)
+        handshakes_s = self._delay_s(HANDSHAKE)
         if other is not None and (other.stopped or not self._can_dial(peer, other)):
             network.later(dial.timeout_s, self._next, peer, dial, routes, "unreachable")
         elif other is None or not other.running:
-            network.later(there + back, self._next, peer, dial, routes, outcome)
+            network.later(outward_s + return_s, self._next, peer, dial, routes, outcome)
         elif is_wrong_member(dial.target, other.id, peer.machine.table):
-            network.later(handshakes, self._next, peer, dial, routes, "unreachable")
+            network.later(handshakes_s, self._next, peer, dial, routes, "unreachable")
         elif other is peer:
-            self._fail(peer, dial, there + back, "declined")
+            self._fail(peer, dial, outward_s + return_s, "declined")
         else:
             network.count(DIAL_MESSAGES, DIAL_BYTES)
-            network.later(there + handshakes, self._on_hello, peer, other, dial, back, "")
+            network.later(outward_s + handshakes_s, self._on_hello, peer, other, dial, return_s, "")
 
     def _call(
         self,
@@ -119,7 +125,9 @@ class Dials:
         routes: Iterator[str],
         outcome: DialOutcome,
     ) -> None:
-        """Dial through another peer, whose failure says nothing about the target."""
+        """Dial through a relaying peer. A failure of that peer says nothing about the target, so
+        `outcome` stays as it is.
+        """
         network = self._network
         relay, other = map(network.peer, split_relayed(address))
         can_dial = not relay.stopped and self._can_dial(peer, relay)
@@ -133,7 +141,9 @@ class Dials:
             network.later(dial.timeout_s, self._next, peer, dial, routes, outcome)
         elif not is_joined:
             network.later(self._delay_s(2), self._next, peer, dial, routes, outcome)
-        else:  # dial the relay, ring, dial it from the other side, and greet
+        # This takes three handshakes: the caller dials the relay, the relay tells the target, the
+        # target dials the relay, and the two peers greet each other.
+        else:
             network.count(4 * DIAL_MESSAGES, 3 * DIAL_BYTES)
             took_s = self._delay_s(3 * HANDSHAKE + 3)
             back_s = self._delay_s(2)
@@ -183,7 +193,9 @@ class Dials:
         refuse: Refuse,
         back_s: float,
     ) -> None:
-        """`other` refuses the link; two peers without a network exchange their candidacies."""
+        """Let `other` refuse the link. If neither peer has a network yet, they tell each other the
+        lowest id that they know, to agree on a founder.
+        """
         network = self._network
         if refuse.kind == "homeless" and hello.candidacy is not None:
             network.handle(other, MetHomeless(hello.candidacy, ""))
