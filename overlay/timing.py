@@ -1,8 +1,15 @@
-"""The overlay's time constants, derived from the heartbeat interval and the round-trip time.
+"""The timeouts and intervals of the overlay, the daemons' layer for membership and links.
 
-`lan` is the default. `local` is for many peers on one machine (tests, demonstrations): it sends
-heartbeats twice as often. `wan` is for slow connections. The timeouts of each profile grow where
-longer round trips are observed.
+All of them derive from two numbers in a `Profile`: the heartbeat interval and the round-trip time.
+Failure detection is like SWIM with Lifeguard. The *observers* of a member are its neighbours, which
+expect its heartbeats. An observer that hears nothing, or whose connection is refused, *accuses* the
+member. Accusations and other *news* about members are *flooded*: each peer forwards them on all its
+links. A peer's *table* lists the members that it knows, and its *graph* says to which of them it
+should have links. To *dial* is to open a connection.
+
+There are three profiles. `lan` is the default. `local` is for many peers on one machine (tests,
+demonstrations): it sends heartbeats twice as often. `wan` is for slow connections. The timeouts of
+each profile grow if a peer measures longer round trips.
 """
 
 from __future__ import annotations
@@ -10,13 +17,15 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 
-# An observed round trip counts up to this multiple of the profile's, like Lifeguard's multiplier.
+# A measured round trip counts as at most this multiple of the profile's `trip_s`. Lifeguard limits
+# its local health multiplier in the same way.
 SLOWEST = 9
 
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """Everything in seconds.
+    """The two basic times of the overlay, and the timeouts that follow from them. All are in
+    seconds.
 
     `heartbeat_s`: the interval between two heartbeats on a link. A shorter interval detects silent
     peers earlier and costs more traffic. SWIM's protocol period and memberlist's ProbeInterval are
@@ -32,7 +41,9 @@ class Profile:
     trip_s: float = 0.1
 
     def observed(self, trip_s: float) -> Profile:
-        """The timeouts for an observed round trip; never shorter than these."""
+        """Return a profile for a measured round trip of `trip_s`. Its timeouts are never shorter
+        than the timeouts of this profile.
+        """
         if trip_s <= self.trip_s:
             return self
         return replace(self, trip_s=min(trip_s, SLOWEST * self.trip_s))
@@ -41,38 +52,45 @@ class Profile:
 
     @property
     def silence_shortest_s(self) -> float:
-        """2 beats + 2 trips: the lower bound of the adaptive timeout, after which a link is silent.
-        One lost heartbeat and a late next one are still tolerated."""
+        """2 beats + 2 trips: the lower bound of the adaptive timeout after which a link counts as
+        silent. This bound still tolerates one lost heartbeat followed by a late one.
+        """
         return 2 * self.heartbeat_s + 2 * self.trip_s
 
     @property
     def silence_longest_s(self) -> float:
-        """3 beats + 5 trips: the upper bound of the same timeout. A lower bound suspects peers on
-        slow links more often, a higher one detects their failure later."""
+        """3 beats + 5 trips: the upper bound of the adaptive timeout for silence. With a smaller
+        value, peers on slow links would be suspected more often. With a larger one, their failure
+        would be detected later.
+        """
         return 3 * self.heartbeat_s + 5 * self.trip_s
 
     @property
     def probe_s(self) -> float:
-        """5 trips: when an observer hears that another one suspects a member, it waits so long for
-        a message of the member before it agrees. This corresponds to SWIM's indirect probe: a round
-        trip, with time for one TCP retransmission (at least 0.2 s: RFC 6298, Linux's
-        TCP_RTO_MIN)."""
+        """5 trips: when an observer hears that another observer suspects a member, it waits this
+        long for a message from the member before it agrees. This corresponds to SWIM's indirect
+        probe: a round trip, with time for one TCP retransmission (at least 0.2 s: RFC 6298, Linux's
+        TCP_RTO_MIN).
+        """
         return 5 * self.trip_s
 
     @property
     def hard_wait_s(self) -> float:
-        """10 trips: how long refused connections wait for those of a majority of the observers.
-        Observers dial again within one trip of each other, and their accusations arrive a few
-        floods later, even if half of the network dies at once. After this time, the member becomes
-        suspect, as after silence."""
+        """10 trips: after an observer has reported that a member refuses connections, peers wait
+        this long for the same report from a majority of the observers. Observers dial again within
+        one trip of each other, and their accusations arrive a few floods later, even if half of the
+        network dies at once. Without a majority after this time, the member becomes suspect, as it
+        does after silence.
+        """
         return 10 * self.trip_s
 
     @property
     def suspicion_shortest_s(self) -> float:
-        """8 trips: how long a member that a majority of its observers accuses has to answer. The
-        accusations and the answer each cross the overlay: with degree 6, 10,000 peers are 6 hops
-        apart, so this takes 12 one-way trips, and a third more for queues. Lifeguard's minimum is
-        also a multiple of log n (section IV-B)."""
+        """8 trips: the time that a member has to answer if a majority of its observers accuses it.
+        The accusations and the answer each cross the overlay: with degree 6, 10,000 peers are 6
+        hops apart, so this takes 12 one-way trips, and a third more for queues. Lifeguard's minimum
+        is also a multiple of log n (section IV-B).
+        """
         return 8 * self.trip_s
 
     @property
@@ -108,15 +126,18 @@ class Profile:
 
     @property
     def courtesy_s(self) -> float:
-        """5 trips: of two peers, the one with the higher id waits so long for the other one's dial.
-        This avoids double links, and still works if only one of them can dial."""
+        """5 trips: when two peers need a link, the one with the higher id waits this long for the
+        other's dial before it dials itself. This avoids double links, and still works if only one
+        of them can dial.
+        """
         return 5 * self.trip_s
 
     @property
     def heal_s(self) -> float:
-        """4 beats, ±50 %: how often each peer dials one or two absent members. After a partition
-        into two halves of n / 2 peers, the first link between them opens after about heal_s / n +
-        one dial. This costs at most half a dial per second."""
+        """4 beats, ±50 %: how often each peer dials one or two members that it believes to be gone.
+        After a partition into two halves of n / 2 peers, the first link between the halves opens
+        after about heal_s / n + one dial. This costs at most half a dial per second.
+        """
         return 4 * self.heartbeat_s
 
     def redial_absent_s(self, absent_s: float) -> float:
@@ -134,14 +155,17 @@ class Profile:
 
     @property
     def settled_s(self) -> float:
-        """5 trips: the same, when all links of the graph are up. A seed then has room for other new
-        peers sooner."""
+        """5 trips: replaces `drain_s` when all links of the peer's graph are up. A peer through
+        which others join then has room for more new peers sooner.
+        """
         return 5 * self.trip_s
 
     @property
     def founding_s(self) -> float:
-        """30 trips: how long peers without a network wait for a lower id before the lowest one
-        founds a network. They repeat their dials every 3 trips, so an id travels 10 hops."""
+        """30 trips: peers that belong to no network yet let the peer with the lowest id found one.
+        A peer waits this long to hear of a lower id before it founds the network itself. The peers
+        repeat their dials every 3 trips, so an id travels 10 hops in this time.
+        """
         return 30 * self.trip_s
 
     # Sending.

@@ -1,15 +1,23 @@
-"""Random histories of failures, and the check that the overlay heals after each of them.
+"""Simulates random series of failures, and checks that the overlay heals after each series.
 
-A seed gives a network of 2 to 200 members, some of which cannot be dialled or only relay, and a
-series of crashes, cuts, outages, restarts, restores, changes of address and short-lived members.
-The events overlap: the network gets a random time between two of them, often too short to heal.
+The *overlay* is the network of daemons: its members keep links to a few neighbours and detect
+failures, as in SWIM. A *history* is one random series of failures. Each member has a *table* of all
+members that it knows. The table holds a *record* for each: its id, addresses and *incarnation* (a
+counter that the member raises when it restarts). A new member joins with a *ticket*, an invitation
+that contains the address of a running member. A *relay* only passes on the traffic of members that
+cannot be dialled. `live_through` is the entry point.
+
+The random seed determines a network of 2 to 200 members, some of which cannot be dialled or are
+relays. It also determines a series of events: crashes, cut connections, long outages, restarts,
+restores from a backup, changes of address, and short-lived members. The events overlap: the time
+between two events is random, and often too short for the network to heal.
 
 The invariant (docs/failure-detection.md): when the history has ended, two running members belong
 together if one knows an address at which the other answers. Each such group becomes one overlay,
 whose members count exactly each other as alive.
 
-The history keeps its own account of the addresses that each member has learnt. So a member that
-forgets one does not change what is expected of it.
+The history keeps its own list of the addresses that each member has learnt. So if a member wrongly
+forgets an address, the check still expects the member to find the other one.
 
 An outage of days is a jump of all clocks, because its heartbeats would take too long to simulate.
 Certificates do not expire here.
@@ -42,20 +50,26 @@ from overlay.wire.records import Record
 MAX_MEMBERS = 200
 MAX_SHORT_LIVED = 240
 OUTAGE_DAYS = (0.2, 3.0, 3.0, 14.0, 60.0)
-# The network has healed if it stays right for so long, which is longer than any suspicion lasts.
+# The network has healed if the invariant holds for this many seconds without a break. This is
+# longer than a member can stay suspect.
 STAYS_S = 10
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What became of one history. `healed_s` is None if the network did not heal in time; `flaw`
-    then says what was still wrong."""
+    """The result of one history."""
 
+    # The random seed of the history.
     seed: int
+    # The number of members at the start.
     members: int
+    # The number of members that run at the end.
     survivors: int
+    # A description of each event.
     events: tuple[str, ...]
+    # Seconds from the last event; None if not healed in time.
     healed_s: float | None
+    # What was still wrong at the time limit; '' if the network healed.
     flaw: str
 
 
@@ -78,7 +92,7 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
     flaw = ""
     while network.now - right_since < STAYS_S and right_since - ended <= limit_s:
         network.run_for(1.0)
-        if now_wrong := next(filter(None, map(_flaw, groups)), ""):
+        if now_wrong := next(filter(None, map(_describe_violation, groups)), ""):
             flaw = now_wrong
             right_since = network.now
     took_s = right_since - ended
@@ -94,7 +108,9 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
 
 
 class VerifyingNetwork(SimulatedNetwork):
-    """Drops from each message what a daemon would drop, such as votes of unknown members."""
+    """A simulated network that verifies messages as a daemon does: it drops the parts that a daemon
+    would not believe, such as accusations signed by unknown members.
+    """
 
     def arrive(
         self,
@@ -122,13 +138,15 @@ class History:
             conditions=Conditions(parse_latency("lan")),
             network_id=make_record(seed, -1).peer_id,
         )
+        # The share of members that are hidden, which means that others cannot dial them.
         self._hidden_share = rng.choice([0.0, 0.0, 0.3, 0.8])
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
         self._hidden: set[int] = set()
         self._records: dict[int, Record] = {}  # as each member's owner has configured it
         self._seeds: dict[int, tuple[str, ...]] = {}  # the addresses in each member's ticket
         self._has_seeds = rng.random() < 0.5  # otherwise tickets' addresses serve only for joining
-        self._learnt: dict[int, dict[str, Record]] = {}  # by each member: its last records
+        # For each member, the newest record that it has seen of every other member.
+        self._learnt: dict[int, dict[str, Record]] = {}
         self._backups: dict[int, Backup] = {}
         for _ in range(self.size):
             self._join()
@@ -149,7 +167,7 @@ class History:
         self._mend()
 
     def groups(self) -> list[list[SimulatedPeer]]:
-        """The running members that belong together."""
+        """Return the groups of running members that must become one overlay each."""
         import networkx as nx
 
         self._note_records()
@@ -213,6 +231,7 @@ class History:
         outage_s = 86400 * self._rng.choice(OUTAGE_DAYS)
         for _ in range(3):
             self.network.skip(outage_s / 3)
+            # The jump of the clocks has three steps, so that the members run in between.
             self.network.run_for(10.0)
         return f"{cut} for {outage_s / 86400:.1f} days"
 
@@ -310,7 +329,7 @@ class History:
         return [number for number, peer in self.network.peers.items() if peer.running]
 
     def _some(self, numbers: Iterable[int], *, spare: int = 0) -> list[int]:
-        """Draw a few of these members, or nearly all; at least `spare` are not drawn."""
+        """Draw a few of these members, or nearly all. At least `spare` members are not drawn."""
         candidates = sorted(numbers)
         limit = len(candidates) - spare
         if limit < 1:
@@ -322,8 +341,8 @@ class History:
         return math.exp(self._rng.uniform(math.log(low), math.log(high)))
 
 
-def _flaw(group: list[SimulatedPeer]) -> str:
-    """How a group of members breaks the invariant now, or ''."""
+def _describe_violation(group: list[SimulatedPeer]) -> str:
+    """Describe how a group of members breaks the invariant now. Return '' if it holds."""
     import networkx as nx
 
     ids = {peer.id for peer in group}

@@ -1,7 +1,7 @@
-"""Simulated latency and packet loss.
+"""The latency and packet loss of the links in the overlay simulator.
 
-Links are TCP, so a lost packet arrives after a retransmission timeout, and all later messages on
-the same link wait for it. That is the effect of `loss`.
+Real links use TCP, so a lost packet is sent again after a retransmission timeout, and all later
+messages on the same link wait for it. So `loss` delays messages here, and never drops them.
 
 Source of the timeout: RFC 6298 sections 2.4 and 5.5, with Linux's bounds (TCP_RTO_MIN 0.2 s,
 TCP_RTO_MAX 120 s).
@@ -22,6 +22,7 @@ FRAME_BYTES = 6
 PACKET_BYTES = 52
 SEGMENT_BYTES = 1448
 
+# Draws a one-way latency in seconds.
 Draw = Callable[[Random], float]
 
 
@@ -33,7 +34,7 @@ class Conditions:
     loss: float = 0.0
 
     def delay_s(self, rng: Random) -> float:
-        """The time of one message in seconds, including retransmissions."""
+        """Draw the seconds that one message needs to arrive, including retransmissions."""
         delay = self.latency(rng)
         if self.loss:
             timeout = max(RTO_MIN_S, 2 * delay)
@@ -44,8 +45,11 @@ class Conditions:
 
 
 def next_retransmission_s(held_s: float) -> float:
-    """How long after an interruption of `held_s` TCP sends the first delayed packet: it retries
-    0.2, 0.6, 1.4, … s after the first loss."""
+    """Return the seconds from the end of an interruption until TCP sends the lost packet again.
+
+    The interruption has lasted `held_s` seconds. TCP retries 0.2, 0.6, 1.4, … s after the first
+    loss.
+    """
     retry_at = RTO_MIN_S
     timeout = RTO_MIN_S
     while retry_at < held_s:
@@ -61,7 +65,10 @@ def wire_bytes(message_bytes: int) -> int:
 
 
 def parse_latency(text: str) -> Draw:
-    """`lan`, `wan`, `constant:S`, `uniform:LOW,HIGH` or `lognormal:MEDIAN,SIGMA` (seconds).
+    """Parse the description of a latency distribution, and return a function that draws from it.
+
+    The formats are `lan`, `wan`, `constant:S`, `uniform:LOW,HIGH` and `lognormal:MEDIAN,SIGMA`, in
+    seconds.
 
     Raises ValueError with the valid formats.
     """

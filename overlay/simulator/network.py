@@ -1,10 +1,17 @@
-"""A simulated network of overlay machines: processes, dials, links and failures.
+"""Simulates a network of daemons in one process: their links, their dials and their failures.
 
-`connections` delivers the messages, and `clock` schedules them.
+Each simulated peer runs the real `OverlayMachine`, the state machine for membership and failure
+detection. A *machine* does no I/O: it takes an *event* (a message has arrived, a timer has fired)
+and returns *effects* (send, dial, report). This module carries out the effects. A machine's *table*
+lists the members that it knows, with one *record* (id, addresses, incarnation) for each. A *relay*
+is a peer that passes on a connection between two peers that cannot dial each other. The methods
+that cause failures name a peer by its *number*, which the caller chooses in `start`.
 
-As in the running overlay, a newer link replaces an older one (`dials` opens them). When a process
-is killed, its kernel resets its links and refuses dials; when it is stopped, its kernel keeps the
-links open.
+The module `connections` delivers the messages, and the module `clock` schedules them.
+
+As in the real overlay, a newer link between two peers replaces an older one (the module `dials`
+opens links). When a process is killed, its kernel resets its links and refuses dials. When a
+process is stopped (SIGSTOP), its kernel keeps the links open.
 
 All random numbers come from the seed, and nothing depends on the order of a set, so the same seed
 always gives the same events.
@@ -48,14 +55,16 @@ from overlay.wire.records import Member, Record
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What a daemon keeps of its member table over a restart."""
+    """The part of a daemon's member table that survives a restart."""
 
+    # The other members in the table.
     members: tuple[Member, ...] = ()
+    # Removed from the table, but still dialled at times.
     former: tuple[Absent, ...] = ()
 
     @classmethod
     def of(cls, table: Membership, now: float) -> Stored:
-        """The other members in a table, and its former members."""
+        """Take from a table what a daemon would store at the time `now`."""
         others = tuple(m for m in table.members() if m.record.peer_id != table.my_id)
         return cls(others, tuple(Absent(f.member, now - f.since) for f in table.former))
 
@@ -70,14 +79,18 @@ class SimulatedNetwork(Timeline):
         self.seed = seed
         self.profile = profile
         self.network_id = network_id
+        # By number.
         self.peers: dict[int, SimulatedPeer] = {}
+        # The number of messages that all peers have sent.
         self.messages = 0
+        # Their total size on the wire.
         self.bytes = 0
         self._conditions = conditions
         self._rng = random.Random(f"lines {seed}")
         self._dials = Dials(self, conditions, self._rng)
         self._transport = Transport(self, conditions, self._rng)
-        # The group of each peer in a partition, by id; 0 if missing, negative for a cut-off peer.
+        # The group of each peer in a partition, by peer id. Packets pass only within a group. Peers
+        # without an entry form one group. Each cut-off peer has a negative group of its own.
         self._groups: dict[str, int] = {}
         self.hidden: set[str] = set()  # ids of peers that cannot be dialled
         self._by_id: dict[str, SimulatedPeer] = {}
@@ -94,8 +107,11 @@ class SimulatedNetwork(Timeline):
         has_network: bool = True,
         stored: Stored | None = None,
     ) -> SimulatedPeer:
-        """Start a process, which joins through the addresses `seeds`. `has_network`: whether it
-        already belongs to the network. `stored`: what it has kept from an earlier run."""
+        """Start a process, which joins the network by dialling the addresses `seeds`.
+
+        `has_network` says whether the peer knows the network's id already. `stored` is what the
+        peer has kept from an earlier run.
+        """
         peer = self._create(number, record, self.network_id if has_network else "", None, None)
         if stored is not None:
             peer.machine.remember(stored.members, self.now, former=stored.former)
@@ -115,24 +131,26 @@ class SimulatedNetwork(Timeline):
             self.later(self._rng.uniform(0, self.profile.heartbeat_s), self._open_links, peer)
 
     def _open_links(self, peer: SimulatedPeer) -> None:
-        me = peer.machine.table.me
+        # Give a peer of `settle` the links to all its neighbours, without dials or handshakes.
+        own_record = peer.machine.table.me
         for other_id in sorted(peer.machine.graph.wanted):
             other = self._by_id[other_id]
             record = other.machine.table.me
-            relay = record.relays[0] if me.relays and record.relays else ""
+            relay = record.relays[0] if own_record.relays and record.relays else ""
             connection = other.connections.get(peer.id) or Connection(
                 min(peer.id, other_id), self.now, relay
             )
             peer.connections[other_id] = connection
-            # In the quiet time before, both ends have reached each other as far as possible.
+            # Pretend that the network has run quietly for a while, so that each end has already
+            # dialled the other end successfully, if that is possible.
             is_dialled = connection.dialler == peer.id if relay else not record.relays
             target = other_id if is_dialled else ""
             digest = peer.machine.table.digest
             event = LinkUp(record, digest, target, other.instance, connection.way, True)
             effects = peer.machine.handle(event, self.now)
-            if not me.relays:
+            if not own_record.relays:
                 peer.machine.reach.arrived(other_id)
-            # Its other links open at the same time, so it must not dial them.
+            # The peer's other links open in this same loop, so its dials for them are dropped.
             self.perform(peer, [effect for effect in effects if type(effect) is not Dial])
 
     def kill(self, *numbers: int) -> None:
@@ -144,7 +162,7 @@ class SimulatedNetwork(Timeline):
             self._close_all(peer, orderly=False)
 
     def _close_all(self, peer: SimulatedPeer, *, orderly: bool) -> None:
-        """The process of a peer has ended, and with it the connections that it passed on."""
+        """Close the links of a peer whose process has ended, and the links that it relayed."""
         for other_id, connection in list(peer.connections.items()):
             self.close_other_end(other_id, peer.id, connection, orderly)
         peer.connections.clear()
@@ -205,7 +223,7 @@ class SimulatedNetwork(Timeline):
         """Let the peer `number` handle a message as if it came from `source`."""
         self.handle(self.peers[number], Received(self.peers[source].id, message))
 
-    # State.
+    # Queries about the current state.
 
     def up(self) -> list[SimulatedPeer]:
         """The running peers."""
@@ -224,10 +242,10 @@ class SimulatedNetwork(Timeline):
         return {peer for peer, group in self._groups.items() if group < 0}
 
     def seen(self, peer: SimulatedPeer, report: Report) -> None:
-        """Called for every report of a machine; for subclasses."""
+        """A hook for subclasses: it is called for every event that a machine reports."""
 
     def sent(self, peer: SimulatedPeer, message: LinkMessage) -> None:
-        """Called for every sent message; for subclasses."""
+        """A hook for subclasses: it is called for every message that a peer sends."""
 
     # Machines.
 
@@ -270,7 +288,7 @@ class SimulatedNetwork(Timeline):
         )
 
     def handle(self, peer: SimulatedPeer, event: Event) -> None:
-        """Let a machine handle an event now."""
+        """Let a peer's machine handle an event now, set its timer, and carry out its effects."""
         machine = peer.machine
         effects = machine.handle(event, self.now)
         wake_at = machine.wake_at()
@@ -282,7 +300,9 @@ class SimulatedNetwork(Timeline):
             self.perform(peer, effects)
 
     def _wake(self, peer: SimulatedPeer, scheduled_at: float) -> None:
+        """Handle the peer's timer, which was set for the time `scheduled_at`."""
         if peer.wakes_at != scheduled_at:
+            # An earlier timer has replaced this one.
             return
         peer.wakes_at = float("inf")
         if not peer.is_up:
@@ -295,7 +315,7 @@ class SimulatedNetwork(Timeline):
             self.handle(peer, Wake())
 
     def perform(self, peer: SimulatedPeer, effects: list[Effect]) -> None:
-        """Do what a machine has decided."""
+        """Carry out the effects that a peer's machine has returned."""
         for effect in effects:
             kind = type(effect)
             if kind is Send:
@@ -315,7 +335,7 @@ class SimulatedNetwork(Timeline):
             if connection is not None:
                 self.close_other_end(effect.peer, peer.id, connection, True)
         elif isinstance(effect, Found):
-            peer.machine.adopt_network(peer.id)  # any unique id
+            peer.machine.adopt_network(peer.id)  # the peer founds a network; any unique id will do
 
     # Messages.
 
@@ -334,14 +354,14 @@ class SimulatedNetwork(Timeline):
         other: SimulatedPeer,
         message: LinkMessage,
     ) -> None:
-        """A message of `peer` arrives at `other`."""
+        """Deliver a message from `peer` to `other`, unless `other` has closed the connection."""
         if other.running and other.connections.get(peer.id) is connection:
             self.handle(other, Received(peer.id, message))
 
     # Links.
 
     def count(self, messages: int, size_bytes: int) -> None:
-        """Add to the traffic."""
+        """Add messages and bytes to the counters of the traffic."""
         self.messages += messages
         self.bytes += size_bytes
 
@@ -354,7 +374,7 @@ class SimulatedNetwork(Timeline):
     def open_link(
         self, peer: SimulatedPeer, other: SimulatedPeer, connection: Connection, event: LinkUp
     ) -> None:
-        """A link is up at the end of `peer`."""
+        """Open a link to `other` at the end of `peer`, and close an older link between the two."""
         older = peer.connections.get(other.id)
         peer.connections[other.id] = connection
         if older is not None:

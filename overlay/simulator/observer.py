@@ -1,4 +1,8 @@
-"""A simulated network with measurements: detection times, false deaths, and the state of the links.
+"""A simulated network that also measures: detection times, false deaths, and the state of links.
+
+The simulator's scenarios use it. A *death* is a peer's report that another member has failed. As in
+SWIM, a member refutes a wrong report by raising its *incarnation* number. Each peer should have
+links to its neighbours on a few *rings*, which are pseudorandom circular orders of all members.
 
 Rules kept here:
 - a member's death is false if its process runs normally and the peer that reports the death can
@@ -28,21 +32,26 @@ if TYPE_CHECKING:
 
 
 class ObservedNetwork(SimulatedNetwork):
-    """Counts the reports of its machines."""
+    """A simulated network that counts the events that its peers report, and their messages."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
         # For each killed peer: when the survivors learned of its death.
         self.learned: dict[str, array[float]] = {}
+        # Ids of the peers whose reports count in `learned`.
         self.survivors: set[str] = set()
         self.deaths_said: array[float] = array("d")  # times of all other reported deaths
         self.excused: set[str] = set()  # recently interrupted peers, whose deaths are not false
         self.false_deaths: set[tuple[str, int]] = set()  # (peer, incarnation)
+        # (peer, incarnation), like `false_deaths`.
         self.true_deaths: set[tuple[str, int]] = set()
+        # The number of reported events of each kind.
         self.kinds: dict[str, int] = {}
+        # The number of sent messages of each type.
         self.traffic: dict[str, int] = {}
 
     def seen(self, peer: SimulatedPeer, report: Report) -> None:
+        """Count a report of `peer`. If it reports a death, decide whether the death is false."""
         kind = report.kind
         self.kinds[kind] = self.kinds.get(kind, 0) + 1
         if kind != "member.dead":
@@ -56,6 +65,7 @@ class ObservedNetwork(SimulatedNetwork):
         self.deaths_said.append(self.now)
         other = self.peer(subject)
         if other.running:
+            # The table's entry about the member's failure says which incarnation was declared dead.
             fate = peer.machine.table.fate(subject)
             current = other.machine.table.me.incarnation
             reported = current if fate is None else fate.incarnation
@@ -64,6 +74,7 @@ class ObservedNetwork(SimulatedNetwork):
             is_reachable = not self.is_cut(peer.id, subject) and peer.id not in self.cut_ids()
             if not (is_healthy and is_reachable):
                 self.true_deaths.add(death)
+            # The member is healthy. The death is false, unless this is a late report of a true one.
             elif reported == current or death not in self.true_deaths:
                 self.false_deaths.add(death)
 
@@ -76,7 +87,7 @@ class ObservedNetwork(SimulatedNetwork):
         return links_between(self.up() if members is None else members)
 
     def neighbours_of_all(self, members: Iterable[SimulatedPeer]) -> dict[str, frozenset[str]]:
-        """The neighbours of each member in the graph of only these members."""
+        """Compute the neighbours that each member should have if there were only these members."""
         rings = Rings(self.network_id, MEMBERSHIP_RINGS)
         ids = [peer.id for peer in members]
         for peer in ids:
@@ -84,7 +95,10 @@ class ObservedNetwork(SimulatedNetwork):
         return {peer: rings.neighbours(peer, MEMBERSHIP_RINGS, lambda _: True) for peer in ids}
 
     def is_whole(self, wanted: dict[str, frozenset[str]]) -> tuple[bool, bool]:
-        """(the links are connected, all wanted links are up) for the members of `wanted`."""
+        """Return whether the links form a connected graph, and whether all wanted links are up.
+
+        `wanted` maps the id of each member to the neighbours that it should have.
+        """
         import networkx as nx
 
         members = [self.peer(peer) for peer in wanted]

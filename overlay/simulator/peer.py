@@ -1,4 +1,7 @@
-"""A simulated process: its overlay machine, its connections, and whether it runs.
+"""The state of one simulated daemon in the overlay simulator, and of its connections.
+
+The daemon's *machine* is the real state machine for membership and failure detection. The module
+`network` feeds it with events.
 
 Rule kept here: actions of a stopped process (SIGSTOP) wait until it is resumed, and then run in
 order; actions of a killed process never run.
@@ -22,7 +25,7 @@ SIGNATURE = bytes(SIGNATURE_BYTES)
 
 
 class PlaceholderSigner(NoSigner):
-    """Returns zeros with the size of a real signature."""
+    """Stands in for a peer's key: every signature is zeros, with the size of a real signature."""
 
     def accusation(self, subject: str, incarnation: int, refused: bool) -> bytes:
         return SIGNATURE
@@ -33,11 +36,15 @@ class PlaceholderSigner(NoSigner):
 
 @dataclass(slots=True, eq=False)
 class Connection:
-    """One link; each end has it in `connections` until that end considers it closed."""
+    """One link between two peers. Both ends have this same object in their `connections`, each
+    until it considers the link closed.
+    """
 
+    # The id of the peer that has opened the link.
     dialler: str
+    # When it was opened, in simulated seconds.
     since: float
-    relay: str = ""  # the peer that passes it on, if any
+    relay: str = ""  # the id of the peer that passes the link on; '' for a direct link
     # When the last message arrives, by direction: [to the dialler, from the dialler]. TCP keeps the
     # order of messages.
     busy_until: list[float] = field(default_factory=lambda: [0.0, 0.0])
@@ -47,7 +54,7 @@ class Connection:
 
     @property
     def way(self) -> Way:
-        """Whether another peer passes it on."""
+        """ "relayed" if a third peer passes the link on, otherwise "direct"."""
         return "relayed" if self.relay else "direct"
 
 
@@ -64,14 +71,20 @@ class Sending(NamedTuple):
 class SimulatedPeer:
     """A running, stopped or killed process."""
 
+    # The simulation's short name for the peer.
     number: int
     id: str
+    # Where the peer listens; '' if its record has no address.
     address: str
     machine: OverlayMachine
     instance: bytes  # identifies this run of the process
+    # By the other peer's id.
     connections: dict[str, Connection] = field(default_factory=dict)
+    # False once the process was killed or has left.
     running: bool = True
+    # True between SIGSTOP and SIGCONT.
     stopped: bool = False
+    # When its timer fires; inf if no timer is set.
     wakes_at: float = float("inf")
     _backlog: list[tuple[Action, tuple[Any, ...]]] = field(default_factory=list)
 

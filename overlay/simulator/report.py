@@ -1,6 +1,11 @@
-"""Runs one simulation and creates its report.
+"""Runs one simulation of the overlay (membership and failure detection), and builds its report.
 
-The report does not depend on the machine: the same settings always give the same report, byte for
+A simulation starts a network in its steady state, measures the traffic, runs one *scenario* (a
+pattern of failures, see `scenarios`), and measures the recovery. A *hidden* peer cannot be dialled,
+as behind a NAT router. It is reached through *relays*, other peers that pass connections on. A
+peer's *record* is its entry in the member table.
+
+The report does not depend on the computer: the same settings always give the same report, byte for
 byte.
 """
 
@@ -26,19 +31,25 @@ from overlay.wire.records import Record
 
 # How long the steady state is measured before the scenario starts.
 QUIET_S = 10.0
-CHAIN = (bytes(485),)  # the size of a real certificate
+CHAIN = (bytes(485),)  # stands in for a certificate chain; it has the size of a real one
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The settings of a simulation; `latency` as for `parse_latency`."""
+    """The settings of one simulation."""
 
+    # The number of peers at the start.
     peers: int
+    # For all random numbers.
     seed: int
+    # A key of SCENARIOS.
     scenario: str
     options: Options
+    # The overlay's timeouts: a key of PROFILES.
     profile: str = "lan"
+    # In a format of `parse_latency`.
     latency: str = "lan"
+    # The probability that a packet is lost.
     loss: float = 0.0
     hidden: float = 0.0  # the share of peers that cannot be dialled
 
@@ -94,13 +105,14 @@ def simulate(settings: Settings) -> dict[str, Any]:
         "messages_per_peer_s": steady["messages"],
         "bytes_per_peer_s_during": during["bytes"],
         "messages_per_peer_s_during": during["messages"],
+        # The clock starts at 1000 s.
         "simulated_s": _round(network.now - 1000.0),
         "events": dict(sorted(network.kinds.items())),
     }
 
 
 def table(report: dict[str, Any]) -> str:
-    """The report as text."""
+    """Format the report as a text table."""
     lines = [
         f"{report['scenario']}: {report['peers']} peers, seed {report['seed']}, profile"
         f" {report['profile']}, latency {report['latency']}, loss {report['loss']:g},"
@@ -137,6 +149,10 @@ LABELS = {
 def _rates(
     network: ObservedNetwork, messages: int, size: int, duration_s: float, peers: int
 ) -> dict[str, float]:
+    """Compute the messages and bytes per peer and second over the last `duration_s` seconds.
+
+    `messages` and `size` are the values of the network's counters at the start of that time.
+    """
     peer_seconds = max(duration_s, 1e-9) * max(1, peers)
     return {
         "messages": round((network.messages - messages) / peer_seconds, 3),
@@ -170,6 +186,7 @@ def _hide(records: list[Record], settings: Settings, hidden: set[str]) -> list[R
 
 
 def _relays(rng: Random, public: list[str]) -> tuple[str, ...]:
+    """Draw relays from the peers that can be dialled, and return the addresses through them."""
     return tuple(RELAYED + peer for peer in rng.sample(public, min(RELAYS, len(public))))
 
 

@@ -1,4 +1,9 @@
-"""The scenarios: each causes failures in a simulated network and measures the recovery.
+"""The overlay simulator's scenarios: each causes failures and measures the network's recovery.
+
+The overlay is the daemons' layer for membership and failure detection. Each peer has a *table* of
+the members, and links to a few neighbours. The network is *whole* when all running peers are
+connected and have the links to all their neighbours. The docstrings of the functions in SCENARIOS
+are shown in the command's help.
 
 A scenario gets a network in its steady state and returns measurements in seconds, counts and rates.
 Every scenario measures how long the network needs to recover after the last failure (`healed_s`),
@@ -32,8 +37,9 @@ class Options:
     fraction: float = 0.5  # share of affected peers, at least one
     how: str = "crash"  # kill: crash (links reset), blackhole (packets dropped), stop (SIGSTOP)
     duration_s: float = 60.0  # how long the failures continue
-    joins: float = 1.0  # per second
-    leaves: float = 1.0  # per second, half of them crashes
+    joins: float = 1.0  # new peers per second, in `churn`
+    leaves: float = 1.0  # departures per second, in `churn`; half of them are crashes
+    # Into how many groups `partition` splits the network.
     groups: int = 2
     down_s: float = 3.0  # mean length of an interruption
     up_s: float = 10.0  # mean time between interruptions
@@ -47,19 +53,26 @@ class Run:
     network: ObservedNetwork
     options: Options
     rng: Random
+    # Makes the table entry of a new peer from its number.
     make_record: Callable[[int], Record]
     measurements: Measurements = field(default_factory=dict)
 
     def choose_affected(self, *, relays: bool = False) -> list[int]:
-        """Draw the numbers of the affected peers; `relays`: of those that others can dial."""
+        """Draw the numbers of the peers that will fail. With `relays`, draw only from the peers
+        that others can dial.
+        """
         hidden = self.network.hidden if relays else ()
         numbers = sorted(n for n, peer in self.network.peers.items() if peer.id not in hidden)
         count = max(1, round(self.options.fraction * len(numbers)))
         return sorted(self.rng.sample(numbers, min(count, len(numbers) - 1)))
 
     def wait_until_whole(self, since: float, *, also: Callable[[], bool] = lambda: True) -> None:
-        """Run until the network has recovered and `also` holds; measures the times since
-        `since`."""
+        """Run the simulation until the network is whole and `also()` is true, or until the time
+        limit.
+
+        Adds to `measurements` how long after the time `since` each stage of the recovery was
+        reached.
+        """
         network = self.network
         wanted = network.neighbours_of_all(self.survivors())
         measured: Measurements = {"one_component_s": None, "full_degree_s": None, "healed_s": None}
@@ -93,6 +106,7 @@ def relays(run: Run) -> Measurements:
 
 
 def _kill(run: Run, victims: list[int]) -> Measurements:
+    """Let the victims fail at once, and measure how soon the survivors detect it and recover."""
     network = run.network
     network.learned = {network.peers[number].id: array("d") for number in victims}
     began = network.now
@@ -114,8 +128,12 @@ def _kill(run: Run, victims: list[int]) -> Measurements:
 
 
 def _detection_times(learned: list[array[float]], began: float, survivors: int) -> Measurements:
-    """When the survivors learned of the failures. `learned` has the times of one victim each. The
-    first and the median survivor are medians over all victims, the last one is the maximum."""
+    """Summarize how many seconds after `began` the survivors learned of the failures.
+
+    `learned` has one array for each victim, with the time at which each survivor learned of its
+    death. The times of the first and of the median survivor are medians over all victims. The time
+    of the last survivor is the maximum, or None if some survivor has not learned of some death.
+    """
     spreads = [spread(times, began) for times in learned]
     firsts = sorted(s["first"] for s in spreads if s["first"] is not None)
     medians = sorted(s["median"] for s in spreads if s["median"] is not None)
@@ -138,7 +156,9 @@ def churn(run: Run) -> Measurements:
     joined = []
     number = max(network.peers) + 1
     next_join, next_leave = (_next(rng, rate) for rate in (options.joins, options.leaves))
+    # Start times of new peers that not all others know yet.
     pending: dict[str, float] = {}
+    # For each new peer, the seconds until all others knew it.
     waits: list[float] = []
     while (elapsed := network.now - began) < options.duration_s:
         while next_join <= elapsed:
@@ -238,6 +258,7 @@ def _interrupt_repeatedly(
         if changes[number] == changes_before and network.peers[number].is_up:
             network.excused.discard(network.peers[number].id)
 
+    # For each peer, how often an interruption has begun or ended.
     changes: Counter[int] = Counter()
     affected = run.choose_affected()
     for number in affected:
@@ -257,11 +278,14 @@ def _interrupt_repeatedly(
 
 
 def _next(rng: Random, rate: float) -> float:
+    """Draw the seconds until the next event of a Poisson process with `rate` events per second."""
     return rng.expovariate(rate) if rate > 0 else float("inf")
 
 
 def _agree(network: ObservedNetwork) -> bool:
-    """Whether all running peers have equal tables in which exactly they are alive, none suspect."""
+    """Return whether all running peers have the same table, in which exactly the running peers are
+    alive and no member is suspect.
+    """
     up = network.up()
     first = up[0].machine.table
     return (

@@ -1,4 +1,8 @@
-"""The Base-(k+1) graph: exact averaging of any number of positions in O(log n) rounds.
+"""Builds the Base-(k+1) graph, in which n peers reach their exact average in O(log n) rounds.
+
+A *position* is a peer's number, 0 to n − 1. In each *round*, every position averages its vector
+(its model) with a few partners. The result is a `Schedule`: the weighted graphs of the rounds of
+one *period*, after which they repeat. `mixing_graph` maps the positions to real peers.
 
 Takezawa, Sato, Bao, Niwa & Yamada, "Beyond Exponential Graph: Communication-Efficient Topologies
 for Decentralized Learning via Finite-time Convergence", NeurIPS 2023, section 4. A position has at
@@ -24,13 +28,16 @@ from collections.abc import Sequence
 
 from overlay.topology.schedule import Schedule, mutual_rows
 
+# A group of positions.
 Members = Sequence[int]
 Block = Sequence[Members]  # parts of equal size, which is a power of the base
+# One round: (one end, other end, weight).
 Edges = list[tuple[int, int, float | None]]
 
 
 def base_k(n: int, k: int) -> Schedule:
-    """At most k partners per round, and at most 2·log_{k+1}(n) + 2 rounds (theorem 1).
+    """Build the schedule for n positions. It has at most k partners per round, and at most
+    2·log_{k+1}(n) + 2 rounds (theorem 1).
 
     k ≥ n − 1 gives one round of the complete graph. Raises ValueError for k < 1.
     """
@@ -57,12 +64,14 @@ def _simple_graph(members: Members, base: int) -> list[Edges]:
     if _factors(len(members), base) is not None:
         return _hyper_hypercube(members, base)
     blocks = _blocks(members, base)
+    # For each block: the rounds that average it before it sends, and those after it has sent.
     before = [_hyper_hypercube(_all_of(block), base) for block in blocks]
     after = [_in_parallel([_hyper_hypercube(part, base) for part in block]) for block in blocks]
     rounds = [
         [edge for averaging in before for edge in _cyclic(averaging, step)]
         for step in range(len(before[0]))
     ]
+    # In step i, block i sends its share, while the blocks that have already sent average again.
     for step in range(1 + len(after[0])):
         edges = _send_share(blocks[step:], base)
         for sent_at, averaging in enumerate(after[:step]):
@@ -72,7 +81,8 @@ def _simple_graph(members: Members, base: int) -> list[Edges]:
 
 
 def _send_share(blocks: Sequence[Block], base: int) -> Edges:
-    """The first block sends all later ones its share of the average over all these blocks.
+    """Return the edges with which the first block sends all later blocks its share of the average
+    over all these blocks.
 
     Every receiver has one partner in each part of the sender block, so that all parts have the same
     sum afterwards. Members of the sender block without a partner average in cliques. Their vectors
@@ -139,6 +149,7 @@ def _blocks(members: Members, base: int) -> list[Block]:
 
 def _factors(n: int, largest: int) -> tuple[int, ...] | None:
     """The fewest factors up to `largest` whose product is n; None if a prime factor is larger."""
+    # Breadth-first search over the divisors of n, so the first factorization found is the shortest.
     divisors = [divisor for divisor in range(2, min(n, largest) + 1) if n % divisor == 0]
     factors_of: dict[int, tuple[int, ...]] = {1: ()}
     newest = factors_of

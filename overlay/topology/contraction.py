@@ -1,6 +1,11 @@
-"""Estimates the convergence rate of gossip without numpy, which the daemon does not import.
+"""Estimates how fast gossip averaging converges on a graph, in pure Python.
 
-This is the power method on sparse rows; `mixing_matrix.spectral_gap` is exact but needs numpy.
+In each round of gossip, every peer replaces its vector by a weighted average with its neighbours.
+The *disagreement* is the norm of the vectors' differences from their mean. A *position* is a peer's
+number, and a *period* is the series of rounds after which the graphs repeat.
+
+This module uses the power method on sparse rows. `mixing_matrix.spectral_gap` is exact, but needs
+numpy, which the daemon does not import.
 """
 
 from __future__ import annotations
@@ -18,11 +23,12 @@ EXACT = 1e-10
 
 
 def estimated_contraction_gap(rounds: Sequence[Rows]) -> float:
-    """1 − the factor by which an average round reduces the disagreement between n peers: the
-    spectral gap 1 − |λ₂| if all rounds are equal.
+    """Estimate 1 − f, where f is the factor by which an average round shrinks the disagreement. If
+    all rounds have the same graph, this is the spectral gap 1 − |λ₂|.
 
-    `rounds[r][i]` contains the weights with which position i averages others in round r; its own
-    vector has the rest. The error is about 0.01; 1.0 for fewer than two peers or exact averaging.
+    `rounds[r][i]` maps other positions to the weights with which position i averages them in round
+    r. Its own vector has the remaining weight. The error of the estimate is about 0.01. The result
+    is 1.0 for fewer than two peers, and if a period gives the exact average.
     """
     count = len(rounds[0]) if rounds else 0
     if count < 2:
@@ -30,7 +36,7 @@ def estimated_contraction_gap(rounds: Sequence[Rows]) -> float:
     random = Random(1)
     values = _centred([random.random() for _ in range(count)])
     values, _ = _scaled(values)
-    logarithm = 0.0
+    sum_of_logs = 0.0
     for iteration in range(ITERATIONS):
         for rows in rounds:
             values = _mixed(rows, values)
@@ -38,11 +44,13 @@ def estimated_contraction_gap(rounds: Sequence[Rows]) -> float:
         if size < EXACT:
             return 1.0
         if 2 * iteration >= ITERATIONS:
-            logarithm += math.log(size)
-    return 1.0 - math.exp(logarithm / (ITERATIONS - ITERATIONS // 2) / len(rounds))
+            sum_of_logs += math.log(size)
+    # The geometric mean of the measured factors, converted from one period to one round.
+    return 1.0 - math.exp(sum_of_logs / (ITERATIONS - ITERATIONS // 2) / len(rounds))
 
 
 def _mixed(rows: Rows, values: list[float]) -> list[float]:
+    """Return the values after one round of averaging."""
     return [
         own + sum([weight * (values[other] - own) for other, weight in row.items()])
         for own, row in zip(values, rows, strict=True)
@@ -55,5 +63,6 @@ def _centred(values: list[float]) -> list[float]:
 
 
 def _scaled(values: list[float]) -> tuple[list[float], float]:
+    """Return the values scaled to norm 1, and their norm before the scaling."""
     size = math.sqrt(sum([value * value for value in values]))
     return [value / size for value in values] if size else values, size

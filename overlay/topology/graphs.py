@@ -1,4 +1,10 @@
-"""The named graphs: pure functions from a number of positions to a schedule.
+"""Builds the standard graphs (ring, torus, exponential, …) along which peers average their models.
+
+Each function takes n, the number of peers, and returns a `Schedule`. A *position* is a peer's
+number, 0 to n − 1, and its *vector* is its model. A *schedule* has one graph for each round, and
+repeats after a *period* of rounds. A *row* holds the weights with which one position averages the
+others. Where a graph gives no weights, the *job's rule* (Metropolis or uniform, a setting of the
+training) computes them. `mixing_graph` calls these functions and maps the positions to real peers.
 
 Rules kept here:
 - equal arguments give equal schedules on every machine and Python version. A seed is a string,
@@ -9,7 +15,7 @@ Rules kept here:
 - the job's rule sets the weights, except if the graph requires certain weights (exponential graphs,
   matchings, an explicit graph).
 
-`base_k` contains the Base-(k+1) graph.
+The Base-(k+1) graph is in its own module, `base_k`.
 """
 
 from __future__ import annotations
@@ -26,11 +32,12 @@ from overlay.topology.schedule import CompleteRow, Rows, Schedule, from_edges, m
 Edge = tuple[int, int, float | None, bool]
 Pair = tuple[int, int]
 
-# How often an Erdős–Rényi graph is drawn until it is connected; after that, edges are added. Above
-# the threshold p = ln(n)/n one of the first draws is connected, far below it none would be.
+# How many times an Erdős–Rényi graph is drawn in search of a connected one. If none is connected,
+# edges are added to the last one. Above the threshold p = ln(n)/n, one of the first draws is
+# connected. Far below the threshold, no draw would be.
 DRAWS = 10
 
-# Decimal weights may have rounding errors in their sum.
+# Weights that a user writes as decimals may add up to this much more than 1, by rounding.
 SUM_TOLERANCE = 1e-9
 
 
@@ -208,6 +215,8 @@ def _random_edges(n: int, probability: float, random: Random) -> Iterator[Pair]:
     """Each pair (i, j), i < j, with this probability. The time depends on the number of edges, not
     of pairs: the number of skipped pairs is drawn at once (geometric distribution)."""
     skipped = _geometric(1 - probability, math.comb(n, 2), random)
+    # The pairs are counted row by row. `at` is the index of the next edge within the row of
+    # `first`.
     at = skipped()
     for first in range(n):
         others = n - 1 - first
@@ -218,8 +227,10 @@ def _random_edges(n: int, probability: float, random: Random) -> Iterator[Pair]:
 
 
 def _geometric(failure: float, limit: int, random: Random) -> Callable[[], int]:
-    """Draws the number of failures before the first success, where `failure` is the probability of
-    a failure: the largest g with failureᵍ > u for a uniform u. Results above `limit` are inexact.
+    """Return a function that draws the number of failures before the first success.
+
+    `failure` is the probability of a failure. A draw is the largest g with failureᵍ > u for a
+    uniform u. Results above `limit` are inexact.
 
     The usual formula floor(log u / log failure) depends on the platform's logarithm; products are
     the same everywhere.
@@ -232,6 +243,7 @@ def _geometric(failure: float, limit: int, random: Random) -> Callable[[], int]:
         target = random.random()
         product = 1.0
         failures = 0
+        # Find the binary digits of g, from the highest to the lowest.
         for exponent in reversed(range(len(powers))):
             if product * powers[exponent] > target:
                 product *= powers[exponent]
@@ -321,7 +333,7 @@ def _components(n: int, edges: Iterable[Pair]) -> list[list[int]]:
 
 
 def _random(seed: str, *purpose: object) -> Random:
-    """A separate generator for each purpose."""
+    """Return a random generator that depends only on the seed and on `purpose`."""
     text = "/".join(map(str, (seed, *purpose)))
     return Random(int.from_bytes(hashlib.blake2b(text.encode(), digest_size=16).digest()))
 

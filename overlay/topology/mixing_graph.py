@@ -1,4 +1,11 @@
-"""Mixing graphs, which every peer computes from its own member table.
+"""Computes the *mixing graph*, which says with which other peers a peer averages its model.
+
+Every peer computes the graph itself, from its *table* of the network's members. A *topology* is a
+kind of graph, such as a ring. A *vector* is a model's parameters. A *row* holds one peer's partners
+and weights in one round. Some topologies have a different graph in each round, and repeat after a
+*period*; a `Schedule` holds these graphs for the *positions* 0 to n − 1. Where a graph gives no
+weights, the *job's rule* (Metropolis or uniform) computes them. A *hash ring* is a pseudorandom
+circular order of all members. A *link* is a connection between two peers.
 
 Rules kept here:
 - a graph depends only on the network id and the set of members, so peers with equal tables compute
@@ -6,9 +13,9 @@ Rules kept here:
 - if the graph changes from round to round, a peer has links to its neighbours in all rounds of the
   period.
 
-`expander` is a union of hash rings (`rings`): when a member joins or leaves, at most three edges
-per ring change. All others (`graphs`, `base_k`) number the members in the order of the first ring
-and are computed again after every such change.
+The topology `expander` is a union of hash rings (module `rings`): when a member joins or leaves, at
+most three edges per ring change. All other topologies (modules `graphs` and `base_k`) number the
+members in the order of the first ring, and are computed again after every join or departure.
 """
 
 from __future__ import annotations
@@ -51,10 +58,13 @@ class NamedEdge:
 class Choice:
     """A topology by name, with its parameters.
 
-    `degree`: neighbours per peer in `expander` (even) and `random-regular`, maximum partners per
-    round in `base-k`, rounds of the period in `random-matching`. `probability`: of each edge in
-    `erdos-renyi`. `edges`: those of `static`. `own`: the user's function, for a name that is not in
-    NAMES. With `links_all`, all members of the graph are linked, also those that do not mix.
+    - `degree` is the number of neighbours per peer in `expander` (even) and `random-regular`, the
+      maximum number of partners per round in `base-k`, and the number of rounds of the period in
+      `random-matching`.
+    - `probability` is the probability of each edge in `erdos-renyi`.
+    - `edges` are the edges of the topology `static`.
+    - `own` is the user's function that builds the graph, for a name that is not in NAMES.
+    - With `links_all`, all members of the graph have links to each other, even if they do not mix.
     """
 
     name: str = "expander"
@@ -78,7 +88,7 @@ class Topology(Protocol):
         """Whether a joining or leaving member changes only its neighbours' links."""
 
     def invalidate(self) -> None:
-        """The members have changed."""
+        """Forget the computed graph, because the members have changed."""
 
     def links(self, peer: str) -> frozenset[str]:
         """The members to which `peer` needs a link; empty if it is not a member."""
@@ -97,7 +107,7 @@ class Topology(Protocol):
 
 
 class Expander:
-    """The union of the first `count` rings."""
+    """The topology in which a member mixes with its neighbours on the first `count` hash rings."""
 
     period = 1
     problem = ""
@@ -124,7 +134,9 @@ class Expander:
 
 
 class Scheduled:
-    """A schedule whose positions are the members in the order of the first ring."""
+    """A topology that is given by a schedule. Its positions are the members in the order of the
+    first hash ring. The schedule is computed when it is first needed after a change of the members.
+    """
 
     is_local = False
 
@@ -168,7 +180,7 @@ class Scheduled:
         return {members[other]: weight for other, weight in row.items()}
 
     def _current(self) -> tuple[list[str], dict[str, int], Schedule]:
-        """(members, position of each member, schedule)."""
+        """Return the members, the position of each member and the schedule; compute them if needed."""
         if self._cached is None:
             members = self._rings.order(self._is_member)
             positions = {peer: position for position, peer in enumerate(members)}
@@ -207,8 +219,10 @@ def make(
 
 
 def exact(choice: Choice, usual: Topology, rings: Rings, is_member: IsMember) -> Scheduled:
-    """Build a graph with one partner in each round, whose period gives all members their exact
-    average. If the user has defined the `usual` graph, only its edges are used."""
+    """Build a topology that gives all members their exact average after one period, with one
+    partner in each round. `usual` is the topology of the normal rounds. If the user has defined
+    that graph, only its edges are used.
+    """
 
     def make_schedule(members: Sequence[str]) -> Schedule:
         if choice.name != "static" and choice.own is None:
@@ -222,6 +236,7 @@ def exact(choice: Choice, usual: Topology, rings: Rings, is_member: IsMember) ->
     return Scheduled(rings, is_member, make_schedule)
 
 
+# The topologies whose schedule needs only the number of members, and not their names.
 BY_COUNT: dict[str, Callable[[int, Choice, str], Schedule]] = {
     "complete": lambda n, choice, seed: graphs.complete(n),
     "ring": lambda n, choice, seed: graphs.ring(n),
@@ -262,7 +277,7 @@ def graph(choice: Choice, count: int, number: int, *, seed: str = "") -> nx.Grap
 def _static(
     choice: Choice, members: Sequence[str], record_of: Callable[[str], Record | None]
 ) -> Schedule:
-    """The part of the explicit graph whose members are present."""
+    """Build the schedule of the user's list of edges, without the edges of absent members."""
     positions = {peer: position for position, peer in enumerate(members)}
     for peer in members:
         record = record_of(peer)

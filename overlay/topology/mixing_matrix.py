@@ -1,5 +1,10 @@
-"""Mixing weights, and measures of a graph's quality for gossip: spectral gap, diameter,
-connectivity.
+"""Computes mixing weights, and measures how good a graph is for gossip averaging: its spectral gap,
+diameter and connectivity.
+
+In a round of *mixing*, every peer replaces its *vector* (its model) by a weighted average with its
+neighbours in the graph. A *rule* computes the weights from the degrees (Metropolis, uniform), or
+reads them from the edges (explicit). The *disagreement* is the vectors' difference from their mean.
+A *period* is a series of rounds with different graphs, which then repeats.
 
 Rules kept here:
 - row i of a mixing matrix W contains the weights with which i averages others, W @ X is one round,
@@ -50,10 +55,14 @@ EXACT = 1e-12
 
 @dataclass(frozen=True, slots=True)
 class Analysis:
-    """The measures of one graph. `spectral_gap` is that of the mixing matrix under the chosen rule;
-    None without peers, and with more than MAX_DENSE peers for a directed graph or the uniform rule,
-    whose matrices are not symmetric. `diameter` is None if the graph is not (strongly) connected or
-    has more than MAX_DENSE peers."""
+    """The measures of one graph.
+
+    `spectral_gap` is the gap of the mixing matrix under the chosen rule. It is None for a graph
+    without peers. It is also None for more than MAX_DENSE peers if the graph is directed or the
+    rule is uniform, because the estimate for large graphs needs a symmetric matrix.
+
+    `diameter` is None if the graph is not (strongly) connected or has more than MAX_DENSE peers.
+    """
 
     peers: int
     edges: int
@@ -87,9 +96,9 @@ def push_row(own_degree: int, degrees: Mapping[Peer, int]) -> dict[Peer, float]:
 
 
 def mixing_matrix(graph: nx.Graph, rule: Rule) -> Matrix:
-    """W, float64 [n, n], rows and columns in the order of `graph.nodes`.
+    """Build the mixing matrix W: float64 [n, n], rows and columns in the order of `graph.nodes`.
 
-    "explicit" reads the edge attribute `weight`; the diagonal contains the rest of each row.
+    The rule "explicit" reads the edge attribute `weight`. The diagonal makes each row sum to 1.
     Raises ValueError for an edge without a weight, and for an unknown rule.
     """
     import numpy as np
@@ -102,7 +111,9 @@ def mixing_matrix(graph: nx.Graph, rule: Rule) -> Matrix:
 
 
 def spectral_gap(matrix: Matrix) -> float:
-    """1 − |λ₂| of a mixing matrix: with 1 the peers agree after one round, with 0 never."""
+    """Compute 1 − |λ₂| of a mixing matrix. With a gap of 1 the peers agree after one round, and
+    with a gap of 0 they never agree.
+    """
     import numpy as np
 
     if len(matrix) < 2:
@@ -116,9 +127,10 @@ def period_gap(matrices: Sequence[Matrix]) -> float:
     """1 − ‖W_T ⋯ W₂ W₁ − J/n‖₂^(1/T) for the T rounds of a period, in order: the gap of an average
     round. 1.0 if a period ends with the exact average.
 
-    The remaining disagreement is normalized after every round, and rounding errors in its mean are
-    removed, because mixing would not reduce them. So a decrease to rounding error within one round
-    always means an exact average, and not just a long period.
+    The remaining disagreement is normalized after every round. Rounding errors in its mean are
+    removed, because mixing would not reduce them. So if the disagreement falls to the size of
+    rounding errors within one round, the average is really exact: a long period of small steps
+    cannot look like that.
     """
     import numpy as np
 

@@ -1,4 +1,8 @@
-"""A user's own mixing graph: a function from the number of positions to edges or to a schedule.
+"""Calls and checks a user's function that defines with which peers each peer averages its model.
+
+The function takes n, the number of peers. It names the peers by their *positions*, 0 to n − 1. It
+returns either a list of edges or a `Schedule`, which has a graph for each round. In a schedule, the
+*row* of a position maps its partners to their weights. `mixing_graph` is the caller.
 
 Every peer calls the function itself, so it must return the same graph on all machines. It runs in
 the daemon, which must not crash: every exception and every invalid result becomes a
@@ -23,8 +27,11 @@ class GraphImpossible(ValueError):
 
 
 def own_schedule(function: OwnGraph, n: int, name: str) -> Schedule:
-    """The function's graph on n positions; `name` is used in error messages. The function is not
-    called for n < 2. Raises GraphImpossible."""
+    """Call the user's function for n positions, and return its graph as a checked schedule.
+
+    `name` is the graph's name for error messages. The function is not called for n < 2. Raises
+    GraphImpossible.
+    """
     if n < 2:
         return from_edges(n, ())
     try:
@@ -39,6 +46,7 @@ def own_schedule(function: OwnGraph, n: int, name: str) -> Schedule:
 
 
 def _pairs(edges: Any, n: int) -> list[tuple[int, int]]:
+    """Convert the user's edges to pairs of ints. Raises ValueError for an invalid edge."""
     try:
         pairs = [(index(first), index(second)) for first, second in edges]
     except (TypeError, ValueError):
@@ -53,6 +61,7 @@ def _pairs(edges: Any, n: int) -> list[tuple[int, int]]:
 
 
 def _check(schedule: Schedule, n: int) -> None:
+    """Raise ValueError unless the user's schedule has n positions and only valid rows."""
     if schedule.count != n:
         raise ValueError(f"its schedule is for {schedule.count} positions")
     for rows in schedule.rounds:

@@ -1,4 +1,6 @@
-"""Hash rings: pseudorandom orders of all peers, which every peer computes identically.
+"""Hash rings: pseudorandom circular orders of all peers, from which each peer finds its neighbours.
+
+Every peer computes the same rings, so the peers agree on who connects to whom without negotiating.
 
 Ring k sorts the peers by a hash of (network, k, peer). The neighbours of a member on a ring are the
 next members before and after it. A union of r such random cycles is an expander with high
@@ -26,7 +28,7 @@ IsMember = Callable[[str], bool]
 
 
 class Rings:
-    """`count` rings of one network."""
+    """The `count` hash rings of one network."""
 
     def __init__(self, network_id: str, count: int) -> None:
         self._network_id = network_id
@@ -36,7 +38,7 @@ class Rings:
         self._shared = False
 
     def fork(self) -> Rings:
-        """An independent copy, made on the first change."""
+        """Return a copy. It shares its memory with the original until one of them changes."""
         copy = Rings(self._network_id, 0)
         copy._rings = self._rings
         copy._known = self._known
@@ -67,12 +69,17 @@ class Rings:
     def neighbours(
         self, peer: str, count: int, is_member: IsMember, places: int = 1
     ) -> frozenset[str]:
-        """The members within `places` places of a peer on the first `count` rings; all members if
-        there are at most 2 * `count` others."""
+        """Return the `places` nearest members on each side of a peer, on each of the first `count`
+        rings.
+
+        If there are at most 2 * `count` other members, return all of them: a small network is a
+        full mesh.
+        """
         nearby: set[str] = set()
         for ring, at in zip(self._rings[:count], self._indices_of(peer), strict=False):
             size = len(ring)
-            # Negative indices wrap around the ring.
+            # Walk from the peer to the left, then to the right. Negative indices wrap around the
+            # ring.
             for indices in (range(at - 1, at - size, -1), range(at + 1 - size, at)):
                 missing = places
                 for index in indices:
@@ -89,8 +96,10 @@ class Rings:
     def up_to(
         self, peer: str, count: int, is_member: IsMember, passed: Container[str]
     ) -> frozenset[str]:
-        """The members on both sides of a peer on the first `count` rings, up to and including the
-        first one that is not in `passed`."""
+        """Walk from a peer in both directions on the first `count` rings, and return the members on
+        the way. Each walk ends with the first member that is not in `passed`; that member is
+        included.
+        """
         members: set[str] = set()
         for ring, at in zip(self._rings[:count], self._indices_of(peer), strict=False):
             size = len(ring)
@@ -117,8 +126,10 @@ class Rings:
         return members
 
     def _indices_of(self, peer: str) -> list[int]:
-        """Where a peer is on each ring, or would be. Remembered, because after many crashes each
-        accusation asks for it several times."""
+        """Return the index that a peer has on each ring, or would have if it were added.
+
+        The result is cached: after many crashes, each report of a failure needs it several times.
+        """
         if (indices := self._indices.get(peer)) is None:
             indices = [
                 bisect.bisect_left(ring, _entry(self._network_id, number, peer))
@@ -129,6 +140,7 @@ class Rings:
         return indices
 
     def _before_change(self) -> None:
+        """Drop the cached indices, and copy the rings if a fork shares them."""
         self._indices = {}
         if self._shared:
             self._rings = [list(ring) for ring in self._rings]

@@ -1,4 +1,9 @@
-"""The mixing graph of every round, on positions 0..n-1.
+"""Defines `Schedule`, the data structure that says who averages with whom in each round.
+
+The peers are numbered by *positions*, 0 to n − 1. A position's *vector* is its model. A *row* holds
+one position's partners in one round, with their weights. A *link* is a network connection that two
+positions need. The *job's rule* is the training's setting for how to compute weights from degrees.
+The modules `graphs` and `base_k` build schedules, and `mixing_graph` uses them.
 
 Rules kept here:
 - a schedule is plain, immutable data; the caller maps positions to peers;
@@ -50,6 +55,7 @@ class Schedule:
     """Mixing graphs on positions 0..n-1; round r uses `rounds[r % period]`."""
 
     rounds: tuple[Rows, ...]  # [period][n]
+    # For each position, the positions that receive its vector without sending theirs back.
     _receivers: Mapping[int, frozenset[int]] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -88,7 +94,7 @@ class Schedule:
 
 
 def mutual_rows(n: int, edges: Iterable[tuple[int, int, float | None]]) -> Rows:
-    """One round of undirected edges (one end, other end, weight or None)."""
+    """Build the rows of one round from undirected edges: (one end, other end, weight or None)."""
     rows: list[dict[int, float | None]] = [{} for _ in range(n)]
     for first, second, weight in edges:
         rows[first][second] = rows[second][first] = weight
@@ -135,7 +141,7 @@ def rows_graph(rows: Mapping[Any, Mapping[Any, float | None]]) -> nx.Graph:
     return result
 
 
-_ABSENT = -1.0  # no weight is negative
+_ABSENT = -1.0  # marks a missing edge; it differs from None and from every weight
 
 
 def _one_way_receivers(rounds: Iterable[Rows]) -> dict[int, frozenset[int]]:

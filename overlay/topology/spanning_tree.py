@@ -1,8 +1,14 @@
-"""Exact averaging over the edges of any connected graph.
+"""Builds a schedule that gives all peers their exact average, using only the edges of a given
+graph.
 
-A spanning tree collects the average: each position gives it to its parent, from the leaves on, and
-then takes the result back. A position has one partner in a round. In each exchange, one side takes
-the other's vector with a weight, and the other side ignores what it gets (weight 0).
+A *schedule* lists, for each round, which peers average their vectors (their models) and with which
+weights. The peers are numbered by *positions*, 0 to n − 1. `mixing_graph.exact` calls this for a
+graph that the user has defined.
+
+A spanning tree collects the average. Starting at the leaves, each position gives the average of its
+subtree to its parent. Then the root's result travels back down the same edges. A position has at
+most one partner in a round. In each exchange, one side takes the other's vector with a weight, and
+the other side ignores what it gets (weight 0).
 """
 
 from __future__ import annotations
@@ -14,23 +20,29 @@ from overlay.topology.schedule import Schedule
 
 
 def spanning_tree(n: int, neighbours: Callable[[int], Iterable[int]]) -> Schedule:
-    """The rounds after which all positions that are connected have their exact average."""
+    """Build the rounds after which each connected part of the graph has its exact average.
+
+    `neighbours(i)` gives the neighbours of position i in the graph.
+    """
     parents = _parents(n, neighbours)
-    free = [0] * n  # the round in which each position has no partner yet
+    free = [0] * n  # for each position, the first round in which it is free
     upwards: list[tuple[int, int, int]] = []  # (round, child, parent)
     for child in reversed(parents):
         if (parent := parents[child]) is not None:
             at = max(free[child], free[parent])
             free[child] = free[parent] = at + 1
             upwards.append((at, child, parent))
+    # The number of rounds on the way up.
     count = max(free, default=0)
     rounds: list[list[dict[int, float | None]]]
     rounds = [[{} for _ in range(n)] for _ in range(max(1, 2 * count))]
+    # How many positions each position's vector is the average of.
     sizes = [1] * n
     for at, child, parent in sorted(upwards):
         sizes[parent] += sizes[child]
         rounds[at][parent][child] = sizes[child] / sizes[parent]
         rounds[at][child][parent] = 0.0
+        # The way down mirrors the way up: the child copies the parent's vector.
         rounds[-1 - at][child][parent] = 1.0
         rounds[-1 - at][parent][child] = 0.0
     return Schedule(tuple(map(tuple, rounds)))

@@ -1,4 +1,7 @@
-"""Assembles a received *blob* (large data, such as a model) from its chunks, and frames chunks.
+"""Assembles a received *blob* (large data, such as a model) from its chunks, and encodes chunks.
+
+The sender first describes the blob in an `Offer` (size and digest). Then it sends the blob in
+*chunks* of CHUNK_BYTES, each a message with an offset and a checksum. `data_link` uses this module.
 
 A chunk is an ordinary msgpack message. But its data are received directly into the blob's memory,
 and sent from memory, without a copy. So this module reads and writes the chunk's header by hand.
@@ -15,15 +18,19 @@ from overlay.transport.resources import Allocate, new_memory
 from overlay.wire.codec import WireError
 from overlay.wire.messages import CHUNK_BYTES, DATA, Chunk, Offer
 
-# A chunk's data, of any length, as its last field: msgpack's bin 32.
+# The last field of a chunk is its data, as a msgpack byte string ("bin"). We always send the kind
+# "bin 32", which has a length of four bytes and so fits any size.
 BIN_32 = b"\xc6"
 EMPTY_BIN = b"\xc4\x00"
-SIZE_BYTES = {0xC4: 1, 0xC5: 2, 0xC6: 4}  # of the length, by the kind of bin
-CHUNK_START = DATA.encode(Chunk(0, 0, 0, b""))[:7]  # an array of five, the first one "chunk"
+SIZE_BYTES = {0xC4: 1, 0xC5: 2, 0xC6: 4}  # the size of the length field, by kind of bin
+# The first bytes of every chunk: a msgpack array of five items, whose first item is "chunk".
+CHUNK_START = DATA.encode(Chunk(0, 0, 0, b""))[:7]
 
 
 def chunk_at(request: int, data: memoryview, offset: int, *, has_checksums: bool) -> Message:
-    """The chunk that begins at `offset`, as a message in two parts."""
+    """Encode the chunk of `data` that begins at `offset`. Returns its header and a view of its
+    data.
+    """
     part = data[offset : offset + CHUNK_BYTES]
     crc32 = zlib.crc32(part) if has_checksums else 0
     head = DATA.encode(Chunk(request, offset, crc32, b"")).removesuffix(EMPTY_BIN)
@@ -41,6 +48,7 @@ def read_head(start: memoryview, size: int) -> tuple[Chunk, int] | None:
         request, offset, crc32 = (unpacker.unpack() for _ in range(3))
     except (ValueError, msgpack.OutOfData):
         return None
+    # `at` is the index of the byte that gives the kind of bin, and `begin` the index of the data.
     at = len(CHUNK_START) + unpacker.tell()
     begin = at + 1 + SIZE_BYTES.get(start[at], 0) if at < len(start) else len(start) + 1
     if begin > len(start):
@@ -53,12 +61,13 @@ def read_head(start: memoryview, size: int) -> tuple[Chunk, int] | None:
 
 
 class Assembly:
-    """Assembles an offered blob from its chunks. Pure."""
+    """Collects the chunks of one offered blob in a buffer. It does no I/O."""
 
     def __init__(self, offer: Offer, allocate: Allocate = new_memory, scope: str = "") -> None:
         self.offer = offer
         self.buffer = allocate(offer.size_bytes, scope)
         self.damaged: list[int] = []  # offsets of chunks that must be sent again
+        # The offset at which the transfer was last resumed.
         self.resumed_at = 0
         self._missing = set(range(0, offer.size_bytes, CHUNK_BYTES))
 
@@ -78,7 +87,9 @@ class Assembly:
         return max(0, self.offer.size_bytes - len(self._missing) * CHUNK_BYTES)
 
     def resume(self) -> int:
-        """Where the transfer goes on after an interruption; all before it has arrived."""
+        """Prepare to continue after an interruption. Returns the offset of the first missing chunk;
+        the sender sends everything from there again.
+        """
         offset = min(self._missing, default=self.offer.size_bytes)
         self._missing = set(range(offset, self.offer.size_bytes, CHUNK_BYTES))
         self.damaged = []
@@ -86,14 +97,17 @@ class Assembly:
         return offset
 
     def space(self, offset: int, size: int) -> memoryview:
-        """Where the data of a chunk belong. Raises WireError for one that is not missing or has a
-        wrong size."""
+        """Return the part of the buffer for a chunk's data. Raises WireError if the chunk is not
+        missing or has a wrong size.
+        """
         if offset not in self._missing or size != min(CHUNK_BYTES, len(self.buffer) - offset):
             raise WireError("a chunk that was not requested")
         return self.buffer[offset : offset + size]
 
     def arrived(self, chunk: Chunk, *, is_checked: bool = True) -> None:
-        """The data of a chunk are in their place. A wrong checksum adds it to `damaged`."""
+        """Note that a chunk's data are now in the buffer. If `is_checked` and the checksum is
+        wrong, add the chunk's offset to `damaged` instead.
+        """
         data = self.buffer[chunk.offset : chunk.offset + CHUNK_BYTES]
         if is_checked and zlib.crc32(data) != chunk.crc32:
             self.damaged.append(chunk.offset)

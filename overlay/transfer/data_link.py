@@ -1,15 +1,20 @@
-"""Transfers *blobs* (large data, such as models) between two neighbours. The receiver requests
-them, and gets them in chunks.
+"""Transfers *blobs* (large data, such as models) between two neighbouring peers, over one
+websocket.
+
+This websocket is the *data link*. A blob is named by a *scope* (such as a job), a *stream* (a
+series of blobs within the scope) and a *version* (its number in the stream). Its *layout* is a text
+that identifies the structure of the data. A *fetch* is the download of one blob, and an *upload* is
+the other end's answer to it. Want, Offer, Chunk, Accept, Again and Finish are messages.
 
 The receiver sends a Want, and gets an Offer and the Chunks. It compares the Offer with its own
 layout before it allocates memory, and ends a transfer that it does not want with Finish. A Want may
-be sent `ahead` of its blob, which then travels as soon as it exists. After a lost link, a transfer
-goes on where it was interrupted if the blob has the same digest. Both ends of a link may fetch and
-upload at the same time.
+be sent `ahead`, before its blob exists; the blob is then sent as soon as it exists. After a lost
+link, a transfer continues where it was interrupted if the blob has the same digest. Both ends of a
+link may fetch and upload at the same time.
 
-On a link without TLS, the receiver requests a chunk with a wrong CRC Again, and the complete blob
-must have the offered digest. Before protocol version AT_ONCE_SINCE, the chunks wait for an Accept.
-In both cases every transfer ends with Finish.
+On a link without TLS, the receiver sends Again for each chunk with a wrong CRC, and the complete
+blob must have the offered digest. Before protocol version AT_ONCE_SINCE, the sender waits for an
+Accept before it sends the chunks. In these two cases, the receiver ends every transfer with Finish.
 
 Rules kept here:
 - the task that reads never sends, so two busy ends cannot block each other;
@@ -57,7 +62,8 @@ from overlay.wire.messages import (
 __all__ = ["Blob", "DataLink", "FetchFailed", "Interrupted", "Progress", "Speeds"]
 
 MAX_REQUESTS = 8
-# These mostly wait, so they are counted apart: two for each of eight jobs that train at a time.
+# The limit for requests that were sent ahead. They mostly wait, so they are counted separately. It
+# allows two requests for each of eight jobs that train at the same time.
 MAX_AHEAD = 16
 # More data than this is hashed in a thread, because it would delay heartbeats.
 INLINE_HASH_BYTES = 1 << 20
@@ -67,12 +73,16 @@ LARGE_BYTES = 256 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Blob:
-    """Data for a neighbour; `weight` is the number of training samples, `name` a random number."""
+    """Data that this peer offers to a neighbour."""
 
+    # The blob's number in its stream.
     version: int
+    # Identifies the structure of the data; the receiver compares it with its own.
     layout: str
+    # The number of training samples behind the data.
     weight: int
     data: bytes | bytearray | memoryview
+    # Random bytes. They stand in for the digest on links that need no checksums.
     name: bytes = field(default_factory=lambda: os.urandom(16))
 
 
@@ -90,7 +100,9 @@ class Speeds:
 
 
 def speed(count: int, began: float) -> float | None:
-    """The speed of a transfer since `began`, None for one that is too short to tell."""
+    """Return the bytes per second of a transfer of `count` bytes that started at the time `began`.
+    Return None if the transfer is too small to measure.
+    """
     passed_s = trio.current_time() - began
     return count / passed_s if count >= LARGE_BYTES and passed_s else None
 
@@ -109,9 +121,14 @@ class DataLink:
         has_checksums: bool = True,
         version: int = PROTOCOL_VERSION,
     ) -> None:
-        """`count(kind)` counts a Want or a STRAY message; returns a description of the exceeded
-        limit, or ''. `has_checksums`: whether both ends check the data themselves, because the
-        connection does not (TLS does). `version`: of the protocol."""
+        """`provider` supplies the blobs that the other end requests.
+
+        `count(kind)` applies the rate limits: it counts a Want, or a STRAY message (one that
+        belongs to no transfer), and returns a description of the exceeded limit, or ''. `allocate`
+        supplies the memory for a received blob. `has_checksums` says whether both ends check the
+        data themselves, which is needed without TLS. `version` is the protocol version of this
+        link.
+        """
         self._has_checksums = has_checksums
         self._version = version
         self._socket = socket
@@ -124,7 +141,8 @@ class DataLink:
         self._scope = trio.CancelScope()
         self._sender = Sender(socket)
         self._fetches: dict[int, Fetch] = {}
-        self._filled: tuple[Fetch, Chunk] | None = None  # whose data are being received
+        # The fetch and the chunk whose data the socket is receiving now; None between chunks.
+        self._filled: tuple[Fetch, Chunk] | None = None
         self._uploads: dict[int, Upload] = {}
         self._next_request = 0
         self._protocol_error = ""
@@ -149,7 +167,7 @@ class DataLink:
         return self._protocol_error
 
     def round_trip_s(self) -> float | None:
-        """See `DataSocket`."""
+        """Return the connection's round-trip time in seconds; see `DataSocket`."""
         return self._socket.round_trip_s()
 
     def end(self) -> None:
@@ -162,9 +180,14 @@ class DataLink:
         self.end()
 
     async def _read(self, nursery: trio.Nursery) -> None:
-        """Raises ConnectionLost or WireError. A message may arrive after its transfer has ended, so
-        strays are allowed up to a rate limit."""
+        """Read and handle messages until ConnectionLost or WireError is raised.
+
+        A message may arrive after its transfer has ended, so such stray messages are allowed up to
+        a rate limit.
+        """
         while True:
+            # None means that there is no message to decode, but data of chunks or a ping may have
+            # arrived.
             if (data := await self._socket.receive()) is None:
                 self._tell_progress()
                 if self._socket.is_pinged:
@@ -197,9 +220,10 @@ class DataLink:
         ahead: bool = False,
         interrupted: Assembly | None = None,
     ) -> tuple[Offer, memoryview]:
-        """Request and receive a blob. `check` raises FetchFailed for an offer that does not fit.
-        `ahead`: the blob need not exist yet. `interrupted` is what an earlier link has received of
-        it.
+        """Request a blob and receive it. Returns its offer and its data.
+
+        `check` raises FetchFailed for an offer that does not fit. With `ahead`, the blob need not
+        exist yet. `interrupted` holds the part of the blob that an earlier link has received.
 
         Raises FetchFailed; Interrupted when the link ends. The caller sets the timeout.
         """
@@ -212,6 +236,7 @@ class DataLink:
         if self.ended.is_set():
             raise Interrupted(interrupted)
         self._next_request += 1
+        # Tell the sender which blob we have a part of, and at which offset to continue.
         held = (b"", 0) if interrupted is None else (interrupted.offer.digest, interrupted.resume())
         want = Want(self._next_request, scope, stream, version, at_once, ahead, *held)
         self._send(want)
@@ -251,7 +276,12 @@ class DataLink:
             fetch.fail(FetchFailed("the sender cancelled the transfer"))
 
     def _place(self, start: memoryview, size: int) -> memoryview | None:
-        """Where the rest of a chunk belongs. May run in a thread, like `_placed`."""
+        """Tell the socket into which memory to receive the rest of a message, so that no copy is
+        needed.
+
+        `start` holds the first bytes of a message of `size` bytes. Returns None unless the message
+        is a chunk of a running fetch. May run in a thread, like `_placed`.
+        """
         if (head := read_head(start, size)) is None:
             return None
         chunk, begin = head
@@ -265,8 +295,9 @@ class DataLink:
         return space[len(first) :]
 
     def _placed(self) -> None:
+        """Called by the socket when it has filled the memory that `_place` returned."""
         filled = self._filled
-        self._filled = None  # or it would keep the memory
+        self._filled = None  # otherwise this reference would keep the blob's memory alive
         assert filled is not None
         self._arrived(*filled)
 
@@ -276,6 +307,7 @@ class DataLink:
         fetch.has_progress = True
 
     def _tell_progress(self) -> None:
+        """Let each fetch that has received data report its progress, and update the speed."""
         if self._filled is not None:
             self._filled[0].has_progress = True
         for fetch in self._fetches.values():
@@ -290,6 +322,7 @@ class DataLink:
         others = [upload.want for upload in self._uploads.values() if not upload.is_over]
         if want.request in self._uploads or _is_full(others, ahead=want.ahead):
             raise WireError("too many requests")
+        # A new request ends the uploads of its stream, except of the version before or after it.
         for other in others:
             is_same_stream = (other.scope, other.stream) == (want.scope, want.stream)
             if is_same_stream and abs(other.version - want.version) != 1:
@@ -306,6 +339,7 @@ class DataLink:
                 upload.decline(str(error))
             await trio.lowlevel.checkpoint_if_cancelled()
             self._sender.add(upload)
+            # An upload that `stays` waits here for the receiver's Finish, or until it stalls.
             if not upload.stays:
                 return
             await trio.sleep_forever()
@@ -337,8 +371,7 @@ class DataLink:
             self._end_upload(upload)
 
     def _end_upload(self, upload: Upload) -> None:
-        """End an upload, and free its slot at once,
-        because the next Want may follow immediately."""
+        """End an upload. Its slot is freed at once, because the next Want may follow immediately."""
         upload.scope.cancel()
         self._sender.remove(upload)
         if self._uploads.get(upload.want.request) is upload:
@@ -346,6 +379,7 @@ class DataLink:
 
 
 def _is_full(wants: list[Want], *, ahead: bool) -> bool:
+    """Return whether `wants` has reached the limit for requests of this kind (ahead or not)."""
     return sum(want.ahead == ahead for want in wants) >= (MAX_AHEAD if ahead else MAX_REQUESTS)
 
 

@@ -1,4 +1,9 @@
-"""The state of one download of a blob over a data link (`data_link`).
+"""The state of one *fetch*: the download of a *blob* (large data, such as a model) from a
+neighbour.
+
+The receiver sends a `Want`. The sender answers with a `Decline`, or with an `Offer` (size and
+digest) and then the blob in `Chunk`s, which an `Assembly` collects. The connection is a *data
+link*; the module `data_link` calls the methods here as the messages arrive.
 
 The link's reader task does the work, so the task that has asked for the blob wakes only once.
 """
@@ -33,20 +38,29 @@ class Interrupted(FetchFailed):
 
 @dataclass(slots=True, eq=False)
 class Fetch:
-    """One request. Its task waits until it has `ended`, or until it `stalls`."""
+    """One request for a blob. The requesting task waits for `ended`, inside the cancel scope
+    `stalls`.
+    """
 
+    # The request.
     want: Want
+    # Raises FetchFailed for an offer that does not fit.
     check: Callable[[Offer], None]
     progress: Progress
+    # Sends a message to the blob's sender.
     send: Callable[[DataMessage], None]
-    assembly: Assembly | None  # before the offer, that of an interrupted transfer
+    assembly: Assembly | None  # before the offer: None, or the rest of an interrupted transfer
     ended: trio.Event = field(default_factory=trio.Event)
+    # Its deadline moves forward whenever data arrive, so it expires only if the transfer stalls.
     stalls: trio.CancelScope = field(default_factory=trio.CancelScope)
-    offer: Offer | None = None  # once it is accepted
+    offer: Offer | None = None  # None until an offer has passed `check`
     failure: FetchFailed | None = None
+    # Whether the sender has answered with Decline.
     is_declined: bool = False
+    # When the offer arrived, on Trio's clock.
     began_s: float = 0.0
-    has_progress: bool = False  # since `on_progress`
+    has_progress: bool = False  # whether data have arrived since the last `on_progress`
+    # How many chunks have arrived damaged.
     _retries: int = 0
 
     def fail(self, failure: FetchFailed) -> None:
@@ -55,7 +69,9 @@ class Fetch:
         self.ended.set()
 
     def on_answer(self, answer: Offer | Decline | Chunk, allocate: Allocate) -> None:
-        """Check an offer and allocate its memory, before the first chunk is read."""
+        """Handle the sender's first answer. If it is an offer, check it and allocate the blob's
+        memory, before the first chunk is read.
+        """
         if isinstance(answer, Decline):
             self.is_declined = True
             return self.fail(FetchFailed(answer.reason))
@@ -73,10 +89,14 @@ class Fetch:
         self.began_s = trio.current_time()
         if not self.want.at_once and not self.assembly.complete:
             self.send(Accept(answer.request, self.assembly.resumed_at))
-        return self._go_on(self.assembly)  # a link can end just after the last chunk
+        return self._finish_or_keep_waiting(
+            self.assembly
+        )  # a resumed transfer may be complete already
 
     def on_progress(self) -> int:
-        """Data have arrived. Returns how many bytes since `began_s`."""
+        """Handle newly arrived data: request damaged chunks again, and report the progress. Returns
+        the number of bytes received since `began_s`.
+        """
         assembly = self.assembly
         self.has_progress = False
         assert assembly is not None
@@ -87,12 +107,14 @@ class Fetch:
             while assembly.damaged:
                 self.send(Again(self.want.request, assembly.damaged.pop(0)))
             self.progress(assembly.received_bytes, assembly.offer.size_bytes)
-            self._go_on(assembly)
+            self._finish_or_keep_waiting(assembly)
         return assembly.received_bytes - assembly.resumed_at
 
     def result(self, protocol_error: str) -> tuple[Offer, memoryview]:
-        """The blob, after the wait. `protocol_error`: why the link has ended, if it has. Raises
-        FetchFailed."""
+        """Return the offer and the blob after the wait has ended, or raise FetchFailed.
+
+        `protocol_error` says how the sender has broken the protocol; '' if it has not.
+        """
         if self.failure is not None:
             raise self.failure
         if protocol_error:
@@ -103,7 +125,8 @@ class Fetch:
             raise Interrupted(self.assembly)
         raise FetchFailed(f"received nothing for {STALLED_S:.0f} s")
 
-    def _go_on(self, assembly: Assembly) -> None:
+    def _finish_or_keep_waiting(self, assembly: Assembly) -> None:
+        """End the wait if the blob is complete. Otherwise, extend the deadline for more data."""
         if assembly.complete:
             self.ended.set()
         else:

@@ -1,4 +1,10 @@
-"""The blobs that one data link has to send, and the one task that writes to it.
+"""The sending side of a *data link*, the websocket on which two neighbours transfer models.
+
+A *blob* is large data, such as a model. The other end requests it with a `Want`. An *upload* is the
+answer: a `Decline`, or an `Offer` followed by the blob in chunks. The receiver may send `Accept`
+(start sending, in older protocol versions), `Again` (repeat a damaged chunk) and `Finish`. A
+*fetch* is a download by this end. One task, `Sender.run`, writes all messages of the link;
+`data_link` starts it.
 
 Rules kept here:
 - only this task waits for the connection, so the link's reader never does;
@@ -25,11 +31,13 @@ from overlay.wire.messages import CHUNK_BYTES, DATA, Accept, Again, Decline, Off
 
 # How many damaged chunks a transfer may request again before it fails.
 MAX_RETRIES = 5
-# On a connection of 0.6 Mbit/s with the maximum number of transfers, each of them still receives a
-# chunk within this time.
+# A transfer without progress for this long ends. Even on a connection of 0.6 Mbit/s with the
+# maximum number of transfers, each transfer receives a chunk within this time.
 STALLED_S = 30.0
-# The connection itself notices when the other side is gone. One that carried 8 KB/s, as through a
-# busy relay, accepted nothing for 48 s, until the kernels' buffers of some MB had room again.
+# A link that accepts no bytes for this long ends. The time can be long, because the connection
+# itself notices when the other side is gone. It must be long: a connection that carried 8 KB/s, as
+# through a busy relay, accepted nothing for 48 s, until the kernels' buffers of some MB had room
+# again.
 BLOCKED_S = 180.0
 
 NO_DATA = memoryview(b"")
@@ -37,20 +45,22 @@ NO_DATA = memoryview(b"")
 
 @dataclass(slots=True, eq=False)
 class Upload:
-    """The answer to one Want. Cancelling `scope` ends it. `stays`: after its last chunk it waits
-    for the receiver's Finish, because an Accept or an Again may come."""
+    """The answer to one Want. Cancelling `scope` ends the upload."""
 
     want: Want
     has_checksums: bool
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    # Whether the upload waits for the receiver's Finish after its last chunk, because an Accept or
+    # an Again may still come.
     stays: bool = False
-    began_s: float = 0.0  # when its chunks could be sent
+    began_s: float = 0.0  # when the chunks were allowed to start, on Trio's clock
     sent_bytes: int = 0
     _is_answered: bool = False
     _answer: Offer | Decline | None = None  # until it is sent
     _data: memoryview = NO_DATA
     _offsets: deque[int] = field(default_factory=deque)  # of the chunks to send
     _is_accepted: bool = False
+    # How many chunks the receiver has requested again.
     _repeated: int = 0
 
     @property
@@ -65,7 +75,9 @@ class Upload:
 
     @property
     def is_large(self) -> bool:
-        """Whether a thread should send it, because it would delay heartbeats."""
+        """Whether chunks of a large blob remain. A thread sends them, so that they delay no
+        heartbeats.
+        """
         return len(self._data) > CHUNK_BYTES and bool(self._offsets)
 
     def decline(self, reason: str) -> None:
@@ -84,7 +96,7 @@ class Upload:
             self._accept(want.offset if want.digest == offer.digest else 0)
 
     def on_message(self, message: Accept | Again) -> None:
-        """The receiver asks for chunks. Raises WireError if it asks too often."""
+        """Queue the chunks that the receiver asks for. Raises WireError if it asks too often."""
         if isinstance(message, Accept):
             self._accept(message.offset)
             return
@@ -97,7 +109,7 @@ class Upload:
             self.scope.cancel()
 
     def take(self) -> Message:
-        """The next message. May run in a thread."""
+        """Remove and return the next message to send. May run in a thread."""
         if (answer := self._answer) is not None:
             self._answer = None
             return DATA.encode(answer), NO_DATA
@@ -122,8 +134,8 @@ class Sender:
 
     def __init__(self, socket: DataSocket) -> None:
         self._socket = socket
-        self._first: deque[bytes] = deque()  # a few for each of this end's fetches
-        self._turns: dict[Upload, None] = {}  # in the order in which they send
+        self._first: deque[bytes] = deque()  # messages of this end's fetches, which go first
+        self._turns: dict[Upload, None] = {}  # the uploads with messages, as an ordered set
         self._has_work = trio.Event()
 
     def send(self, message: bytes) -> None:
@@ -132,18 +144,19 @@ class Sender:
         self.wake()
 
     def add(self, upload: Upload) -> None:
-        """Send the messages that an upload has."""
+        """Give an upload turns until it has sent all its messages."""
         if upload.stays:
+            # While it waits for its turn, it has not stalled.
             upload.scope.deadline = math.inf
         self._turns[upload] = None
         self.wake()
 
     def remove(self, upload: Upload) -> None:
-        """An upload has ended."""
+        """Stop sending the messages of an upload."""
         self._turns.pop(upload, None)
 
     def wake(self) -> None:
-        """Send what waits, also what the socket answers by itself."""
+        """Wake the sending task. It also sends the socket's own answers, such as pongs."""
         self._has_work.set()
 
     async def run(self, on_sent: Callable[[Upload], None]) -> None:
@@ -160,7 +173,10 @@ class Sender:
             self._has_work = trio.Event()
 
     async def _take_turn(self, on_sent: Callable[[Upload], None]) -> bool:
-        """Send for a short time. Returns whether the connection has taken all that was begun."""
+        """Send the waiting messages of fetches, and messages of the next upload, for a short time.
+
+        Returns whether the connection has taken all bytes of the messages that were begun.
+        """
         upload = next(iter(self._turns), None)
         has_sent = False
 
@@ -182,5 +198,6 @@ class Sender:
                 self.remove(upload)
                 on_sent(upload)
             elif has_sent:
+                # Move it to the end of the queue.
                 self._turns[upload] = self._turns.pop(upload)
         return is_written

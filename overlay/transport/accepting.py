@@ -1,4 +1,5 @@
-"""Listen for connections and serve each in its own task. All listeners of gossipd do it here.
+"""Listens for TCP connections and serves each in its own task. All servers of gossipd use this
+module.
 
 Rules kept here:
 - an error of one connection ends only that connection, whether it occurs in `accept`, in the
@@ -21,8 +22,9 @@ from gossipd.system import sockets
 
 log = logging.getLogger("gossipd.overlay")
 
-BACKLOG = 0xFFFF  # as in Trio: each system lowers it to its own limit
-PAUSE_S = 0.1  # after a failed `accept`, as in Trio: descriptors or memory may be lacking
+BACKLOG = 0xFFFF  # the listen backlog, as in Trio; each system lowers it to its own limit
+# The pause after a failed `accept`, as in Trio: file descriptors or memory may have run out.
+PAUSE_S = 0.1
 
 
 async def open_listeners(host: str, port: int) -> list[trio.SocketListener]:
@@ -45,6 +47,7 @@ async def open_listeners(host: str, port: int) -> list[trio.SocketListener]:
                 listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             sockets.bind(listening, address).listen(BACKLOG)
             listeners.append(trio.SocketListener(trio.socket.from_stdlib_socket(listening)))
+        # Success: keep the sockets open.
         stack.pop_all()
     if not listeners:
         raise OSError(errno.EAFNOSUPPORT, f"this system has no sockets for addresses like {host}")
@@ -56,7 +59,10 @@ async def serve_connections(
     handler: Callable[[trio.SocketStream], Awaitable[None]],
     nursery: trio.Nursery,
 ) -> NoReturn:
-    """Run `handler` in `nursery` for each connection. Closes them, and in the end the listener."""
+    """Accept connections forever, and run `handler` in `nursery` for each.
+
+    Each connection is closed when its handler ends. The listener is closed when this task ends.
+    """
     level = logging.WARNING
 
     def report(what: str, error: Exception) -> None:

@@ -1,8 +1,11 @@
-"""Keeps TCP's congestion window large over the pause between two rounds, by asking for BBR.
+"""Tunes TCP for sending models: asks for the congestion control BBR, and limits the packet size.
 
-After a pause, Linux starts the window of cubic and reno anew (RFC 5681, section 4.1), so 400 kB
-need five to seven round trips in every round. BBR keeps its window. Sending a few bytes in a pause
-would not help: the window also shrinks while it is not filled (RFC 2861).
+Peers send their models once per training round, and the connection is idle in between.
+
+After such a pause, Linux resets the congestion window of cubic and reno (slow start, RFC 5681,
+section 4.1), so 400 kB need five to seven round trips in every round. BBR keeps its window. Sending
+a few bytes during a pause would not help: the window also shrinks while it is not filled (RFC
+2861).
 
 Rules kept here:
 - the system's choice stays where BBR gains nothing and its pacing would cost processor time: on a
@@ -19,7 +22,7 @@ from gossipd.system import sockets
 from overlay.transport.endpoints import socket_below
 
 RESTART_SETTING = sockets.RESTART_SETTING  # `gossipctl doctor` names it
-# Below this round trip, as in one building, a new start costs a few milliseconds.
+# Below this round trip, as within one building, a slow start costs only a few milliseconds.
 NEAR_S = 0.001
 
 
@@ -31,8 +34,10 @@ def keep_window(stream: trio.abc.Stream) -> None:
 
 
 def cold_round_trip_s(stream: trio.abc.Stream) -> float:
-    """The round trip of a connection that starts slowly after each pause. 0 for any other, and
-    where the system does not tell."""
+    """Return the shortest round trip of a connection that does a slow start after each pause, in
+    seconds. Return 0 for any other connection, and if the operating system does not report the
+    round trip.
+    """
     below = socket_below(stream)
     if below is None or not sockets.restarts_window(below):
         return 0.0
@@ -41,7 +46,10 @@ def cold_round_trip_s(stream: trio.abc.Stream) -> float:
 
 
 def limit_segments(unconnected: trio.socket.SocketType) -> None:
-    """Make both ends of the socket's connections send packets of at most 1,380 bytes. VPNs drop
-    larger ones, and where a firewall also drops the ICMP message that says so, a connection hangs
-    (RFC 2923). The further headers cost half a percent of the line."""
-    sockets.limit_segments(unconnected, 1320)
+    """Make both ends of the socket's connections send packets of at most 1,380 bytes.
+
+    VPNs drop larger packets. If a firewall also drops the ICMP message that reports this, the
+    connection hangs (RFC 2923). The headers of the additional packets cost half a percent of the
+    bandwidth.
+    """
+    sockets.limit_segments(unconnected, 1320)  # bytes of payload; the headers come on top

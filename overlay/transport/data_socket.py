@@ -1,8 +1,13 @@
-"""A websocket for large messages: threads write them from memory and read them into memory.
+"""A fast websocket for large messages, such as models: threads send them straight from memory, and
+receive them straight into memory.
 
-trio-websocket makes the connection and then hands it over (`WebSocket.release`), because it passes
-every byte through the event loop several times. Links without TLS are slower than those with it,
-because they need masks and checksums.
+It carries a *data link*, the connection on which two neighbours transfer *blobs* (large data). To
+*place* a message is to receive it into memory that the caller has named, instead of returning it as
+bytes. An *end* (module `nonblocking`) is the non-blocking TCP or TLS connection below.
+
+trio-websocket makes the connection and then hands it over (`WebSocket.release`). We do not use that
+library further, because it passes every byte through the event loop several times. Links without
+TLS are slower than links with TLS, because they need websocket masks and checksums.
 
 Rules kept here:
 - each message is one frame; fragments are refused (RFC 6455, section 5.4). Pings are answered;
@@ -30,24 +35,30 @@ from overlay.transport.resources import Resources
 from overlay.transport.websocket import ConnectionLost
 from overlay.wire.codec import WireError
 
-# Trio reads so much at once before a thread takes over: half a millisecond, twice a thread's cost.
+# The event loop reads this much at once before a thread takes over. It takes half a millisecond,
+# which is twice the cost of switching to a thread.
 INLINE_BYTES = 512 * 1024
-# So many messages that have arrived together are received before other tasks run, unless that takes
-# long, as with records without data between them.
+# If messages have arrived together, `receive` returns up to MESSAGES_A_TURN of them before it lets
+# other tasks run. It lets them run earlier if TURN_S has passed, which happens when TLS records
+# without data come between the messages.
 MESSAGES_A_TURN = 8
 TURN_S = 0.002
 # Small messages are joined up to this size, so that they share a TLS record and a system call.
 JOINED_BYTES = 16 * 1024
+# The longest time of one call that reads or writes.
 BURST_S = 0.05
-# How long a thread waits for the connection before Trio does.
+# How long a thread waits for the connection to become ready. After that, the event loop waits
+# instead.
 PATIENCE_S = 0.005
-# The first bytes of a message, from which its place in memory is known. A multiple of the mask's 4.
+# `place` gets this many first bytes of a message to decide where the rest belongs. It is a multiple
+# of 4, the length of a websocket mask, so that the rest can be unmasked separately.
 START_BYTES = 64
 # How often the progress within one message is reported on a slow connection.
 SLOW_NEWS_S = 1.0
-# Pings and pongs in a row. A peer of this project sends none, other clients may.
+# The limit for pings and pongs in a row. A gossipd peer sends none, but other clients may.
 MAX_IDLE_FRAMES = 64
 
+# Bits and opcodes of a frame's header (RFC 6455, section 5.2).
 FINAL = 0x80
 MASKED = 0x80
 LENGTH = 0x7F
@@ -68,14 +79,14 @@ rest belongs, or None. It may run in a thread. Raises WireError."""
 class State(Enum):
     """Why reading or writing has stopped."""
 
-    WAITING = auto()  # for the connection
-    LIMITED = auto()  # by the owner's bandwidth
+    WAITING = auto()  # the connection is not ready
+    LIMITED = auto()  # the bandwidth limit that the peer's owner has set is reached
     BUSY = auto()  # there is more to do
     DONE = auto()
 
 
 class DataSocket:
-    """One end of the connection."""
+    """One end of a data link's websocket. The user may set `place` and `placed`."""
 
     def __init__(
         self,
@@ -97,9 +108,13 @@ class DataSocket:
         self._frames = self._read_frames()
         self._space = next(self._frames)  # where the next received bytes belong
         self._received: deque[bytes] = deque()
+        # A message was placed, or a ping has come.
         self._has_news = False
+        # A message is being received into the memory from `place`.
         self._is_placing = False
+        # When the progress within a message was last reported.
         self._told_at = 0.0
+        # `bytes_received` at that time.
         self._told_bytes = 0
         self._idle_frames = 0
         self._in_this_turn = 0  # results of `receive` since it has let other tasks run
@@ -110,8 +125,9 @@ class DataSocket:
         self.bytes_received = 0
 
     def close(self) -> None:
-        """Close the connection, and forget what refers to this socket: otherwise its buffers would
-        stay until the next full garbage collection."""
+        """Close the connection, and drop the references that lead back to this socket. Otherwise
+        its buffers would stay until the next full garbage collection.
+        """
         self._end.close()
         self._frames.close()
         self.place = _place_nothing
@@ -129,8 +145,11 @@ class DataSocket:
         return bool(self._pongs)
 
     async def receive(self) -> bytes | None:
-        """The next message; None if messages were placed or a ping has come. Raises ConnectionLost,
-        and WireError for invalid frames."""
+        """Return the next message that was not placed.
+
+        Returns None if data were placed instead, or if a ping has come. Raises ConnectionLost, and
+        WireError for invalid frames.
+        """
         self._in_this_turn += 1
         is_late = self._end.has_socket and time.perf_counter() > self._turn_began + TURN_S
         if self._in_this_turn < MESSAGES_A_TURN and not is_late:
@@ -173,8 +192,10 @@ class DataSocket:
         return has_grown
 
     def _read(self, patience_s: float) -> State:
-        """Read until a message is complete that is not placed into a blob's memory. A thread waits
-        up to `patience_s` for more data; Trio passes 0."""
+        """Read until a message that is not placed is complete, or until reading must pause. Returns
+        why it has stopped. A thread waits up to `patience_s` for more data; the event loop passes
+        0.
+        """
         until = time.perf_counter() + BURST_S
         left = INLINE_BYTES
         while not self._received:
@@ -193,11 +214,14 @@ class DataSocket:
                 raise ConnectionLost("closed", orderly=False)
             self.bytes_received += count
             left -= count
+            # When the current memory is full, the parser of the frames names the next.
             self._space = self._space[count:] or next(self._frames)
         return State.DONE
 
     def _read_frames(self) -> Generator[memoryview, None, None]:
-        """Yields the memory that the next bytes have to fill."""
+        """Parse the stream of frames. This generator yields the memory that the next bytes must
+        fill, and is resumed when that memory is full.
+        """
         head = memoryview(bytearray(14))
         while True:
             yield head[:2]
@@ -252,8 +276,12 @@ class DataSocket:
             pass
 
     async def send_some(self, messages: Iterator[Message], *, in_thread: bool = True) -> bool:
-        """Send messages for a short time, or until the connection has taken some bytes. Returns
-        whether all are sent. What was begun is finished by the next call. Raises ConnectionLost."""
+        """Send messages for a short time. If the connection is full, wait until it accepts bytes
+        again.
+
+        Returns whether all messages are sent. The next call finishes a message that this one has
+        begun. Raises ConnectionLost.
+        """
         with _losses():
             if in_thread and self._end.has_socket:
                 state = await trio.to_thread.run_sync(
@@ -313,6 +341,7 @@ class DataSocket:
         return bool(joined)
 
     def _frame(self, opcode: int, start: bytes, rest: memoryview) -> Message:
+        """Wrap a message in a websocket frame. Returns the frame in two parts, like the message."""
         size = len(start) + len(rest)
         short, extended = (size, 0) if size < 126 else (126, 2) if size < 1 << 16 else (127, 8)
         head = bytes((FINAL | opcode, short | (MASKED if self._masks else 0)))

@@ -1,4 +1,8 @@
-"""Finds the IP addresses and ports of both ends of a stream."""
+"""Finds the IP addresses and ports of both ends of a Trio stream.
+
+A stream may be a TCP connection or a wrapper around one, such as TLS. Each wrapper has the stream
+that it wraps in its attribute `inner`.
+"""
 
 from __future__ import annotations
 
@@ -11,27 +15,35 @@ Endpoint = tuple[str, int]
 
 
 def local_end(stream: Any) -> Endpoint | None:
-    """This end of a stream, also through TLS; None if it has no socket, or has ended."""
+    """Return the IP address and port of this machine's end of a stream.
+
+    Returns None if the stream has no TCP socket below it, or if the connection has ended.
+    """
     return _end_of(stream, "getsockname")
 
 
 def remote_end(stream: Any) -> Endpoint | None:
-    """The other end of a stream; see `local_end`."""
+    """Return the IP address and port of the other machine's end of a stream, or None as `local_end`
+    does.
+    """
     return _end_of(stream, "getpeername")
 
 
 def socket_below(stream: Any) -> trio.SocketStream | None:
-    """The TCP connection of a stream, also through TLS; None if it has none."""
+    """Return the TCP connection below all wrappers of a stream, or None if there is none."""
     while stream is not None and not isinstance(stream, trio.SocketStream):
         stream = getattr(stream, "inner", None)
     return stream
 
 
 def _end_of(stream: Any, which: str) -> Endpoint | None:
+    """Ask the stream's socket for an address. `which` is the name of the socket's method to call."""
     if (below := socket_below(stream)) is None:
         return None
     try:
         name = getattr(below.socket, which)()
     except OSError:
         return None
+    # An IPv6 address may end with a zone, as in `fe80::1%eth0`, which is cut off. A Unix socket has
+    # a path instead of a tuple, and gives None.
     return (str(name[0]).partition("%")[0], int(name[1])) if isinstance(name, tuple) else None

@@ -1,4 +1,6 @@
-"""Limits websocket frames that complete no message: pings, pongs and empty fragments.
+"""Protects a websocket against floods of frames that complete no message: pings, pongs and empty
+fragments. This module calls them *idle* frames. `websocket.WatchedStream` shows it all received
+bytes.
 
 Such a frame costs the sender six bytes, and the receiver twenty microseconds and memory in the
 websocket library. So they are counted before the library parses them.
@@ -20,9 +22,11 @@ import re
 # gossipd sends each message as one frame and sends no pings; these limits leave room for other
 # implementations.
 MAX_IDLE_FRAMES = 64
+# Each complete message reduces the count of idle frames by this.
 FRAMES_A_MESSAGE = 4
 
-# As lenient as h11, which reads the handshake.
+# The blank line that ends the HTTP handshake. As lenient as h11, the library that parses the
+# handshake.
 BLANK_LINE = re.compile(rb"\n\r?\n")
 FINAL = 0x80
 OPCODE = 0x0F
@@ -34,8 +38,11 @@ EXTENDED_LENGTH_BYTES = {126: 2, 127: 8}
 
 
 class FrameCount:
-    """Counts the frames that one end receives. The client counts after the blank line that ends the
-    server's handshake response, the server after its own response (`begin`)."""
+    """Counts the idle frames that one end receives.
+
+    A client starts to count after the blank line that ends the server's handshake response. A
+    server starts after it has sent its own response, by calling `begin`.
+    """
 
     def __init__(self) -> None:
         self._begun = False
@@ -44,13 +51,13 @@ class FrameCount:
         self._head = b""  # an incomplete header
 
     def begin(self) -> None:
-        """All following bytes are frames."""
+        """Mark the end of the handshake: all following bytes are frames."""
         self._begun = True
         self._skip = 0
         self._head = b""
 
     def feed(self, data: bytes | bytearray) -> bool:
-        """Count the frames in `data`; False when too many complete no message."""
+        """Count the frames in the received bytes. Returns False if there are too many idle frames."""
         if not self._begun:
             data = self._head + data
             blank = BLANK_LINE.search(data)

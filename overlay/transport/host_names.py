@@ -1,4 +1,6 @@
-"""Host names as they are sent: to a proxy, and in the TLS greeting."""
+"""Converts host names to the form in which they are sent to an HTTP proxy and in the TLS
+ClientHello.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +11,10 @@ import idna
 from overlay.addresses import split_address
 
 MAX_NAME_BYTES = 253  # RFC 1035, section 2.3.4
+# One part of a name, between two dots.
 LABEL = re.compile(r"[a-z0-9_-]{1,63}")
-# No name ends with a number. Resolvers also take `127.1` and `0x7f000001` for IPv4 addresses.
+# A name whose last part is a number is an IP address: resolvers also read `127.1` and `0x7f000001`
+# as IPv4 addresses.
 NUMBER = re.compile(r"[0-9]+|0x[0-9a-f]+")
 
 

@@ -13,14 +13,17 @@ from typing import Any
 
 
 def attempts(error: OSError) -> list[BaseException]:
-    """The errors of `trio.open_tcp_stream` for each IP address of the host. The exception itself
-    says only that all attempts failed; its cause is a group of their errors."""
+    """Return the error for each IP address that `trio.open_tcp_stream` has tried.
+
+    The exception itself says only that all attempts failed; its cause is a group of their errors.
+    """
     cause = error.__cause__
     return list(cause.exceptions) if isinstance(cause, BaseExceptionGroup) else [cause or error]
 
 
 def record_reader(tls: ssl.SSLObject) -> Callable[[int, memoryview], int]:
-    """`tls.read(size, memory)` without the Python function around it, because each call gives at
-    most one record of 16 kB."""
+    """Return the C function behind `tls.read(size, memory)`. Skipping the Python wrapper matters,
+    because each call reads at most one TLS record of 16 kB.
+    """
     inner: Any = getattr(tls, "_sslobj", tls)
     return inner.read  # type: ignore[no-any-return]

@@ -1,4 +1,7 @@
-"""Non-blocking wrappers of TCP and TLS connections (*ends*), which both Trio and threads can use.
+"""Non-blocking wrappers of TCP and TLS connections, which both Trio tasks and threads can use.
+
+Such a wrapper is called an *end*. `data_socket` uses ends for *data links*, the connections on
+which neighbours transfer models. A *record* is TLS's unit of encrypted data.
 
 Rules kept here:
 - `read_into` and `write` return at once. A task then awaits `readable` or `writable`; a thread
@@ -26,19 +29,21 @@ from gossipd.system import sockets
 from overlay.transport.internals import record_reader
 from overlay.transport.tls_stream import RECORD_BYTES, TlsStream
 
-# From the socket at once: more is faster. Without data in the records (RFC 8446, section 4.6.3), 64
-# KiB are 3,000 changes of the key, for which OpenSSL occupies the event loop for some 30 ms.
+# How many bytes a thread, and how many the event loop, takes from the socket at once. More is
+# faster. But the other side could send only key updates (RFC 8446, section 4.6.3): 64 KiB hold
+# 3,000 of them, for which OpenSSL occupies the event loop for about 30 ms.
 RECEIVE_BYTES = 256 * 1024
 INLINE_RECEIVE_BYTES = 64 * 1024
-# So much encrypted data may wait for the writer: what it sends at once, and answers to changes
-# of the other side's key.
+# The limit for encrypted data that waits to be sent. It must hold what the writer encrypts at once,
+# and OpenSSL's answers to the other side's key updates.
 MAX_PENDING_BYTES = 512 * 1024
 SEND_BYTES = 128 * 1024  # encrypted at once; each link keeps a buffer of this size
-# A connection is lost when the other side answers nothing for so long, and how often to look.
+# A connection is lost when the other side answers nothing for LOST_S. This is checked every LOOK_S.
 LOST_S = 20.0
 LOOK_S = 5.0
-# So many probes of a closed window without an answer are no accident. They are sent less and less
-# often, and the first ones may get none (Linux: tcp_invalid_ratelimit).
+# While the other side's TCP window is closed, the kernel sends probes. This many unanswered probes
+# mean that the other side is gone. The probes are sent less and less often, and even a live peer
+# may not answer the first ones (Linux: tcp_invalid_ratelimit).
 PROBES = 3
 
 
@@ -52,16 +57,18 @@ class End(Protocol):
         """Read up to len(memory) bytes. None if there is nothing to read, 0 at the end."""
 
     def write(self, data: memoryview) -> int:
-        """How many bytes were accepted; 0 if the connection takes no more for now."""
+        """Write as much of `data` as possible. Returns the number of bytes; 0 if the connection is
+        full.
+        """
 
     def flush(self) -> bool:
-        """Whether everything that was accepted is on its way."""
+        """Try to send all bytes that `write` has accepted. Returns whether none are left."""
 
     def wait_readable(self, seconds: float) -> bool:
-        """Wait in a thread until there is something to read, at most so long."""
+        """Block a thread for at most `seconds`. Returns whether there is something to read."""
 
     def wait_writable(self, seconds: float) -> bool:
-        """Wait in a thread until the connection takes more, at most so long."""
+        """Block a thread for at most `seconds`. Returns whether the connection accepts more bytes."""
 
     async def readable(self) -> None:
         """Wait until there is something to read."""
@@ -77,8 +84,9 @@ class End(Protocol):
 
 
 def end_of(stream: trio.abc.Stream) -> End:
-    """The end of a Trio stream, which its owner only closes from now on. In tests and
-    benchmarks a stream may have no socket."""
+    """Wrap a Trio stream as an end. From now on, the caller must not use the stream, except to
+    close it. In tests and benchmarks, a stream may have no socket.
+    """
     if isinstance(stream, TlsStream):
         return TlsEnd(stream, end_of(stream.inner))
     return SocketEnd(stream) if isinstance(stream, trio.SocketStream) else StreamEnd(stream)
@@ -131,8 +139,9 @@ class SocketEnd:
         return None if state is None else state.round_trip_s
 
     def _is_unanswered(self) -> bool:
-        """Whether the other side has acknowledged nothing since the last look, neither what was
-        sent nor the kernel's probe of a closed window."""
+        """Return whether the other side owes an acknowledgement, for data or for the kernel's
+        probes of a closed window, and has sent none for LOOK_S.
+        """
         state = sockets.tcp_state(self._socket)
         if state is None:
             return False
@@ -156,7 +165,9 @@ class TlsEnd:
         self._outgoing = stream.outgoing
         self._lock = threading.Lock()
         self._read_record = record_reader(stream.tls)
-        self._is_drained = False  # OpenSSL has asked for more; asking it again costs an exception
+        # Whether OpenSSL has used up its input. Reading again before new input would only cost an
+        # exception.
+        self._is_drained = False
         self._received = memoryview(bytearray(RECEIVE_BYTES))
         self._unsent = memoryview(b"")  # encrypted
 
@@ -204,7 +215,9 @@ class TlsEnd:
         self._inner.close()
 
     def _decrypt(self, memory: memoryview) -> int | None:
-        """Read what has been received, one record after the other."""
+        """Decrypt received records into `memory`. Returns the number of bytes, None if more input
+        is needed, and 0 at the end of the connection.
+        """
         count = 0
         size = len(memory)
         read_record = self._read_record
@@ -221,8 +234,9 @@ class TlsEnd:
         return count
 
     def _flush(self, least: int) -> bool:
-        """Send what is encrypted, if it is at least so much: small records wait for the next one.
-        Returns whether the connection takes more."""
+        """Send the encrypted data if at least `least` bytes are waiting; less waits for the next
+        record. Returns whether the connection accepts more.
+        """
         while True:
             while self._unsent:
                 sent = self._inner.write(self._unsent)

@@ -1,5 +1,5 @@
-"""Connections through an HTTP proxy (CONNECT: RFC 9110, section 9.3.6), where a firewall lets
-nothing else out.
+"""Opens connections through an HTTP proxy (CONNECT: RFC 9110, section 9.3.6), for peers whose
+firewall allows no direct connections. `open_stream` is the entry point.
 
 The usual variables name the proxy: HTTPS_PROXY or ALL_PROXY, with exceptions in NO_PROXY: domains,
 addresses, and ranges such as 10.0.0.0/8. The proxy only passes on bytes: TLS runs between the two
@@ -37,7 +37,9 @@ log = logging.getLogger("gossipd.overlay")
 MAX_ANSWER_BYTES = 16 * 1024
 # How long to wait for a direct connection before the proxy is asked.
 DIRECT_S = 1.0
-REFUSED_S = 3600.0  # directories usually count wrong passwords for half an hour
+# How long a refused password is not sent again. User directories usually count wrong passwords for
+# half an hour.
+REFUSED_S = 3600.0
 FIRST_ANSWER_S = 5.0  # a proxy that takes longer has accepted the password, and is connecting
 PORTS = {"http": 80, "https": 443}
 FORM = "set HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT, with special characters as in URLs"
@@ -69,7 +71,11 @@ UNUSABLE = Failure(
 
 
 class ProxyFailed(OSError):
-    """No connection through the proxy. `direct`: the error without it, unless that took long."""
+    """There is no connection through the proxy.
+
+    `direct` is the error of the direct attempt before it; None if that attempt timed out or was not
+    made.
+    """
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(str(failure))
@@ -91,14 +97,17 @@ class _Answer:
 
 @dataclass(slots=True)
 class _ProxyState:
-    """What this process has learnt about the proxy. `failure` is the last one since a success.
-    `reaches` has the hosts and ports that were reached through the proxy."""
+    """What this process has learnt about the proxy."""
 
+    # The last failure; None after a success.
     failure: Failure | None = None
-    refusal: Failure | None = None  # of the password
+    refusal: Failure | None = None  # the failure with which the proxy last refused the password
+    # When that was, on Trio's clock.
     refused_at: float = -math.inf
     accepts_password: bool = False
+    # Held during the first request with a password, so that other connections wait for its answer.
     turn: trio.Lock = field(default_factory=trio.Lock)
+    # (host, port) reached by proxy.
     reaches: set[tuple[str, int]] = field(default_factory=set)
 
 
@@ -117,8 +126,12 @@ def last_failure() -> Failure | None:
 
 
 async def open_stream(host: str, port: int) -> trio.abc.Stream:
-    """A connection to host:port: directly, or through the proxy if that fails, takes long or did so
-    the last time. Raises ProxyFailed, or OSError like trio.open_tcp_stream."""
+    """Connect to host:port, directly or through the proxy.
+
+    The proxy is used if the direct attempt fails or takes longer than DIRECT_S. A host that was
+    last reached through the proxy gets no direct attempt. Raises ProxyFailed, or OSError like
+    `trio.open_tcp_stream`.
+    """
     if not (proxy := proxy_for(host)):
         return await trio.open_tcp_stream(host, port)
     state = _state()
@@ -145,7 +158,7 @@ def proxy_for(host: str) -> str:
     """The URL of the proxy for connections to `host`, '' for none."""
     if is_loopback(host) or not any(name.lower().endswith("_proxy") for name in os.environ):
         return ""
-    # Several MB, which few daemons need.
+    # Imported here, because it needs several MB of memory and few daemons use a proxy.
     from urllib.request import getproxies, proxy_bypass_environment  # type: ignore[attr-defined]
 
     proxies = getproxies()
@@ -181,7 +194,7 @@ def _parse_url(proxy: str) -> SplitResult | None:
 
 
 async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
-    """A stream to host:port. Raises ProxyFailed."""
+    """Connect to host:port through the proxy with this URL. Raises ProxyFailed."""
     if (parts := _parse_url(proxy)) is None:
         raise ProxyFailed(UNUSABLE)
     state = _state()
@@ -189,7 +202,8 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
         if state.refusal and trio.current_time() < state.refused_at + REFUSED_S:
             raise ProxyFailed(state.refusal)
         if parts.username and not state.accepts_password:
-            # A dial that gave up earlier would miss the refusal.
+            # Shielded from cancellation: a caller that gave up earlier would miss a refusal of the
+            # password.
             with trio.CancelScope(relative_deadline=FIRST_ANSWER_S, shield=True):
                 return await _tunnel(parts, host, port)
             state.accepts_password = True
@@ -197,6 +211,7 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
 
 
 async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
+    """Connect to the proxy and ask it for a tunnel to host:port. Raises ProxyFailed."""
     state = _state()
     name = parts.hostname or ""
     async with contextlib.AsyncExitStack() as unless_open:

@@ -1,9 +1,10 @@
-"""TCP hole punching: two peers behind routers dial each other at the same time.
+"""TCP hole punching: two peers behind NAT routers connect by dialling each other at the same time.
 
-Each router lets the other peer's packets in as answers to its own peer's. Both must know from which
-port the other dials, as seen from outside: that of its connection to a member in between. Most
-routers keep one port for all connections from one socket address; with those that choose a random
-one for each connection, this never succeeds.
+Each router lets the other peer's packets in, because they look like answers to its own peer's
+packets. Each peer must know the other's port as seen from outside. They learn it from a third
+member (the *member in between*) to which both are connected, and dial from the ports of those
+connections. Most routers use one outside port for all connections from one socket address. With
+routers that choose a random port for each connection, hole punching never succeeds.
 
 An attempt also fails if the kernel has given the same port to a connection with another target.
 The callers try again, each time over a new connection to the member in between.
@@ -22,14 +23,16 @@ from gossipd.system import sockets
 from overlay.transport.congestion import limit_segments
 from overlay.transport.endpoints import Endpoint, socket_below
 
-# Both sides start within a round trip. After a second, the kernel repeats a lost packet.
+# The time limit of one attempt. Both sides start within a round trip, and the kernel repeats a lost
+# packet after a second.
 PUNCH_S = 1.5
-AGAIN_S = 0.02  # after a router has refused; each time twice as long
+AGAIN_S = 0.02  # the pause after a router's refusal; it doubles each time
 
 
 async def punch(local: Endpoint, remote: Endpoint) -> trio.SocketStream:
-    """Connect from the address and port of another connection, while the other peer does the same.
-    Raises OSError."""
+    """Connect to `remote` while the other peer dials us. `local` is the address and port of our
+    connection to the member in between. Raises OSError.
+    """
     family = socket.AF_INET6 if ":" in remote[0] else socket.AF_INET
     error: OSError = OSError("no answer")
     with trio.move_on_after(PUNCH_S):

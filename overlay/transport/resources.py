@@ -1,4 +1,8 @@
-"""What all data links of a peer share: the owner's limits of bandwidth, threads and memory."""
+"""The resources that all data links of a peer share: bandwidth limits, threads and memory.
+
+A *data link* is a connection on which two neighbours transfer models. The peer's owner sets the
+limits for bandwidth.
+"""
 
 from __future__ import annotations
 
@@ -9,24 +13,28 @@ from collections.abc import Callable
 
 import trio
 
-# A limited connection may send so much time's worth at once.
+# After a pause, a limited connection may transfer at once the bytes of this many seconds.
 BURST_S = 0.1
 # Less than one packet is not sent, to save work.
 MIN_BYTES = 1500
 
 
 class Bandwidth:
-    """A limit in bytes per second (token bucket), 0 for none. Tasks and threads may use it at the
-    same time; it is then exact enough."""
+    """A limit in bytes per second, as a token bucket. `bytes_per_s` is 0 for no limit.
+
+    Tasks and threads may use it at the same time. It has no lock, but stays exact enough.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self.bytes_per_s = 0.0
         self._clock = clock
+        # The bytes in the bucket.
         self._left = 0.0
+        # When the bucket was last refilled.
         self._at = clock()
 
     def take(self, wanted: int) -> int:
-        """How many of the `wanted` bytes may be transferred now."""
+        """Take up to `wanted` bytes from the bucket. Returns how many may be transferred now."""
         if not self.bytes_per_s:
             return wanted
         now = self._clock()
@@ -40,12 +48,12 @@ class Bandwidth:
         return taken
 
     def put_back(self, count: int) -> None:
-        """Bytes that were taken and not transferred."""
+        """Return bytes to the bucket that were taken but not transferred."""
         if self.bytes_per_s:
             self._left += count
 
     async def pay(self, count: int) -> None:
-        """Wait until so many bytes may be transferred."""
+        """Wait until `count` bytes may be transferred, and take them from the bucket."""
         while count > 0:
             taken = self.take(count)
             count -= taken
@@ -59,28 +67,36 @@ class Bandwidth:
 
 
 Allocate = Callable[[int, str], memoryview]
-"""Returns writable memory for so many bytes of a scope (`Want`), which may hold anything."""
+"""`allocate(size_bytes, scope)` returns writable memory, with any content, for received data. The
+scope says to which job the data belong.
+"""
 
 
 def new_memory(size_bytes: int, scope: str) -> memoryview:
-    """Memory from the kernel. A bytearray would write zeros to all of it first."""
+    """Allocate memory with mmap. A bytearray would be slower, because it first writes zeros to all
+    of it.
+    """
     return memoryview(mmap.mmap(-1, size_bytes) if size_bytes else bytearray())
 
 
 def let_tasks_run_soon() -> None:
-    """Let the event loop take the interpreter's lock from a thread that moves data after half a
-    millisecond instead of five: it takes the lock several times to handle a heartbeat."""
+    """Let the event loop take Python's global lock (GIL) from a busy thread after half a
+    millisecond instead of five. The loop needs the GIL several times to handle one heartbeat.
+    """
     sys.setswitchinterval(0.0005)
 
 
 class Resources:
-    """`allocate` gives the memory for received data. One thread reads and one writes at a time:
-    more would delay heartbeats."""
+    """The shared resources of one peer. `allocate` supplies the memory for received data.
+
+    Only one thread reads and one thread writes at a time, because more threads would delay
+    heartbeats.
+    """
 
     def __init__(self, allocate: Allocate = new_memory) -> None:
         self.allocate = allocate
         self.upload = Bandwidth()
         self.download = Bandwidth()
-        self.relayed = 256  # connections between other members at a time
+        self.relayed = 256  # limit of connections that it relays for others at a time
         self.reading = trio.CapacityLimiter(1)
         self.writing = trio.CapacityLimiter(1)

@@ -1,4 +1,7 @@
-"""Mutual TLS 1.3 (RFC 8446) under the websockets, from the standard library's ssl.
+"""Secures the connections between peers with mutual TLS 1.3 (RFC 8446), using Python's `ssl`.
+
+Each network has its own certificate *authority*, and each member has a certificate from it. A *peer
+id* is derived from the key in that certificate. *Enrolment* is how a new peer gets its certificate.
 
 Rules kept here:
 - both ends verify the other's certificate against the network's authority; the caller of `connect`
@@ -33,7 +36,7 @@ from overlay.transport.websocket import (
 
 # How long the server waits until a refused client has read the TLS alert.
 ALERT_S = 1.0
-# Likely causes, for the side that has dialled.
+# Endings of error messages for the dialling side, which name the likely cause.
 SILENT = ", although the connection has opened: the line may drop large packets (lower its MTU)"
 OPENED = (
     "; if a proxy or firewall opens TLS on the way, ask its administrator to exempt this address"
@@ -71,7 +74,7 @@ def anonymous_context(authority: bytes | None) -> ssl.SSLContext:
 
 
 class Tls:
-    """TLS connections of a peer that has a certificate."""
+    """Opens and accepts TLS connections for a peer that has a certificate; see `websocket.Network`."""
 
     secured = True
 
@@ -107,7 +110,8 @@ class Tls:
 async def tls_handshake(
     stream: trio.abc.Stream, context: ssl.SSLContext, *, server_side: bool, name: str | None = None
 ) -> PeerStream:
-    """Start TLS on a connected stream. `name`: the `server_name` of the address that was dialled.
+    """Start TLS on a connected stream. A client passes the host `name` to send (SNI), if it has
+    one.
 
     Closes the stream if it raises HandshakeFailed."""
     secure = TlsStream(stream, context, server_side=server_side, host=name)
@@ -140,14 +144,17 @@ async def tls_handshake(
 
 
 async def leave_tls(socket: WebSocket) -> trio.abc.Stream:
-    """Stop reading a websocket, and return the connection under its TLS. The other side must be
-    waiting. A last message can still be sent."""
+    """Stop reading a websocket, and return the plain connection below its TLS layer.
+
+    The other side must be waiting, because bytes that it sends now are lost. This side can still
+    send a last message on the websocket.
+    """
     stream = await socket.release()
     return stream.inner if isinstance(stream, TlsStream) else stream
 
 
 def _is_foreign(cause: BaseException | None) -> bool:
-    """Whether the other end has another authority, or lacks TLS 1.3."""
+    """Return whether a TLS error means that the other end has another authority, or lacks TLS 1.3."""
     if isinstance(cause, ssl.SSLCertVerificationError):
         return cause.verify_code not in OUTDATED
     return isinstance(cause, ssl.SSLError) and "PROTOCOL" in (cause.reason or "")

@@ -1,7 +1,8 @@
-"""TLS over any Trio stream, several records at a time, and its errors in plain words.
+"""A fast TLS layer over any Trio stream, and explanations of TLS errors in plain words.
 
-`trio.SSLStream` handles one record per call, and each call costs the layers above more than the
-record itself. This one needs half the processor time for large messages.
+`trio.SSLStream` handles one TLS record per call, and each call costs the layers above more than the
+record itself. `TlsStream` handles several records per call, and so needs half the processor time
+for large messages.
 
 Rules kept here:
 - OpenSSL reads from a buffer and never from the socket: it would handle records without data
@@ -47,7 +48,7 @@ class TlsStream(trio.abc.Stream):
         server_side: bool,
         host: str | None = None,
     ) -> None:
-        """`host`: the name in the client's greeting; `context` may also check it."""
+        """`host` is the server name that a client sends (SNI); `context` may also check it."""
         self.inner = inner
         self.incoming = ssl.MemoryBIO()
         self.outgoing = ssl.MemoryBIO()
@@ -59,7 +60,9 @@ class TlsStream(trio.abc.Stream):
         self._has_ended = False  # the other end has closed the connection
 
     async def do_handshake(self) -> None:
-        """Raises trio.BrokenResourceError. The other end gets the alert, if there is one."""
+        """Perform the TLS handshake. Raises trio.BrokenResourceError if it fails, after sending the
+        other end the TLS alert, if there is one.
+        """
         while True:
             try:
                 self.tls.do_handshake()
@@ -79,7 +82,9 @@ class TlsStream(trio.abc.Stream):
         return self.tls.getpeercert(binary_form=True)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """At least one byte, b'' at the end; up to `max_bytes` if they have arrived already."""
+        """Return at least one byte, and up to `max_bytes` if they have arrived. Returns b'' at the
+        end.
+        """
         await trio.lowlevel.checkpoint_if_cancelled()
         has_waited = False
         while self._error is None:
@@ -94,12 +99,12 @@ class TlsStream(trio.abc.Stream):
         raise trio.BrokenResourceError from self._error
 
     def _read(self, max_bytes: int) -> bytes:
-        """What has arrived."""
+        """Decrypt and return the data that have already arrived, without waiting."""
         parts: list[bytes] = []
         try:
             for _ in range(max(1, max_bytes // RECORD_BYTES)):
                 if not (self.incoming.pending or self.tls.pending() or self.incoming.eof):
-                    break  # OpenSSL would say so by an exception, which costs more than a record
+                    break  # OpenSSL would raise an exception, which costs more than a record
                 if not (part := self.tls.read(min(max_bytes, RECORD_BYTES))):
                     self._has_ended = True  # by a goodbye (close_notify)
                     break
@@ -116,7 +121,7 @@ class TlsStream(trio.abc.Stream):
         """Send everything. Raises trio.BrokenResourceError."""
         if data and not self._sending.locked():
             await trio.lowlevel.checkpoint_if_cancelled()
-            self._sending.acquire_nowait()  # without a switch of tasks: the inner stream has one
+            self._sending.acquire_nowait()  # no checkpoint needed: the inner stream's send has one
         else:
             await self._sending.acquire()
         try:
@@ -138,11 +143,13 @@ class TlsStream(trio.abc.Stream):
         await self.inner.aclose()
 
     async def _flush(self) -> None:
+        """Send the encrypted bytes that OpenSSL has produced."""
         async with self._sending:
             if self.outgoing.pending:
                 await self.inner.send_all(self.outgoing.read())
 
     async def _fill(self) -> None:
+        """Receive more encrypted bytes and give them to OpenSSL."""
         if data := await self.inner.receive_some(BUFFER_BYTES):
             self.incoming.write(data)
         else:
@@ -150,7 +157,9 @@ class TlsStream(trio.abc.Stream):
 
 
 def alert_of(error: BaseException) -> str:
-    """Why TLS failed, '' if the error has another cause (alerts: RFC 8446, section 6)."""
+    """Explain in plain words why TLS failed (alerts: RFC 8446, section 6). Returns '' if the error
+    was not caused by TLS.
+    """
     cause = error.__cause__
     if isinstance(cause, ssl.SSLCertVerificationError):
         if cause.verify_code in OUTDATED:

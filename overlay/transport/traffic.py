@@ -1,4 +1,8 @@
-"""Counts the bytes of all links, including websocket frames and handshakes."""
+"""Counts the bytes that a peer sends and receives, including websocket frames and handshakes.
+
+Two neighbours have two websockets: the *control* link for heartbeats and membership, and the *data*
+link for models.
+"""
 
 from __future__ import annotations
 
@@ -30,10 +34,12 @@ class Traffic:
 
 
 class Meter:
-    """The open sockets, and the sum of the closed ones."""
+    """Sums up the traffic of all sockets of a peer, both open and closed."""
 
     def __init__(self) -> None:
+        # The sum over the closed sockets.
         self._ended = Traffic()
+        # The value says whether it is a data link.
         self._open: dict[Socket, bool] = {}
 
     def opened(self, socket: Socket, *, is_data: bool) -> None:
@@ -41,7 +47,7 @@ class Meter:
         self._open[socket] = is_data
 
     def closed(self, socket: Socket) -> None:
-        """A socket was closed."""
+        """Add the bytes of a closed socket to the sum, and forget the socket."""
         self._ended.add(socket, is_data=self._open.pop(socket))
 
     def total(self) -> Traffic:

@@ -1,4 +1,8 @@
-"""Websockets over any Trio stream, and plain TCP connections.
+"""Opens the connections between peers: plain TCP connections, and websockets over any Trio stream.
+
+The websockets come from the library trio-websocket. This module adds time limits, size limits and
+uniform errors. To *dial* is to open a connection. The module `tls` adds encryption and
+certificates.
 
 Rules kept here:
 - a connection is open inside an `async with`; leaving the block always closes the socket;
@@ -109,8 +113,10 @@ class Tcp:
     secured = False
 
     def __init__(self, *, loopback_only: bool = False, asks_for_bbr: bool = True) -> None:
-        """`loopback_only`: dial only this machine (for plain links, and for malicious test
-        peers). `asks_for_bbr`: see `congestion`."""
+        """With `loopback_only`, only this machine can be dialled. That is for links without TLS,
+        and for the malicious peers in tests. `asks_for_bbr` is explained in the module
+        `congestion`.
+        """
         self._loopback_only = loopback_only
         self._asks_for_bbr = asks_for_bbr
 
@@ -121,6 +127,8 @@ class Tcp:
         try:
             stream = await open_stream(host, port)
         except OSError as error:
+            # `direct` is the error of the attempt without a proxy; None if that attempt gave no
+            # error.
             direct = error.direct if isinstance(error, ProxyFailed) else error
             causes = attempts(direct) if direct else [TimeoutError("no answer")]
             by_proxy = "" if direct is error else f", and {error}"
@@ -141,7 +149,9 @@ class Tcp:
     accept = secure
 
     def prepare(self, stream: trio.abc.Stream) -> None:
-        """Prepare a connection for models, whether it was dialled, accepted, relayed or punched."""
+        """Tune a connection for sending models. This is done for every connection: dialled,
+        accepted, relayed by another member, or opened by hole punching.
+        """
         if self._asks_for_bbr:
             keep_window(stream)
 
@@ -209,12 +219,13 @@ class WebSocket:
         return message
 
     async def release(self) -> trio.abc.Stream:
-        """Stop to receive and return the stream. The other side must be waiting for an answer:
-        bytes that it sends meanwhile are lost."""
+        """Stop receiving, and return the stream below the websocket. The other side must be waiting
+        for an answer, because bytes that it sends meanwhile are lost.
+        """
         return await self._stream.release()
 
     def keep_open(self) -> None:
-        """The end of the websocket's block shall not close the released stream."""
+        """Keep the released stream open when the websocket's `async with` block ends."""
         self._stream.is_kept = True
 
     async def close(self, reason: str) -> None:
@@ -318,8 +329,9 @@ async def _accept(
 
 
 class WatchedStream(trio.abc.Stream):
-    """Counts bytes, limits received data that completes no message, and cancels the handshake when
-    the stream ends."""
+    """A wrapper between a stream and trio-websocket. It counts bytes, limits received data that
+    completes no message, and cancels the websocket handshake when the stream ends.
+    """
 
     def __init__(self, inner: trio.abc.Stream, max_message_bytes: int) -> None:
         self.inner = inner
@@ -327,11 +339,14 @@ class WatchedStream(trio.abc.Stream):
         self._bytes_at_last_message = 0
         self._frames = FrameCount()
         self.handshake_scope: trio.CancelScope | None = None
+        # Whether the websocket handshake has succeeded.
         self.established = False
+        # Why the stream has failed, in plain words; '' if unknown.
         self.alert = ""
         self.bytes_sent = 0
         self.bytes_received = 0
         self._reading = trio.CancelScope()
+        # See `WebSocket.keep_open`.
         self.is_kept = False
         self._is_released = False
         self._has_stopped = trio.Event()
@@ -361,6 +376,7 @@ class WatchedStream(trio.abc.Stream):
         with trio.CancelScope() as self._reading:
             if not self._is_released:
                 return await self._receive_some(max_bytes)
+        # After `release`, trio-websocket's reader task stays here, so that it reads nothing more.
         self._has_stopped.set()
         await trio.sleep_forever()
         raise AssertionError
@@ -384,7 +400,7 @@ class WatchedStream(trio.abc.Stream):
         return data
 
     def message_taken(self) -> None:
-        """A complete message was read."""
+        """Note that a complete message was read, which resets the count of pending bytes."""
         self._bytes_at_last_message = self.bytes_received
 
     async def aclose(self) -> None:
@@ -412,9 +428,10 @@ async def _open_nursery(
 ) -> AsyncIterator[trio.Nursery]:
     """A nursery that raises `translate(group)` instead of an exception group.
 
-    It does so after the group's handler, and forgets the exception. Otherwise the exception would
-    refer to itself, through its context or its traceback, and everything that the traceback holds,
-    such as the buffers of a lost connection, would stay until the next full garbage collection.
+    The exception is raised outside the `except` block, and its variable is deleted. Otherwise the
+    exception would refer to itself, through its context or its traceback. Everything that the
+    traceback holds, such as the buffers of a lost connection, would then stay until the next full
+    garbage collection.
     """
     try:
         async with trio.open_nursery() as nursery:
@@ -458,6 +475,7 @@ def _unwrap(error: BaseException) -> BaseException:
 
 
 def _keep_alive(stream: trio.SocketStream) -> None:
-    """Make the kernel close a quiet connection whose other side is gone. For one with data on their
-    way, see `nonblocking`."""
+    """Turn on TCP keep-alive, so that the kernel closes an idle connection whose other side is
+    gone. The module `nonblocking` handles connections that have unacknowledged data.
+    """
     sockets.keep_alive(stream, quiet_s=QUIET_S, interval_s=ASK_AGAIN_S, probes=KEEP_ALIVE_PROBES)

@@ -1,10 +1,14 @@
-"""A strict codec that encodes frozen structs as msgpack arrays, and decodes nothing else.
+"""Encodes the messages between peers as msgpack arrays, and decodes them strictly.
+
+A message is a frozen `msgspec.Struct` (see `Packed`). Its *tag* is a short string that names its
+type. Peers of different releases may speak different *protocol versions*; each connection uses the
+lower one.
 
 Rules kept here:
 - a message is `[tag, field, …]`, in the order of its fields; structs inside it have no tag;
-- msgspec checks every value against its field's annotation while it decodes, so invalid data takes
-  no memory: a megabyte of nested empty lists would otherwise unpack to 68 MB. Decoding without a
-  type has no such limit;
+- data are always decoded with their expected type. msgspec then checks every value against its
+  field's annotation while it decodes, so invalid data takes no memory. Decoded without a type, a
+  megabyte of nested empty lists would unpack to 68 MB;
 - the struct checks the ranges of its values in `__post_init__`, where it raises ValueError. So
   they are also checked in the messages that a peer builds itself;
 - every error in the data raises the same exception type, WireError;
@@ -30,7 +34,9 @@ class WireError(ValueError):
 
 
 class Packed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A struct that is encoded as an array of its fields; a message also has a `tag`."""
+    """The base class of messages and their parts: a struct that is encoded as an array of its
+    fields. A message's class also sets a `tag`.
+    """
 
 
 class Codec:
@@ -43,11 +49,14 @@ class Codec:
         self.max_bytes = max_bytes
 
     def encode(self, message: Any, version: int | None = None) -> bytes:
-        """The message for a peer that speaks this protocol version; None is the newest. Raises
-        WireError if it exceeds `max_bytes`."""
+        """Encode a message for a peer that speaks this protocol version; None means the newest
+        version. Raises WireError if the result exceeds `max_bytes`.
+        """
         if version is None or version >= self._complete_since:
             data = _ENCODER.encode(message)
         else:
+            # The slower encoder, which can leave out the fields that the older version does not
+            # know.
             data = msgpack.packb(message, default=functools.partial(_fields, version=version))
         if len(data) > self.max_bytes:
             raise WireError(f"{type(message).__name__} of {len(data)} bytes is over the limit")
@@ -55,10 +64,11 @@ class Codec:
 
     @functools.cached_property
     def _complete_since(self) -> int:
+        """The oldest protocol version that knows all fields of all messages of this codec."""
         return _last_addition(self.kinds)
 
     def decode(self, data: bytes) -> Any:
-        """The message in `data`. Raises WireError for anything that is not exactly one message."""
+        """Decode a message. Raises WireError unless `data` is exactly one valid message."""
         if len(data) > self.max_bytes:
             raise WireError(f"message of {len(data)} bytes is over the limit")
         try:
@@ -71,11 +81,15 @@ class Codec:
 
 
 def size_of(value: msgspec.Struct) -> int:
-    """The bytes of a struct, alone or in a message for the newest version."""
+    """Return the encoded size of a struct in bytes, in the newest protocol version. The size is the
+    same whether the struct stands alone or inside a message.
+    """
     return len(_ENCODER.encode(value))
 
 
-_ENCODER = msgspec.msgpack.Encoder()  # takes a tenth of msgpack's time, but leaves no fields out
+# Msgspec's encoder takes a tenth of the time of the `msgpack` package, but it cannot leave out
+# fields.
+_ENCODER = msgspec.msgpack.Encoder()
 
 
 def since(version: int) -> msgspec.Meta:
@@ -84,6 +98,9 @@ def since(version: int) -> msgspec.Meta:
 
 
 def _fields(value: msgspec.Struct, version: int) -> tuple[Any, ...]:
+    """Return the items of a struct's array in a protocol version: its tag, if any, and the known
+    fields.
+    """
     tag = value.__struct_config__.tag
     fields = msgspec.structs.astuple(value)[: _known_fields(type(value), version)]
     return fields if tag is None else (tag, *fields)
@@ -97,7 +114,7 @@ def _known_fields(kind: type[msgspec.Struct], version: int) -> int:
 
 
 def _last_addition(kind: Any) -> int:
-    """The last protocol version that added a field to a type, or to one inside it."""
+    """Return the newest protocol version that added a field to a type, or to a type nested in it."""
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         hints = get_type_hints(kind, include_extras=True)
         inside = tuple(hints[name] for name in kind.__struct_fields__)
@@ -107,6 +124,6 @@ def _last_addition(kind: Any) -> int:
 
 
 def _added_in(annotation: Any) -> int:
-    """The protocol version that added a field; 0 without a mark."""
+    """Return the protocol version in a field's `since` mark; 0 if the field has no such mark."""
     marks = getattr(annotation, "__metadata__", ())
     return max(((mark.extra or {}).get("since", 0) for mark in marks), default=0)

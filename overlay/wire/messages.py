@@ -1,9 +1,15 @@
-"""The messages between two peers, with their limits and their codecs.
+"""Defines the messages between two peers, with their size limits and their codecs.
 
-Two websockets join two neighbours. The control link carries the messages of `CONTROL`. Each has at
-most 64 KiB, so a heartbeat never waits behind a large message. The data link carries those of
-`DATA`: *blobs*, such as models, in chunks that the receiver has asked for. `records` defines
-records, fates and votes.
+Two neighbours are connected by two websockets. The *control link* carries the messages of
+`CONTROL`. Each has at most 64 KiB, so a heartbeat never waits behind a large message. The *data
+link* carries the messages of `DATA`: *blobs* (large data, such as models), in chunks that the
+receiver has asked for. The messages of `RELAY` go to a *relay*, a member that connects two peers
+that cannot dial each other.
+
+Each peer has a *table* of all members, and a *digest* (hash) of it, by which neighbours notice that
+their tables differ. A *record* is a member's description of itself, and a *fate* says that a member
+is suspect, dead or has left; the module `records` defines both. As in SWIM, a member refutes a
+suspicion by raising its *incarnation* number.
 """
 
 from __future__ import annotations
@@ -17,14 +23,16 @@ from overlay.wire.records import Fate, Record, Vote, check_word
 from overlay.wire.revocation import Revocation
 
 PROTOCOL_VERSION = 22
-# The oldest version that this program can speak as well. A greeting tells both, and ignores fields
-# that a later version has added at its end, so that peers of different releases can link. A link
-# speaks the lower of both peers' versions (`Link.version`): see `codec.since` for new fields, and
-# send no new kind of message on a link of an older version.
+# The oldest protocol version that this program can still speak. A Hello names both versions. Hello,
+# Welcome and Refuse ignore fields that a later version has added at their end, so that peers of
+# different releases can connect. A link speaks the lower of both peers' versions (`Link.version`).
+# When you change the protocol, mark new fields with `codec.since`, and send no new kind of message
+# on a link of an older version.
 OLDEST_VERSION = 12
 # Since this version, chunks follow their Offer without an Accept, and a Want may be sent ahead.
 AT_ONCE_SINCE = 18
-# Since this version, members tell relays from other members, and forward callers to issuers.
+# Since this version, members distinguish dedicated relays from other members, and forward new peers
+# to issuers, the members that may sign certificates.
 RELAYS_SINCE = 20
 SUBPROTOCOL = "gossipd.1"
 CONTROL_PATH = "/control"
@@ -35,8 +43,8 @@ MAX_CONTROL_BYTES = 64 * 1024
 # Larger chunks are a little faster, and delay the end of a cancelled transfer.
 CHUNK_BYTES = 512 * 1024
 MAX_DATA_BYTES = CHUNK_BYTES + 4096
-# Parts in which member tables are compared: 64 digests are 0.6 KB, and at 10,000 members one
-# difference costs the 160 records of its part.
+# Two member tables are compared in this many parts, with one digest per part. 64 digests are 0.6
+# KB. At 10,000 members, one difference causes the 160 records of its part to be sent.
 BUCKETS = 64
 # The upper limit of the times in a candidacy.
 MAX_SAID_S = 3600.0
@@ -45,12 +53,15 @@ STRAY = "Stray"
 
 
 class Candidacy(Packed, frozen=True):
-    """Peers without a network exchange this to agree on a founder (`machine.founding`): the lowest
-    id that they know among themselves, the time since its owner last sent it, and for how long no
-    peer may found a network."""
+    """What peers without a network exchange to agree on which of them founds one
+    (`machine.founding`).
+    """
 
+    # The lowest peer id that the sender knows among these peers.
     lowest: str
+    # Seconds since the peer with that id last announced it.
     age_s: float
+    # For how many more seconds no peer may found a network.
     hold_s: float
 
     def __post_init__(self) -> None:
@@ -64,19 +75,25 @@ class Candidacy(Packed, frozen=True):
 
 
 class Hello(Packed, frozen=True, tag="hello", forbid_unknown_fields=False):
-    """The dialling side's first message. `network` is '' for a peer that has none yet, which then
-    says its `candidacy`; `instance` changes with every start of a process; `link_id` names this
-    pair of websockets; `relays`: this peer passes on connections between other members. The peer
-    speaks the protocol versions from `oldest` to `version`, only the latter if `oldest` is 0."""
+    """The dialling side's first message."""
 
+    # The newest protocol version that the sender speaks.
     version: int
+    # The network's id; '' for a peer that has no network yet.
     network: str
+    # The sender's own record.
     record: Record
+    # Changes with every start of the sender's process.
     instance: bytes
+    # Identifies this pair of websockets; see DataHello.
     link_id: bytes
+    # Of the sender's member table.
     digest: int
+    # Only from a peer without a network.
     candidacy: Candidacy | None
+    # Whether it relays for other members.
     relays: Annotated[bool, since(12)] = False
+    # The oldest protocol version that the sender speaks; 0 if it speaks only `version`.
     oldest: Annotated[int, since(12)] = 0
 
     def __post_init__(self) -> None:
@@ -86,8 +103,11 @@ class Hello(Packed, frozen=True, tag="hello", forbid_unknown_fields=False):
 
 
 class Welcome(Packed, frozen=True, tag="welcome", forbid_unknown_fields=False):
-    """The accepting side's answer; `network` is the network that the dialler now belongs to,
-    `version` the newest that the author speaks."""
+    """The accepting side's answer to a Hello, whose fields it shares.
+
+    `network` is the network that the dialling peer now belongs to. `version` is the newest protocol
+    version that the sender speaks.
+    """
 
     network: str
     record: Record
@@ -103,9 +123,12 @@ class Welcome(Packed, frozen=True, tag="welcome", forbid_unknown_fields=False):
 
 
 class Refuse(Packed, frozen=True, tag="refuse", forbid_unknown_fields=False):
-    """The link is refused. `kind` is stable (network, version, duplicate, self, homeless, busy,
-    expired, revoked). A peer without a network adds its `candidacy`. A revoked peer gets its
-    `revocation`."""
+    """The accepting side refuses the link.
+
+    `kind` is a fixed word for programs: network, version, duplicate, self, homeless, busy, expired
+    or revoked. `reason` is a text for people. A sender without a network adds its `candidacy`. If
+    the dialling peer was excluded from the network, it gets its `revocation`.
+    """
 
     kind: Text
     reason: Text
@@ -126,7 +149,10 @@ class Heartbeat(Packed, frozen=True, tag="hb"):
 
 
 class Accusation(Packed, frozen=True):
-    """`observer` found `subject` silent, or (`refused`) its port refusing connections."""
+    """The neighbour `observer` reports that the member `subject` seems to have failed.
+
+    With `refused`, the subject's port refuses connections. Otherwise the subject is silent.
+    """
 
     subject: str
     incarnation: int
@@ -146,8 +172,9 @@ class Accusation(Packed, frozen=True):
 
 
 class News(Packed, frozen=True, tag="news"):
-    """Changes that are new to the sender. A receiver to which they are new passes them on. Records
-    are applied before fates."""
+    """Changes of the member table that are new to the sender. If they are new to the receiver too,
+    it passes them on. Records are applied before fates.
+    """
 
     records: tuple[Record, ...]
     fates: tuple[Fate, ...]
@@ -182,7 +209,7 @@ class Revoked(Packed, frozen=True, tag="revoked"):
 
 
 class Clock(Packed, frozen=True, tag="clock"):
-    """The sender's clock shows this Unix time, in whole seconds."""
+    """Tells the sender's current Unix time, in whole seconds."""
 
     unix_s: int
 
@@ -192,8 +219,12 @@ class Clock(Packed, frozen=True, tag="clock"):
 
 
 class Ring(Packed, frozen=True, tag="ring"):
-    """A member calls you through me: connect to me at RELAY_PATH and say this token. `punched`: you
-    will dial each other."""
+    """A relay tells a member that another member is calling it.
+
+    The receiver should connect to the relay at RELAY_PATH and send this token in a Pick. With
+    `punched`, the two members will then dial each other (hole punching) instead of talking through
+    the relay.
+    """
 
     token: bytes
     punched: bool = False
@@ -203,7 +234,9 @@ class Ring(Packed, frozen=True, tag="ring"):
 
 
 class Note(Packed, frozen=True, tag="note"):
-    """An opaque message between the programs above two overlays."""
+    """A message from the layer above the overlay to the same layer at a neighbour. The overlay does
+    not read it.
+    """
 
     body: bytes
 
@@ -226,10 +259,13 @@ class DataWelcome(Packed, frozen=True, tag="welcome"):
 
 
 class Want(Packed, frozen=True, tag="want"):
-    """Send me `stream` (of the job `scope`) at `version`; −1 is the newest.
+    """Requests a blob: the one with this `version` in `stream`, a series of blobs of the job
+    `scope`. Version −1 means the newest. `request` is a number that all messages of this transfer
+    repeat.
 
-    `at_once`: send the chunks without waiting for an Accept; from `offset` on if the blob has this
-    `digest`. `ahead`: if the version does not exist yet, answer when it does.
+    With `at_once`, the sender sends the chunks without waiting for an Accept. It starts at `offset`
+    if the blob has this `digest`, which resumes an interrupted transfer. With `ahead`, a version
+    that does not exist yet is sent as soon as it exists.
     """
 
     request: int
@@ -252,9 +288,10 @@ class Offer(Packed, frozen=True, tag="offer"):
     """Describes a requested blob. The receiver compares it with its own layout before it allocates
     memory.
 
-    `layout` is the layout digest, `weight` what the sender was trained on (samples). `digest` names
-    the blob, so that an interrupted transfer of it can go on: the BLAKE2b-128 of the whole blob, or
-    a random number on a connection that checks the data itself (TLS).
+    `layout` is a digest of the structure of the data. `weight` is the number of samples that the
+    sender has trained on. `digest` identifies the blob, so that an interrupted transfer can be
+    resumed. It is the BLAKE2b-128 of the whole blob, or a random number on a TLS connection, which
+    checks the data itself.
     """
 
     request: int
@@ -281,7 +318,7 @@ class Decline(Packed, frozen=True, tag="decline"):
 
 
 class Accept(Packed, frozen=True, tag="accept"):
-    """Go on: send the offered blob's chunks from `offset` on, which begins a chunk."""
+    """Asks for the offered blob's chunks from `offset` on. The offset must be the start of a chunk."""
 
     request: int
     offset: int = 0
@@ -308,16 +345,18 @@ class Again(Packed, frozen=True, tag="again"):
 
 
 class Finish(Packed, frozen=True, tag="finish"):
-    """No more of this request: it is complete, or no longer wanted."""
+    """The receiver ends a transfer: it is complete, or no longer wanted."""
 
     request: int
 
 
-# At a relay.
+# Between a peer and a relay.
 
 
 class Call(Packed, frozen=True, tag="call"):
-    """Join this connection with one to `target`; or (`punched`) let us dial each other."""
+    """Asks the relay to join this connection with a connection to the member `target`. With
+    `punched`, it asks the relay only to help the two members dial each other.
+    """
 
     target: str
     punched: bool = False
@@ -328,7 +367,9 @@ class Call(Packed, frozen=True, tag="call"):
 
 
 class Pick(Packed, frozen=True, tag="pick"):
-    """Join this connection with that of the caller who was announced by this token."""
+    """The called member's answer to a Ring: asks the relay to join this connection with the
+    caller's.
+    """
 
     token: bytes
 
@@ -337,12 +378,16 @@ class Pick(Packed, frozen=True, tag="pick"):
 
 
 class Joined(Packed, frozen=True, tag="joined"):
-    """What follows goes to the called peer and comes from it."""
+    """The relay has joined the two connections: all further bytes go to the other peer and come
+    from it.
+    """
 
 
 class Meet(Packed, frozen=True, tag="meet"):
-    """Dial the other peer now at this IP address and port, from the port of this connection; it
-    does the same. Without a host, you are both behind one router: dial its own addresses."""
+    """The relay tells a peer to dial the other peer now at this IP address and port, from the port
+    of this connection. The other peer does the same. An empty host means that both are behind the
+    same router; the peer then dials the addresses in the other's record.
+    """
 
     host: Text
     port: int

@@ -1,8 +1,11 @@
-"""What is known about a member: its own record, and its state.
+"""Defines the entries of the member table, which peers also send to each other: records and fates.
 
-A `Record` is written and signed by the member. A `Fate` is the member's state if it is not alive:
-suspect or dead, with the signed accusations of its observers, or left, with its own signature.
-They are two messages, so that the news of a death is short.
+A `Record` describes a member. The member writes and signs it itself. A `Fate` is the member's state
+if it is not alive. A suspect or dead member's fate carries *votes*: the signed accusations of its
+*observers*, the neighbours that watch its heartbeats. The fate of a member that has left carries
+its own signature. Records and fates are separate, so that the news of a death is short. The
+*incarnation* is a counter with which a member refutes a suspicion. A *revoked* member was excluded
+from the network.
 
 Rules kept here (SWIM, Das et al., DSN 2002, section 4.2):
 - a higher incarnation supersedes a lower one, whatever its state;
@@ -21,7 +24,8 @@ from overlay.wire.codec import Packed
 
 MAX_NAME = 64
 MAX_INCARNATION = 2**53
-# Observers of a member are its six neighbours on the rings; more than half of them are a quorum.
+# A member has six observers, its neighbours in the overlay graph. More than half of them are a
+# quorum.
 MAX_VOTES = 6
 # Observers that must agree before a member is suspected: one that got no answer, and one that was
 # asked to check (SWIM's direct and indirect probe).
@@ -42,13 +46,15 @@ GRAVITY = {State.ALIVE: 0, State.SUSPECT: 1, State.DEAD: 2, State.LEFT: 3, State
 
 
 class Record(Packed, frozen=True):
-    """One member as it describes itself.
+    """A member's description of itself.
 
-    `addresses` are dialled in order: `wss://host:port`, or `relay://MEMBER` for a member through
-    which it is reached. `learner` says whether it trains; `part` is the zero-based part of a shared
-    data set that it claims, −1 for none. `chain` is the certificate that makes it a member
-    (`certificates`), `signature` its own, over all the rest; both are empty in a network of plain
-    links.
+    - `addresses` are dialled in order. Each is `wss://host:port`, or `relay://MEMBER` for another
+      member that passes connections on to this one.
+    - `learner` says whether the member trains.
+    - `part` is the zero-based part of a shared data set that the member claims; −1 for none.
+    - `chain` is the certificate chain that proves its membership (see `certificates`).
+    - `signature` is the member's own signature over all other fields. `chain` and `signature` are
+      empty in a network without TLS.
     """
 
     peer_id: str
@@ -74,12 +80,12 @@ class Record(Packed, frozen=True):
 
     @property
     def own_addresses(self) -> tuple[str, ...]:
-        """Where it listens itself."""
+        """The addresses at which the member itself listens, without those of relays."""
         return tuple(address for address in self.addresses if not is_relayed(address))
 
     @property
     def relays(self) -> tuple[str, ...]:
-        """The members through which it can be reached, for a peer that cannot be dialled."""
+        """The ids of the members that pass connections on to this one, if it cannot be dialled."""
         return tuple(a.removeprefix(RELAYED) for a in self.addresses if is_relayed(a))
 
     @property
@@ -97,8 +103,11 @@ class Record(Packed, frozen=True):
 
 
 class Vote(Packed, frozen=True):
-    """An accusation within a `Fate`, which names its subject: `observer` found the member silent,
-    or (`refused`) its port refusing connections, in this incarnation."""
+    """One observer's accusation within a `Fate`, which names the accused member.
+
+    With `refused`, the member's port refused the observer's connections. Otherwise the member was
+    silent.
+    """
 
     observer: str
     incarnation: int
@@ -110,7 +119,9 @@ class Vote(Packed, frozen=True):
 
 
 def check_word(author: str, incarnation: int, signature: bytes) -> None:
-    """Raises ValueError for an author, incarnation or signature of the wrong form."""
+    """Check the form of a signed statement's author id, incarnation and signature. Raises
+    ValueError.
+    """
     if not is_id(author):
         raise ValueError("peer id of the wrong form")
     if not 0 <= incarnation < MAX_INCARNATION:
@@ -122,8 +133,9 @@ def check_word(author: str, incarnation: int, signature: bytes) -> None:
 class Fate(Packed, frozen=True):
     """The state of a member in `incarnation`; `state` is never alive.
 
-    `votes` are the signatures: those of the observers for a death, the member's own if it left. Two
-    fates with the same member, incarnation and state are equal, whatever their votes.
+    For a death, `votes` are the signed accusations of the observers. For a member that has left,
+    they hold its own signature. Two fates with the same member, incarnation and state are equal,
+    whatever their votes.
     """
 
     peer_id: str
@@ -156,8 +168,11 @@ class Fate(Packed, frozen=True):
 
     @property
     def can_be_told(self) -> bool:
-        """Whether other members could verify it. A leave needs the member's signature, which this
-        peer does not keep over a restart, and a revocation is sent as a message of its own."""
+        """Whether this fate can be sent to other members, because they can verify it.
+
+        The state "left" needs the member's signature, which this peer does not keep over a restart.
+        A revocation is sent as a message of its own.
+        """
         if self.state is State.LEFT:
             return bool(self.votes)
         return self.state is not State.REVOKED

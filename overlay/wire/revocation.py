@@ -1,4 +1,10 @@
-"""The revocation of one member: who may sign it, and how long it lasts.
+"""Defines a *revocation*, the signed statement that excludes a member from the network, and checks
+who may sign one and how long it must last.
+
+The *authority* is the network's root key. An *issuer* is a member that may sign certificates for
+others; a *plain* member may not. A member's *record* is its signed description of itself, which
+includes its certificate chain. A peer id is derived from a key, so a member that changes its key
+gets a new id, its *successor*.
 
 Rules kept here:
 - the network's authority revokes any member. An issuer revokes plain members that it certified. A
@@ -30,24 +36,30 @@ from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES, id_of_key, is_id
 from overlay.identity.keys import KEY_BYTES, is_signed, public_bytes, sign
 from overlay.wire.records import Record
 
+# How long before its issue a certificate begins.
 BACKDATED_S = BACKDATED.total_seconds()
+# What a signature is for. This text is signed too, so a signature cannot serve another purpose.
 PURPOSE = "revocation"
 RECORD = "record"
 SUCCESSION = "successor"
 MAX_REASON = 200
-# Revocations end at multiples of this, so that a member cannot send ever new ones about itself.
+# Revocations end at multiples of this time. Otherwise a member could send an endless series of
+# revocations of itself, each ending a little later.
 PERIOD_S = 30 * 86400
 # Revocations of protocol version 6 name no end. No certificate is valid for longer than ten years.
 LONGEST_S = 126 * PERIOD_S
 
 
 class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """`peer_id` is excluded from `at` to `ends_at` (Unix seconds).
+    """The member `peer_id` is excluded from `at` to `ends_at` (Unix seconds).
 
-    `chain` is the certificate chain of the member that signed this, empty for the authority.
-    `subject`: an issuer adds the record of the member.
-    `successor`: the id of the member's new key. `consent`: that public key (32 bytes) and its
-    signature.
+    - `chain` is the certificate chain of the member that signed this; empty if the authority
+      signed.
+    - `subject` is the record of the revoked member. An issuer adds it as proof that it certified
+      the member.
+    - `ends_at` is 0 in a revocation of protocol version 6; see `end`.
+    - `successor` is the id of the member's new key; '' unless the member changes its key.
+    - `consent` is that new public key (32 bytes), followed by its signature.
     """
 
     peer_id: str
@@ -83,7 +95,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
     @property
     def key(self) -> tuple[str, str]:
-        """Equal for revocations of which only one is kept."""
+        """Identifies the revocation in a store: of several with the same key, only one is kept."""
         return self.peer_id, self.successor
 
     @property
@@ -98,14 +110,18 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
 def end_of(at: float, *certified: Certified) -> int:
     """Return the Unix time by which all certificates of a member have expired, if it is revoked at
-    Unix time `at`. It may have other certificates that last as long as these, and may get one more
-    before all issuers know of the revocation."""
-    made_for = (max(LIFETIME_S, c.expires_at - c.begins_at - BACKDATED_S) for c in certified)
-    last = max(at + max(made_for), *(c.expires_at for c in certified))
+    Unix time `at`.
+
+    `certified` are its known certificates. The member may have others that last as long, and may
+    get one more before all issuers know of the revocation.
+    """
+    lifetimes_s = (max(LIFETIME_S, c.expires_at - c.begins_at - BACKDATED_S) for c in certified)
+    last = max(at + max(lifetimes_s), *(c.expires_at for c in certified))
     return _whole_periods(last + PERIOD_S)
 
 
 def _whole_periods(unix_s: float) -> int:
+    """Round a Unix time up to a multiple of PERIOD_S."""
     return math.ceil(unix_s / PERIOD_S) * PERIOD_S
 
 
@@ -116,7 +132,7 @@ def is_authorised(
     authority_key: bytes,
     network: str,
 ) -> bool:
-    """Whether its author may revoke this member, and signed it."""
+    """Return whether the revocation's author may revoke this member, and has signed the revocation."""
     key = authority_key
     if revocation.chain:
         try:
@@ -138,12 +154,14 @@ def is_authorised(
 
 
 def consent(peer_id: str, network: str, successor: Ed25519PrivateKey) -> bytes:
-    """The signature of a new key that it succeeds the key of `peer_id`."""
+    """Return the new public key and its signature, which says that it replaces the key of
+    `peer_id`.
+    """
     return public_bytes(successor) + sign(successor, SUCCESSION, network, (peer_id,))
 
 
 def _is_succession(revocation: Revocation, network: str) -> bool:
-    """Whether the new key, if there is one, agrees."""
+    """Return whether the new key has signed its consent. True if the revocation names no new key."""
     if not revocation.successor:
         return True
     key = revocation.consent[:KEY_BYTES]
@@ -155,8 +173,9 @@ def _is_succession(revocation: Revocation, network: str) -> bool:
 def _is_issuers_member(
     author: Certified, revocation: Revocation, authority: bytes, network: str
 ) -> bool:
-    """Whether the revoked member is a plain one that uses a certificate of the author. Raises
-    BadCertificate."""
+    """Return whether the revoked member is a plain member that uses a certificate which `author`
+    has issued. Raises BadCertificate.
+    """
     record = revocation.subject
     if record is None or record.peer_id != revocation.peer_id or revocation.successor:
         return False
