@@ -1,13 +1,15 @@
-"""The two programs: `gossipd` starts daemons, `gossipctl` controls them.
+"""The two command-line programs: `gossipd` starts daemons, and `gossipctl` controls them.
 
-They contain no logic of their own: they call the control API and print the answers. `gossipctl`
-imports neither Trio nor torch, so that it starts quickly.
+They contain no logic of their own: they call the daemon's control API (JSON-RPC) and print the
+answers. `gossipctl` imports neither Trio nor torch, so that it starts quickly.
 """
 
 import os
 
 import daemon
 
-# If python-daemon lies earlier on the module path, `daemon` is its package: add our modules to it.
+# The PyPI package python-daemon is also imported as `daemon`. If it comes earlier on the module
+# path, it hides our package. So we put our folder first in the search path of whichever package was
+# imported.
 _ours = os.path.join(os.path.dirname(os.path.dirname(__file__)), "daemon")
 daemon.__path__ = [_ours, *(path for path in getattr(daemon, "__path__", ()) if path != _ours)]

@@ -15,12 +15,16 @@ if TYPE_CHECKING:
     from learner.job.settings import Job
 
 PROGRAMS = ("gossipctl", "gossipd")
-SHELLS = ("bash", "zsh", "fish")  # which argcomplete knows
-MAX_INPUT_BYTES = 8 << 20  # twice a request; a mail with a ticket may have pictures
+SHELLS = ("bash", "zsh", "fish")  # the shells for which argcomplete can complete commands
+# The limit for standard input: twice the limit of an API request. The input may be a whole mail
+# that contains a ticket (an invitation to a network), and a mail may have pictures.
+MAX_INPUT_BYTES = 8 << 20
 
 
 def described(help: str, *examples: str) -> dict[str, Any]:
-    """The arguments of `add_parser` for a command with a text and examples in its --help."""
+    """Build the keyword arguments of `add_parser` for a command whose --help shows a text and
+    examples.
+    """
     return {
         "help": help,
         "description": f"{help[0].upper()}{help[1:]}.",
@@ -44,7 +48,7 @@ def data_dir_of(arguments: argparse.Namespace) -> Path:
 
 
 def job_of(path: Path, bases_dir: Path | None = None) -> Job:
-    """The job in a file, as `job_from_file`. Raises SchemaError, also if it cannot be read."""
+    """Read a job file with `job_from_file`. Raises SchemaError, also if the file cannot be read."""
     # Imported here, as --help should not wait for it.
     from learner.job.reading import job_from_file
     from learner.schema import Problem, SchemaError
@@ -56,7 +60,9 @@ def job_of(path: Path, bases_dir: Path | None = None) -> Job:
 
 
 def add_set_flag(command: argparse.ArgumentParser) -> None:
-    """Declare --set for a training script. Its result is a dictionary of texts."""
+    """Declare the flag --set KEY=VALUE for a training script. Its values are collected in a
+    dictionary.
+    """
     command.add_argument(
         "--set",
         action=_SetValue,
@@ -85,7 +91,9 @@ class _SetValue(argparse.Action):
 
 
 class ShowVersion(argparse.Action):
-    """Print the program's name and version, and exit. Reads the version only now: this is slow."""
+    """Print the program's name and version, and exit. Unlike argparse's own action, this reads the
+    version only when it is asked for, because reading it is slow.
+    """
 
     def __init__(self, option_strings: Sequence[str], dest: str, **options: Any) -> None:
         super().__init__(option_strings, dest, nargs=0, help="print the version", **options)
@@ -111,14 +119,16 @@ def complete(parser: argparse.ArgumentParser) -> None:
 
 
 def shell_code(shell: str) -> str:
-    """The text that makes one of SHELLS complete gossipd's commands."""
+    """Return the shell code that turns on tab completion for both programs in one of SHELLS."""
     import argcomplete
 
     return str(argcomplete.shellcode(PROGRAMS, shell=shell))
 
 
 def standard_input(advice: str) -> str:
-    """All of standard input. `advice` is for one that is too long. Raises ControlError."""
+    """Read all of standard input. Raises ControlError if it cannot be decoded or is too long;
+    `advice` ends the message for the second case.
+    """
     from gossipd.client import USAGE, ControlError  # imported here: --help should not wait for it
     from gossipd.inputs.limits import amount
 

@@ -1,9 +1,10 @@
-"""The entry point of a daemon that runs in the background (`gossipd.daemon_process`). It may be
-told to end with its parent process.
+"""The entry point of a daemon that runs in the background; `gossipd.daemon_process` starts it. The
+daemon can be told to end when its parent process ends.
 
-Standard input has a JSON object with the `flags` of `gossipd start`, the control `socket`, and the
-process id of the `parent` (null if it does not watch that). The argument is the data directory,
-only so that `ps` tells daemons apart.
+Standard input holds a JSON object with three keys: the `flags` for `gossipd start`, the path of the
+control `socket`, and the process id of the `parent` (null if the daemon may outlive it). The one
+command-line argument is the data directory. It is there only so that `ps` shows which daemon this
+is.
 """
 
 from __future__ import annotations
@@ -31,8 +32,11 @@ def main() -> int:
 
 
 def _stop_after_parent(parent: int, target: Target) -> None:
-    """Stop this daemon when its parent has died. The end of a pipe would not show that, because
-    the parent's forks keep it open."""
+    """Wait until the parent process has died, and then stop this daemon.
+
+    Waiting for a pipe from the parent to close would not work, because the parent's forks keep it
+    open.
+    """
     wait_for_parent(parent)
     if not ask_to_stop(os.getpid(), target):
         stop_this_process()

@@ -1,4 +1,8 @@
-"""gossipctl: control a running daemon. Each command calls the control API and prints the answer."""
+"""The entry point of `gossipctl`, which controls a running daemon.
+
+Each command calls the daemon's control API and prints the answer. The commands are in
+`cli.control`, and `cli.subjects` lists them.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ from gossipd.system import signals
 def main(argv: list[str] | None = None) -> int:
     """Run the program. Returns its exit code."""
     accept_all_text()
-    # As an exception, so that unfinished and temporary files are deleted.
+    # Turn SIGTERM into an exception, so that unfinished and temporary files are deleted.
     signals.on_termination(lambda number: sys.exit(128 + number))
     return signals.run_until_output_closes(lambda: _run(sys.argv[1:] if argv is None else argv))
 
@@ -36,7 +40,10 @@ def _run(words: Sequence[str]) -> int:
         if arguments.json:
             print(json.dumps({"error": _described(error)}))
         print(f"gossipctl: {printable_lines(str(error))}", file=sys.stderr)
-        if _is_unknown_to_daemon(error) and "method" not in arguments:  # not typed by the user
+        # The daemon does not know the method that a command has called: it is older, or the study's
+        # package is missing. With `gossipctl rpc`, the user has typed the method, so this hint does
+        # not apply.
+        if _is_unknown_to_daemon(error) and "method" not in arguments:
             cause = f"{OLDER}; {RESTART}" if has_study() else NO_STUDY
             print(f"  {cause}", file=sys.stderr)
         return error.exit_code
@@ -76,7 +83,9 @@ def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
 
 
 def _described(error: ControlError) -> dict[str, object]:
-    """Return an error for --json, with the page's wording and input if it has its own."""
+    """Convert an error to a dictionary for --json. If the browser page words the error differently,
+    or assigns it to an input field, the dictionary has that too.
+    """
     from gossipd.messages import Message  # imported here: --help should not wait for dataclasses
 
     described = {"message": str(error), "exit_code": error.exit_code, "data": error.data}
@@ -92,6 +101,7 @@ def _is_unknown_to_daemon(error: ControlError) -> bool:
 
 
 def _target(arguments: Arguments) -> Target:
+    """Work out from the flags and the environment how to reach the daemon."""
     return locate(
         data_dir=arguments.data_dir,
         socket_path=arguments.socket,

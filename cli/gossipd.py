@@ -1,4 +1,9 @@
-"""gossipd: start a daemon, keep its data safe, or try things out on one machine."""
+"""The entry point of `gossipd`, which starts a daemon, backs up its data, or runs trials on one
+machine.
+
+The commands are in `cli.peer` and `cli.local`, and `cli.subjects` lists them. `gossipd lab` is the
+*laboratory*, which simulates many peers in one process.
+"""
 
 from __future__ import annotations
 
@@ -45,8 +50,8 @@ def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
     top.add_argument("--version", action=ShowVersion)
     commands = top.add_subparsers(metavar="COMMAND", required=True)
     declare_commands(GOSSIPD, commands, words)
-    # Only for the list of commands. `main` passes the arguments on, because argparse would handle
-    # --help itself.
+    # This parser exists only so that `lab` appears in the list of commands. `main` passes the
+    # arguments of `lab` on unparsed, because argparse would handle --help itself.
     commands.add_parser(
         "lab",
         help="run experiments with many peers in one process",
@@ -58,7 +63,8 @@ def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
 def _become_lab(arguments: list[str]) -> None:
     """Replace this process by the laboratory, so that gossipd itself never loads PyTorch."""
     if not arguments or not {"-h", "--help"}.isdisjoint(arguments):
-        # Its help loads none either, and another interpreter would take longer than the text.
+        # The laboratory's help does not load PyTorch, so it can run in this process, which is
+        # faster.
         sys.argv = ["gossipd lab", *(arguments or ["--help"])]
         runpy.run_module("learner.experiments", run_name="__main__")
     from gossipd.system.processes import replace_process
@@ -67,7 +73,8 @@ def _become_lab(arguments: list[str]) -> None:
     if lacks_torch():
         sys.exit(f"gossipd: {NO_TORCH}")
     program = module_command("learner.experiments")
-    # It prints text from outside as well, for which `accept_all_text` has no effect there.
+    # The laboratory also prints text from outside. `accept_all_text` has no effect in the new
+    # program, so this variable keeps `print` from failing there.
     output = {"PYTHONIOENCODING": f"{sys.stdout.encoding}:backslashreplace"}
     replace_process([*program, *arguments], {**os.environ, **output})
 

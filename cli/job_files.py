@@ -1,4 +1,6 @@
-"""Read a job file for the daemon, which may not see the files of this user."""
+"""Reads a job file (TOML) for the commands that submit a job. gossipctl reads the file itself,
+because the daemon may not see this user's files.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,9 @@ from gossipd.client import USAGE, ControlError
 
 
 def job_in(path: Path) -> dict[str, Any]:
-    """The job in a file, as an argument of job.submit. Raises ControlError."""
+    """Read a job file, and return it as parameters for `job.submit`: its text, or the parsed job.
+    Raises ControlError.
+    """
     from learner.job.toml_files import read_text  # imported here: few commands need it
     from learner.schema import SchemaError
 
@@ -18,8 +22,9 @@ def job_in(path: Path) -> dict[str, Any]:
         text = read_text(path)
     except (OSError, SchemaError) as error:
         raise ControlError(USAGE, f"cannot read the job: {error}") from None
-    # These files are on this machine, so read them here. A base is pinned here, too: its download
-    # may take longer than a call, and need this user's token.
+    # The job may refer to other files on this machine, such as Python code, so those are read here.
+    # A *base* (a pretrained model) is also *pinned* here, which fixes its exact files: its download
+    # may take longer than an API call may, and may need this user's token.
     if "network" in text or ".py:" in text or re.search(r"""\bbase["']?\s*=""", text):
         return {"job": _read_job(path)}
     return {"toml": text}

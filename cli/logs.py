@@ -1,4 +1,4 @@
-"""The daemon's log on the standard error output: readable lines on a terminal, JSON elsewhere.
+"""Sets up the daemon's log on standard error: readable lines on a terminal, and JSON elsewhere.
 
 Each entry takes one line. Text from other peers is escaped.
 """
@@ -20,7 +20,7 @@ def log_to_stderr(level: str, form: str) -> None:
     is_text = form == "text" or (form == "auto" and sys.stderr.isatty())
     handler.setFormatter(TextFormatter() if is_text else JsonFormatter())
     logging.basicConfig(level=level.upper(), handlers=[handler])
-    # It logs every frame, which hides the messages of gossipd.
+    # This library logs every websocket frame, which would drown the messages of gossipd.
     logging.getLogger("trio-websocket").setLevel(logging.WARNING)
 
 

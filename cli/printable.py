@@ -5,8 +5,8 @@ line breaks that imitate gossipd's own messages, or characters that hide text. T
 such text unchanged. The log and both programs escape it for output. JSON output is ASCII and needs
 no escaping.
 
-A terminal or file may also know fewer characters than the text has (LANG, PYTHONIOENCODING). Both
-programs call `accept_all_text` first, so that no `print` fails.
+Also, the encoding of a terminal or file may lack some characters of a text (LANG,
+PYTHONIOENCODING). Both programs call `accept_all_text` first, so that no `print` fails.
 """
 
 from __future__ import annotations
@@ -20,14 +20,16 @@ from gossipd.system.console import prepare_streams
 
 __all__ = ["accept_all_text", "printable", "printable_answer", "printable_lines"]
 
-# How gossipd's own texts are written in ASCII.
+# ASCII replacements for the special characters in gossipd's own messages.
 IN_ASCII = {
     "…": "...", "–": "-", "−": "-", "±": "+-", "≤": "<=", "≥": ">=", "ε": "epsilon", "δ": "delta",
 }  # fmt: skip
 
 
 def accept_all_text() -> None:
-    r"""Let both standard outputs write in ASCII what their encoding lacks: caf\xe9."""
+    r"""Make standard output and standard error replace characters that their encoding lacks,
+    instead of raising an error: "café" becomes caf\xe9.
+    """
     prepare_streams()
     codecs.register_error("gossipd", _in_ascii)
     for stream in map(unescaped, (sys.stdout, sys.stderr)):

@@ -1,4 +1,7 @@
-"""Ask a program of the learner (`learner.programs`) for a command of gossipctl.
+"""Lets a command of gossipctl run a computation that needs PyTorch in a child process.
+
+Such a child process is a *program* (`learner.programs`), and a `Question` says what it should
+compute. A `Reach` lists the files that it may use when it is *confined* to a sandbox.
 
 The commands import this module when they need it, because it would slow the start of all others.
 """
@@ -18,22 +21,26 @@ from learner.sandbox.confinement import Reach, not_prevented
 def ask(
     question: Question[Answer], *, reach: Reach | None = None, nice: int | None = None
 ) -> Answer:
-    """As `learner.programs.ask`. Raises ControlError."""
+    """Run a program and return its answer, like `learner.programs.ask`, but raise ControlError."""
     try:
         return programs.ask(question, reach=reach, nice=nice)
     except programs.ProgramFailed as error:
         message = Message.of(error)
-        if "\n" in error.output:  # such as a traceback; there is no log
+        if "\n" in error.output:  # such as a traceback; gossipctl has no log for it
             message = Message(f"{message}\n{error.output}", page=message.page)
         raise ControlError(REFUSED, message) from None
 
 
 def ask_about(folder: Path, question: Question[Answer]) -> Answer:
-    """Ask about the models that the daemon has written into a folder, at a lower priority than its
-    learner. The code that a job brings along is confined. Raises ControlError, also if this machine
-    confines it less than the daemon's, for which it was approved."""
+    """Ask a question about the models that the daemon has written into `folder`. The program runs
+    at a lower priority than the daemon's training.
+
+    Code that comes with the job runs confined. Raises ControlError, also if this machine's sandbox
+    is weaker than the sandbox of the daemon's machine, for which the owner has approved the code.
+    """
     about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
     limits = about.get("reach")
+    # What this machine's sandbox cannot keep code from doing.
     here = not_prevented()
     if limits and (more := [gap for gap in here if gap not in about.get("not_prevented", here)]):
         raise ControlError(

@@ -1,4 +1,6 @@
-"""The command that runs a training script, or the folder of a Flower app."""
+"""Builds the command line that runs a user's training script, or a Flower app (a folder), for
+`gossipd run` and `gossipd local`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,9 @@ from pathlib import Path
 
 
 def is_script(path: Path) -> bool:
-    """Whether a command line names a script or an app, and not a job file or a program."""
+    """Return whether a path names a script or an app's folder, rather than a job file or a
+    program.
+    """
     return path.suffix == ".py" or path.is_dir()
 
 

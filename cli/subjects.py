@@ -1,7 +1,9 @@
-"""Which module declares which command, for both programs.
+"""Lists which module declares which command, for both gossipd and gossipctl.
 
-A program imports only the module of the command that was typed, so that it starts quickly. The
-study's modules are named here, and not imported: without their package, their commands are missing.
+A program imports only the module of the command that was typed, so that it starts quickly.
+
+The *study* is the optional package `gossipd_study`, which adds more commands. Its modules are only
+named here, and not imported. If the package is not installed, its commands are left out.
 """
 
 from __future__ import annotations
@@ -16,8 +18,12 @@ STUDY = "gossipd_study.commands"
 
 
 class Subject(NamedTuple):
-    """The function `add_commands` of a `module` declares these `commands`. gossipctl's help lists
-    them in a `section`, in the order of the table. A module has one row for each section."""
+    """One row of the tables below: the function `add_commands` of `module` declares these
+    `commands`.
+
+    gossipctl's help lists the commands under the heading `section`, in the order of the table. A
+    module has one row for each section in which it has commands.
+    """
 
     module: str
     commands: tuple[str, ...]
@@ -78,7 +84,9 @@ GOSSIPCTL = (
 
 
 def declare_commands(table: Iterable[Subject], commands: Any, words: Sequence[str]) -> None:
-    """Add to a parser's `commands` those that the typed `words` name; all if they name none."""
+    """Add commands to a parser. Only the modules of commands among the typed `words` are loaded; if
+    the words name no command, all are loaded.
+    """
     installed = [row for row in table if not row.module.startswith(STUDY) or has_study()]
     named = [row for row in installed if not set(row.commands).isdisjoint(words)]
     for module in dict.fromkeys(row.module for row in named or installed):
@@ -86,7 +94,9 @@ def declare_commands(table: Iterable[Subject], commands: Any, words: Sequence[st
 
 
 def study_function(name: str) -> Callable[..., Any]:
-    """Return MODULE:FUNCTION of the study, for a flag of a core command. Raises ControlError."""
+    """Import a function of the study, named as MODULE:FUNCTION. This is for flags of core commands
+    that need the study. Raises ControlError if it is not installed.
+    """
     from gossipd.client import (  # imported here: gossipd --help needs no client
         REFUSED,
         ControlError,

@@ -9,13 +9,14 @@ from typing import Any
 
 from gossipd.quantities import data_size
 
+# Shown for a cell that is None.
 DASH = "–"
 # A number, alone or with a unit after a space.
 NUMBER = re.compile(r"[-+]?\d+(\.\d+)?(e[-+]?\d+)?(\s|$)")
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[Any]]) -> str:
-    """A table with aligned columns; numeric columns are right-aligned."""
+    """Format a table with aligned columns. Numeric columns are right-aligned."""
     cells = [[DASH if cell is None else str(cell) for cell in row] for row in rows]
     widths = [max(len(row[i]) for row in [list(head), *cells]) for i in range(len(head))]
     right = [bool(rows) and all(is_numeric(row[i]) for row in rows) for i in range(len(head))]
@@ -31,7 +32,9 @@ def table(head: Sequence[str], rows: Sequence[Sequence[Any]]) -> str:
 
 
 def pairs(items: Sequence[tuple[str, Any]]) -> str:
-    """One 'name  value' per line, with aligned values; leaves out None and empty text."""
+    """Format one 'name  value' per line, with aligned values. Lines with None or '' are left
+    out.
+    """
     shown = [(name, value) for name, value in items if value not in (None, "")]
     width = max((len(name) for name, _ in shown), default=0)
     return "\n".join(f"{name.ljust(width)}  {value}" for name, value in shown)

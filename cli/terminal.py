@@ -12,12 +12,14 @@ from collections.abc import Iterator
 from gossipd.printable import unescaped
 
 COLOURS = {"good": "32", "attention": "33", "problem": "31"}  # SGR parameters, ECMA-48
+# A step's time is shown only after this many seconds.
 PATIENCE_S = 1.0
 
 
 def painted(text: str, tone: str) -> str:
-    """The text in the colour of a tone; unchanged if the output is no terminal, or with $NO_COLOR
-    (https://no-color.org)."""
+    """Colour a text for a `tone`, which is a key of COLOURS. The text stays plain for another tone,
+    if the output is no terminal, or if $NO_COLOR is set (https://no-color.org).
+    """
     code = COLOURS.get(tone)
     is_plain = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
     if code is None or is_plain or not sys.stdout.isatty():
@@ -27,7 +29,9 @@ def painted(text: str, tone: str) -> str:
 
 @contextlib.contextmanager
 def elapsed(doing: str) -> Iterator[None]:
-    """Show on a terminal what is done and since when, if it takes longer than a moment."""
+    """While the block runs, show the word `doing` and the elapsed seconds on a terminal. A block
+    that takes less than PATIENCE_S shows nothing.
+    """
     if not sys.stderr.isatty():
         yield
         return

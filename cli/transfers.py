@@ -1,7 +1,11 @@
-"""Move models between the files of this process and a daemon, which may see other files: as a
-service, in a container, or on another machine (`daemon.control.transfers` is the other end).
+"""Moves models between this process's files and a daemon, over the HTTP connection of the control
+API.
 
-Daemons before 0.2.0 can only be given a path. Then this module checks that the file has arrived.
+A path alone would not do, because the daemon may see other files: it may run as a service, in a
+container, or on another machine. `daemon.control.transfers` is the other end.
+
+Daemons before 0.2.0 can only be given a path. After an export by path, this module checks that the
+file has appeared here.
 """
 
 from __future__ import annotations
@@ -33,7 +37,9 @@ if TYPE_CHECKING:
     from gossipd.api.models import ExportedModel, ImportedModel
 
 PIECE_BYTES = 1 << 20
+# The HTTP status whose body holds the error of an API method.
 METHOD_REFUSED = 422
+# The file in a downloaded archive that holds the method's result.
 RESULT = "result.json"
 OLDER = (
     "the running daemon is older than this gossipctl and uses the files that it sees itself, which"
@@ -42,8 +48,9 @@ OLDER = (
 
 
 def export_model(target: Target, path: Path, **params: Any) -> ExportedModel:
-    """Write a model to a file; `params` and the result are those of model.export. Raises
-    ControlError."""
+    """Download a model into a file. `params` and the result are as for the API's method
+    `model.export`. Raises ControlError.
+    """
     path = path.absolute()
     if not _can_transfer(target):
         return _export_by_path(target, path, params)
@@ -55,8 +62,9 @@ def export_model(target: Target, path: Path, **params: Any) -> ExportedModel:
 
 
 def import_model(target: Target, path: Path) -> ImportedModel:
-    """Continue from the model of a file; the result is that of model.import. Raises
-    ControlError."""
+    """Upload a model file, from which the daemon continues to train. Returns the result of the
+    API's method `model.import`. Raises ControlError.
+    """
     path = path.absolute()
     if not _can_transfer(target):
         with _older_paths():
@@ -70,13 +78,16 @@ def import_model(target: Target, path: Path) -> ImportedModel:
 
 
 def gather_models(target: Target, folder: Path, **params: Any) -> Any:
-    """Write the files of model.gather into a folder, and return its result. Raises ControlError."""
+    """Download the files of the API's method `model.gather` (the models of this peer and its
+    neighbours) into a folder. Returns the method's result. Raises ControlError.
+    """
     if not _can_transfer(target):
         with _older_paths():
             return call(target, "model.gather", {"folder": str(folder), **params})
     with write_errors(folder):
         _unpack(target, "/models", params, folder)
-        # Confined code may write to the folder of the models, which is another one here.
+        # `reach` lists what the job's code may use in its sandbox. It may write to the folder of
+        # the models, which has a different path here than at the daemon.
         about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
         if about["reach"] is not None:
             _check_code_may_run(target)
@@ -98,17 +109,20 @@ def _check_code_may_run(target: Target) -> None:
 
 
 def fetch_folder(target: Target, folder: Path, **params: Any) -> None:
-    """Write the files of model.export_folder into an empty folder, and its result as RESULT. Raises
-    ControlError, OSError."""
+    """Download the files of the API's method `model.export_folder` into an empty folder. The
+    method's result is written to the file RESULT. Raises ControlError, OSError.
+    """
     if not _can_transfer(target, "/folder"):
-        call(target, "train.status")  # tells of an unknown job
+        call(target, "train.status")  # raises if the real cause is an unknown job
         message = "the running daemon is too old to export a folder; upgrade it, or name a file"
         raise ControlError(REFUSED, message)
     _unpack(target, "/folder", params, folder)
 
 
 def _unpack(target: Target, path: str, params: dict[str, Any], folder: Path) -> None:
-    """Write the plain files of a tar archive into a folder. Raises ControlError, OSError."""
+    """Download a tar archive from the URL `path`, and write its files into a folder. Only plain
+    files are accepted. Raises ControlError, OSError.
+    """
     import tarfile  # imported here: few commands need them
 
     from gossipd.system.names import is_name
@@ -128,29 +142,32 @@ def _unpack(target: Target, path: str, params: dict[str, Any], folder: Path) -> 
 
 
 def _can_transfer(target: Target, path: str = "/model") -> bool:
-    """Whether the daemon has the paths for files. Raises ControlError, for example if the token
-    does not allow them."""
+    """Return whether the daemon offers file transfers at the URL `path`. Raises ControlError, for
+    example if the token does not allow them.
+    """
     with request(target, "OPTIONS", _address(target, path, {})) as response:
-        text_of(target, response, also=404)  # for an unknown job, the next call says so
+        text_of(target, response, also=404)  # 404 may also mean an unknown job; the next call tells
         return response.status != 404
 
 
 def _address(target: Target, path: str, params: dict[str, Any]) -> str:
-    """The path for the target's job, with the parameters of a method."""
+    """Build the URL path for the target's job, with a method's parameters as the query."""
     texts = {key: v if isinstance(v, str) else json.dumps(v) for key, v in params.items()}
     query = urlencode(texts, errors="backslashreplace")
     return path + target.path.removeprefix("/rpc") + (f"?{query}" if query else "")
 
 
 class _Body:
-    """The body of a response. Its errors are ControlErrors, so an OSError is one of a file."""
+    """The body of an HTTP response. Reading it raises only ControlError, so callers know that an
+    OSError comes from a local file.
+    """
 
     def __init__(self, target: Target, response: HTTPResponse) -> None:
         self._target = target
         self._response = response
 
     def read(self, size: int) -> bytes:
-        """At most `size` bytes, none at the end."""
+        """Read at most `size` bytes; b'' at the end."""
         with connection_errors(self._target):
             piece = self._response.read(size)
             if not piece and self._response.length:  # http.client does not report this
@@ -160,7 +177,7 @@ class _Body:
 
 @contextmanager
 def _get(target: Target, path: str, params: dict[str, Any]) -> Iterator[_Body]:
-    """The body of a download. Raises ControlError."""
+    """Start a download, and yield its body. Raises ControlError."""
     with request(target, "GET", _address(target, path, params)) as response:
         if response.status != 200:
             result_of(text_of(target, response, also=METHOD_REFUSED))
@@ -168,7 +185,7 @@ def _get(target: Target, path: str, params: dict[str, Any]) -> Iterator[_Body]:
 
 
 def _opened(path: Path) -> BinaryIO:
-    """A model's file. Raises ControlError."""
+    """Open a model file for reading. Raises ControlError."""
     try:
         if not stat.S_ISREG(path.stat().st_mode):
             raise _unreadable(f"{path} is a folder or a device, not a safetensors file")
@@ -180,7 +197,7 @@ def _opened(path: Path) -> BinaryIO:
 
 
 def _pieces(file: BinaryIO, size: int, path: Path) -> Iterator[bytes]:
-    """The first `size` bytes of a file. Raises ControlError."""
+    """Yield the first `size` bytes of a file in pieces. Raises ControlError."""
     while size:
         try:
             piece = file.read(min(size, PIECE_BYTES))
@@ -193,7 +210,9 @@ def _pieces(file: BinaryIO, size: int, path: Path) -> Iterator[bytes]:
 
 
 def _unreadable(message: str) -> ControlError:
-    """The error that model.import has for a file that cannot be read."""
+    """Build the same error that the daemon's `model.import` gives for a file that cannot be
+    read.
+    """
     return ControlError(REFUSED, message, {"kind": "learner_failed", "cause": "disk"})
 
 
@@ -208,7 +227,9 @@ def write_errors(path: Path) -> Iterator[None]:
 
 
 def _export_by_path(target: Target, path: Path, params: dict[str, Any]) -> ExportedModel:
-    """Let an older daemon write the file. Raises ControlError, also if it is not here then."""
+    """Let an older daemon write the file itself. Raises ControlError, also if the file does not
+    appear here.
+    """
     before = _version_of(path)
     with _older_paths():
         result = call(target, "model.export", {"path": str(path), **params})
@@ -228,7 +249,9 @@ def _version_of(path: Path) -> tuple[int, int, int] | None:
 
 @contextmanager
 def _older_paths() -> Iterator[None]:
-    """Add to an older daemon's error about a path what may be its cause."""
+    """If an older daemon reports an error about a path, add the hint that it may see other
+    files.
+    """
     try:
         yield
     except ControlError as error:

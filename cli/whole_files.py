@@ -1,4 +1,6 @@
-"""Write a file for the user so that it is whole, or as it was before."""
+"""Writes an output file of gossipctl atomically: the file is either complete, or stays as it
+was.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +16,11 @@ from gossipd.system.files import whole_file
 
 @contextlib.contextmanager
 def written(path: Path) -> Iterator[BinaryIO]:
-    """A file that takes the place of `path` when the block ends without an exception. A link is
-    followed, an earlier file keeps its permissions, and a pipe or device is written directly.
-    Raises OSError."""
+    """Yield a temporary file that replaces `path` when the block ends without an exception.
+
+    A symbolic link is followed, an existing file keeps its permissions, and a pipe or device is
+    written directly. Raises OSError.
+    """
     try:
         before = path.stat()
     except FileNotFoundError:

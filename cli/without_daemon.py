@@ -1,7 +1,7 @@
-"""Let a command of gossipctl read the data directory while no daemon runs.
+"""Lets a command of gossipctl work from the data directory while no daemon runs.
 
-The command stays as it is. It gets the address of a child process that answers in the daemon's
-place (`daemon.reader`), and ends with the command.
+The command itself needs no change. It gets the address of a child process (`daemon.reader`) that
+reads the data directory and answers in the daemon's place. That process ends with the command.
 
 Rules kept here:
 - a daemon that answers is always asked. One that starts or stops is awaited for a while;
@@ -25,12 +25,12 @@ from gossipd.client import MAX_TIMEOUT_S, UNREACHABLE, ControlError, Target, dat
 
 Run = Callable[[Target, argparse.Namespace], None]
 
-HOLDER_S = 10.0  # how long a daemon may hold the directory without answering
+HOLDER_S = 10.0  # how long to wait for a daemon that locks the directory but does not answer
 POLL_S = 0.1
 
 
 def also_without_daemon(run: Run) -> Run:
-    """A command that works from the data directory too."""
+    """Wrap a command, so that it reads the data directory if no daemon runs."""
 
     @functools.wraps(run)
     def either(target: Target, arguments: argparse.Namespace) -> None:
@@ -66,8 +66,9 @@ def local_data_dir(target: Target, arguments: argparse.Namespace) -> Path | None
 
 
 def _lock_unless_daemon_answers(data_dir: Path, target: Target, stack: ExitStack) -> bool:
-    """Lock the directory against daemons until the stack ends. Returns False if a daemon answers.
-    Raises ControlError."""
+    """Lock the directory until `stack` ends, so that no daemon can start in it, and return True. If
+    a daemon answers, return False instead. Raises ControlError.
+    """
     from daemon.storage.lock import AlreadyRunning, reading  # imported here: --help does not wait
 
     until = time.monotonic() + min(HOLDER_S, target.timeout_s)
@@ -93,5 +94,5 @@ def _answers(target: Target) -> bool:
     try:
         target.connect().close()
     except ControlError as error:
-        return error.exit_code != UNREACHABLE  # the command reports the others
+        return error.exit_code != UNREACHABLE  # the command itself reports other errors
     return True

@@ -1,8 +1,15 @@
-"""Asks in a terminal whether the owner approves a job, and sends the approval.
+"""Asks the owner of a peer, in a terminal, to approve a job, and sends the approval to the daemon.
 
-`daemon.advice.consent` has the texts. An `answer` is that of the API's method `job.show`. An
-approval can also cover *later* versions of the job, name the members that *count* in secure
-aggregation, and lower the *threshold*: the fewest records on which a shared figure may rest.
+A job that another member has submitted trains on the owner's data only after this approval.
+
+In this module, `answer` is what the API's method `job.show` returns. The texts that are shown come
+from `daemon.advice.consent`. Besides the job itself, an approval can cover three more things:
+
+- *later* versions of the job;
+- with secure aggregation, the members that *count*: those whom the owner accepts as partners in a
+  sum that hides its update;
+- a lower *threshold*, which is the smallest number of records from which a shared metric may be
+  computed.
 """
 
 from __future__ import annotations
@@ -54,12 +61,16 @@ MEMBERS = f"{ASKS_MEMBERS} Type the letter here [y/N]:\n"
 
 
 def approve_command(target: Target) -> str:
-    """Return the command that approves the job which this one is about."""
+    """Return the command line that approves the job which `target` names."""
     return text_with_job("gossipctl job approve", target.job)
 
 
 def approve(target: Target, arguments: Arguments) -> None:
-    """`gossipctl job approve`, and what `job join` asks."""
+    """Run `gossipctl job approve`: show the job, ask the owner, and send the approval.
+
+    `gossipctl job join` calls this too. It lacks most of the flags, so they are read with
+    `getattr`.
+    """
     answer = call(target, "job.show")
     if answer["job"] is None:
         present(lambda: answer, lambda _: "there is no job yet", arguments)
@@ -69,6 +80,7 @@ def approve(target: Target, arguments: Arguments) -> None:
     is_full = getattr(arguments, "full", False)
     least_records = getattr(arguments, "least_records", None)
     later = getattr(arguments, "later", False)
+    # In an experiment (a series of runs), --later is useful even if this run is approved already.
     extends_approval = later and bool(answer["job"].get("experiment", {}).get("number"))
     if not (waits_for_owner(answer) or least_records or extends_approval):
         if is_full and not arguments.json:
@@ -83,10 +95,13 @@ def approve(target: Target, arguments: Arguments) -> None:
             note = "this peer is not a site of this closed study; ask its founder to add it"
         present(lambda: answer, lambda _: note, arguments)
         return
+    # With --yes or --code the owner sees no question, so warnings are printed instead.
     is_unasked = getattr(arguments, "yes", False) or getattr(arguments, "code", None)
     if is_unasked and (change := answer.get("data_change")):
         print(f"ATTENTION: {printable(change['text'])}", file=sys.stderr)
+    # The approval names what was shown, so that it covers nothing that has changed since then.
     params = {"run": answer["run"], **shown_members(answer), **shown_data(answer)}
+    # The job's request for a lower threshold, if any.
     request = answer.get("lower_threshold")
     if least_records:
         params["least_records"] = least_records
@@ -95,6 +110,7 @@ def approve(target: Target, arguments: Arguments) -> None:
     if code := getattr(arguments, "code", None):
         params["code"] = code
     elif not getattr(arguments, "yes", False):
+        # The code that comes with the job, if any.
         brought = answer.get("code") if answer["unapproved"] else None
         if not sys.stdin.isatty():
             print(question(target, answer, is_full=is_full).rpartition("\n\n")[0])
@@ -137,7 +153,11 @@ def approve(target: Target, arguments: Arguments) -> None:
 
 
 def with_further_change(target: Target, approved: ShownJob) -> ShownJob | None:
-    """Return a new answer of `job.show` if a change of the data still waits after an approval."""
+    """Check whether the owner's data have changed again while the owner was approving a change of
+    them.
+
+    Returns a new answer of `job.show` if another change waits for approval, and otherwise None.
+    """
     if not has_key(approved, "data_change"):
         return None
     answer = call(target, "job.show")
@@ -145,7 +165,7 @@ def with_further_change(target: Target, approved: ShownJob) -> ShownJob | None:
 
 
 def what_stays(answer: ShownJob) -> str:
-    """What holds if the owner does not approve."""
+    """Describe what happens if the owner does not approve."""
     if answer.get("withdrawal"):
         return printable(answer["unapproved"])
     if answer["unapproved"]:
@@ -154,7 +174,9 @@ def what_stays(answer: ShownJob) -> str:
 
 
 def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
-    """The answer of `job.show` with only the members of `--members`. Raises ControlError."""
+    """Return a copy of the answer in which only this peer and the members named by `--members`
+    count for secure aggregation. Raises ControlError.
+    """
     if not (sums := answer.get("sums")):
         raise ControlError(USAGE, "--members is for jobs with privacy.secure_aggregation")
     selected = {member["peer"]: member for member in sums["members"] if member["self"]}
@@ -180,7 +202,7 @@ def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
 
 
 def show_code(target: Target, arguments: Arguments) -> None:
-    """`gossipctl job code`."""
+    """Run `gossipctl job code`: print the source code that comes with the job."""
     answer = call(target, "job.show", chosen_run(arguments))
     brought = None if answer["job"] is None else answer.get("code")
     if not brought:
@@ -189,7 +211,9 @@ def show_code(target: Target, arguments: Arguments) -> None:
 
 
 def _text_of(brought: BroughtCode) -> str:
-    """Raises ControlError if the code is not here."""
+    """Return the text of the job's code. Raises ControlError if it has not arrived at this peer
+    yet.
+    """
     if brought["text"] is None:
         reason = "no neighbour has given the job's code yet; try again in a minute"
         raise ControlError(REFUSED, reason)
@@ -199,7 +223,9 @@ def _text_of(brought: BroughtCode) -> str:
 def ask_owner(
     target: Target, answer: ShownJob, read: Callable[[str], str], *, is_full: bool = False
 ) -> str:
-    """Ask with `read`, again with all details if the owner wants them, and return the reply."""
+    """Ask the owner with `read`, a function like `input`, and return the reply in lower case. If
+    the owner asks for details, show them and ask again.
+    """
     reply = read(question(target, answer, is_full=is_full)).strip().lower()
     while reply in DETAILS:
         reply = read(question(target, answer, is_full=True)).strip().lower()
@@ -207,7 +233,9 @@ def ask_owner(
 
 
 def ask_about_threshold(answer: ShownJob, read: Callable[[str], str]) -> dict[str, int]:
-    """Ask about a job's lower threshold, if any, and return the arguments for `job.approve`."""
+    """If the job asks for a lower threshold, ask the owner about it. Returns further arguments for
+    `job.approve`; none if the owner keeps the threshold.
+    """
     request = open_threshold(answer)
     if request is None:
         return {}
@@ -219,12 +247,13 @@ def ask_about_threshold(answer: ShownJob, read: Callable[[str], str]) -> dict[st
 
 
 def question(target: Target, answer: ShownJob, *, is_full: bool = False) -> str:
-    """The text that asks the owner to approve the job of an answer of `job.show`."""
+    """Build the text that describes the job and asks the owner to approve it."""
+    # The job itself is approved, and only the members for secure aggregation are not.
     if not answer["unapproved"] and waits_for_owner(answer):
         return f"{pairs(_secure_sum_lines(printable_answer(answer['sums'])))}\n\n{MEMBERS}"
     text = _approval_text(target, answer, is_full=is_full)
     if brought := answer.get("code"):
-        _text_of(brought)  # it may not have arrived
+        _text_of(brought)  # raises if the code has not arrived
         text = f"{printable_lines(code_to_read(brought))}\n\n{text}"
     if growth := on_growth(answer):
         text += f"\n\nYou can also approve later versions. {growth}"
@@ -254,5 +283,5 @@ def consent(answer: ShownJob, status: NodeStatus) -> str:
 
 
 def _secure_sum_lines(sums: SecureSums | None) -> list[tuple[str, str]]:
-    """What secure aggregation hides, and among whom it would."""
+    """Return table lines that say what secure aggregation hides, and among which members."""
     return secure_sums(sums and sums | {"whom": sums["question"]})

@@ -15,7 +15,8 @@ from gossipd.client import REFUSED, USAGE, ControlError, Target
 if TYPE_CHECKING:
     from gossipd.api.tokens import IssuedToken, ListedToken
 
-# Plain words for the actions that an auditor looks for. Others are shown by their method's name.
+# Plain words for the actions that an auditor looks for, by the action's name in the log. Other
+# actions are shown by that name, which is usually a method of the control API.
 WORDS = {
     "job.approve": "approved the job",
     "job.submit": "submitted a job",
@@ -76,6 +77,7 @@ def add_commands(commands: Commands) -> None:
 
 
 def _audit(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl audit`: print the log, and check that its chain of hashes is unbroken."""
     from daemon.storage import audit  # imported here: --help should not wait for it
 
     if (data_dir := local_data_dir(target, arguments)) is None:
@@ -100,7 +102,9 @@ def _audit(target: Target, arguments: Arguments) -> None:
 
 
 def _entries(entries: list[dict[str, Any]]) -> str:
+    """Format the entries of the audit log as a table."""
     rows = []
+    # The numbers of the entries whose action has failed. A later entry "failed" names each.
     failed = {
         str(entry["details"].get("entry")) for entry in entries if entry["action"] == "failed"
     }
@@ -119,6 +123,7 @@ def _entries(entries: list[dict[str, Any]]) -> str:
 
 
 def _token(answer: IssuedToken) -> str:
+    """Return the new token as the output, and print a warning, if any, to standard error."""
     if answer["warning"]:
         print(f"gossipctl: {answer['warning']}", file=sys.stderr)
     return str(answer["token"])

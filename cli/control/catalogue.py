@@ -1,4 +1,9 @@
-"""The commands for a network with several jobs: job list, add, join, leave and remove."""
+"""The commands for a network with several jobs: `gossipctl job list`, add, join, leave and remove.
+
+A *job* describes a training: model, data and settings. Any job of the network's list can be
+*joined*, which means that this peer trains it too. The functions that return text format the
+daemon's answers.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +62,9 @@ def _terms(arguments: Arguments) -> dict[str, Any]:
 
     data = source_of(arguments.data)
     kind, colon, path = data.partition(":")
-    # The daemon has another working directory, so the path must be absolute.
+    # The data are given as KIND:PATH, such as csv:table.csv. The daemon has another working
+    # directory, so the path must be absolute. A kind with a dot is a Python module, and `C:` is a
+    # drive.
     if colon and "." not in kind and not Path(data).drive:
         data = f"{kind}:{Path(path).expanduser().absolute()}"
     return {"data": data, "script": arguments.train, "priority": arguments.priority}
@@ -69,6 +76,7 @@ def _add(target: Target, arguments: Arguments) -> None:
 
 
 def _join(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl job join`. If the job then needs the owner's approval, ask for it at once."""
     wanted = {"name": arguments.name, **_terms(arguments)}
     answer = call(target, "job.join", wanted)
     present(lambda: answer, joined, arguments)
@@ -81,26 +89,26 @@ def _join(target: Target, arguments: Arguments) -> None:
 
 
 def joined(answer: JobMembership) -> str:
-    """`gossipctl job add` and `join`."""
+    """Format the answer of `gossipctl job add` and `gossipctl job join`."""
     name = answer["name"]
     text = f"this peer takes part in {name}; how it goes: gossipctl --job {name!r} status"
     return f"{text}\n{answer['warning']}" if "warning" in answer else text
 
 
 def left(answer: JobMembership) -> str:
-    """`gossipctl job leave`."""
+    """Format the answer of `gossipctl job leave`."""
     warning = f"\nATTENTION: {answer['warning']}" if "warning" in answer else ""
     kept = LEAVING_KEEPS_APPROVAL.format(program=f"gossipctl --job {answer['name']!r}")
     return f"this peer does not train {answer['name']} any more\n{kept}{warning}"
 
 
 def removed(answer: JobMembership) -> str:
-    """`gossipctl job remove`."""
+    """Format the answer of `gossipctl job remove`."""
     return f"all peers are told to end {answer['name']}"
 
 
 def jobs(answer: JobList) -> str:
-    """`gossipctl job list`."""
+    """Format the answer of `gossipctl job list`."""
     if not answer["jobs"]:
         return "there is no job yet; submit one with: gossipctl job submit job.toml"
     rows = [
@@ -117,6 +125,7 @@ def jobs(answer: JobList) -> str:
 
 
 def _state(job: ListedJob) -> str:
+    """Describe the state of a job at this peer, for the column HERE."""
     if job.get("withdrawal"):
         return str(job["withdrawal"])
     if job["unapproved"]:

@@ -1,4 +1,5 @@
-"""Declares the commands of gossipctl, and prints their answers.
+"""The helpers with which the modules of `cli.control` declare gossipctl's commands and print
+answers.
 
 A command is a function that gets a `Target`, which says how to reach the daemon, and the parsed
 arguments. A *view* is a function that turns an answer of the control API into readable text.
@@ -20,11 +21,12 @@ from cli.tables import number, pairs
 from cli.terminal import elapsed
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
 
-SHORT = 8  # characters of an id
+SHORT = 8  # how many characters of an id are shown
 OLDER = "the running daemon is older than this gossipctl"
 RESTART = "restart it, so that it uses the installed version"
 
 Arguments = argparse.Namespace
+# The function that carries out a command.
 Run = Callable[[Target, Arguments], None]
 Answer = TypeVar("Answer")
 View = Callable[[Answer], str]
@@ -54,7 +56,9 @@ class Commands:
         return command
 
     def group(self, name: str, help: str, run: Run | None = None, *examples: str) -> Commands:
-        """Declare a command that has commands of its own; it does `run` without one."""
+        """Declare a command that has subcommands, and return their list. If the user names no
+        subcommand, `run` is called; without `run`, a subcommand is required.
+        """
         if run is None:
             parser = self._parsers.add_parser(name, help=help, description=help)
             return Commands(parser, "ACTION")
@@ -62,19 +66,23 @@ class Commands:
 
 
 def takes_run(command: argparse.ArgumentParser) -> None:
-    """Add an optional RUN. The command needs `shows` or `finding_run`, which turn it into an id."""
+    """Add the optional argument RUN, which names an earlier training run by number, name or id.
+
+    The command must be made with `shows` or wrapped in `finding_run`; both convert RUN to an id.
+    """
     command.add_argument("earlier", nargs="?", metavar="RUN", help=run_names.HELP)
 
 
 def chosen_run(arguments: Arguments) -> dict[str, str]:
-    """The parameter `run` of a method, if the user gave a RUN. Daemons of the first releases do not
-    know it."""
+    """Return the parameter `run` for an API method if the user gave a RUN, and otherwise no
+    parameter. Daemons of the first releases do not know this parameter.
+    """
     run = getattr(arguments, "earlier", None)
     return {"run": run} if run else {}
 
 
 def watchable(command: argparse.ArgumentParser) -> None:
-    """Add --watch."""
+    """Add the flag --watch, with which `present` repeats the command."""
     command.add_argument(
         "--watch",
         type=_period,
@@ -93,8 +101,11 @@ def _period(text: str) -> float:
 
 
 def shows(method: str, view: View[Any], *parameters: str, doing: str = "waiting") -> Run:
-    """Make a command that calls a method, and prints the answer with `view`. `parameters` name the
-    command's arguments that are passed to the method. The RUN of `takes_run` is passed too."""
+    """Make a command that calls the API's `method`, and prints the answer with `view`.
+
+    `parameters` name the command's arguments that are passed to the method. The RUN of `takes_run`
+    is passed too. `doing` is as in `present`.
+    """
 
     def run(target: Target, arguments: Arguments) -> None:
         params = {name: getattr(arguments, name) for name in parameters} | chosen_run(arguments)
@@ -106,14 +117,17 @@ def shows(method: str, view: View[Any], *parameters: str, doing: str = "waiting"
 def present(
     ask: Callable[[], Answer], view: View[Answer], arguments: Arguments, *, doing: str = "waiting"
 ) -> None:
-    """Print an answer once, or repeatedly with --watch. While the daemon works, a terminal shows
-    what it is `doing` and since when."""
+    """Call `ask` and print its answer with `view`: once, or repeatedly with --watch.
+
+    While `ask` runs, a terminal shows the word `doing` and the elapsed time.
+    """
     period = getattr(arguments, "watch", None)
     while True:
         with elapsed(doing):
             answer = ask()
         shown = text(answer, view, arguments, indent=None if period else 2)
         if period and not arguments.json and sys.stdout.isatty():
+            # Clear the terminal first.
             shown = "\x1b[H\x1b[2J" + shown
         print(shown, flush=True)
         if not period:
@@ -124,8 +138,9 @@ def present(
 def text(
     answer: Answer, view: View[Answer], arguments: Arguments, *, indent: int | None = None
 ) -> str:
-    """An answer as JSON or as readable text. Raises ControlError if an older daemon's answer lacks
-    what the text needs."""
+    """Format an answer as JSON (with --json), or else with `view`. Raises ControlError if the
+    answer lacks a key that the view needs, which happens with an older daemon.
+    """
     if arguments.json:
         return json.dumps(answer, indent=indent)
     try:

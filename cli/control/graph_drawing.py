@@ -1,6 +1,9 @@
-"""Draws the graph of `overlay.topology` as Graphviz text or as a picture.
+"""Draws the graph of the peers for `gossipctl topology`, as Graphviz text or as a picture.
 
-The picture needs matplotlib, from the extra `plot`.
+The graph shows which peers exchange models. `answer` is the result of the API's method
+`overlay.topology`.
+
+The picture needs matplotlib, which comes with the optional dependencies `gossipd[plot]`.
 """
 
 from __future__ import annotations
@@ -18,18 +21,20 @@ if TYPE_CHECKING:
 
     from gossipd.api.network import Topology
 
+# How many characters of a peer id are shown.
 SHORT = 8
 # With more members, labels would overlap.
 MAX_LABELS = 60
-# With more members, the better but slower layout takes too long.
+# With more members, the Kamada-Kawai layout takes too long, and a faster but less even one is used.
 MAX_EVEN = 150
+# The colours of this peer (red), of its neighbours (yellow), and of all other peers (blue).
 MINE = "#e76f51"
 NEIGHBOUR = "#f4c56a"
 OTHER = "#8ecae6"
 
 
 def dot(answer: Topology) -> str:
-    """Graphviz text: `gossipctl topology --dot | dot -Tsvg`."""
+    """Format the graph as Graphviz text, as for `gossipctl topology --dot | dot -Tsvg`."""
     directed = answer["directed"]
     kind, arrow = ("digraph", "->") if directed else ("graph", "--")
     title = json.dumps(f"{answer['topology']}, round {answer['round']}")
@@ -44,8 +49,9 @@ def dot(answer: Topology) -> str:
 
 
 def png(answer: Topology, path: Path) -> None:
-    """Write the graph as a picture; the file name's ending gives the format. Raises ControlError
-    (usage)."""
+    """Write the graph as a picture, in the format that the file name's ending gives. Raises
+    ControlError if matplotlib is missing or the file cannot be written.
+    """
     try:
         import matplotlib
     except ImportError:

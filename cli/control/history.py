@@ -50,12 +50,12 @@ def _list_events(target: Target, arguments: Arguments) -> EventList:
 
 
 def events(answer: EventList) -> str:
-    """`gossipctl events`."""
+    """Format a list of events, one in each line."""
     return "\n".join(event(item) for item in answer["events"]) or "no events"
 
 
 def event(item: Event) -> str:
-    """One line of `gossipctl events`."""
+    """Format one event as a line: time, sequence number, kind and data."""
     words = []
     for key, value in item["data"].items():
         if value is None:

@@ -1,7 +1,11 @@
-"""The commands about the network's job: job show, submit, approve, pause, stop and resume.
+"""The commands `gossipctl job show`, submit, approve, code, pause, stop and resume.
 
-Also data share and data agree, with which the owners agree on one *scale* (a typical value and a
-spread) for each numeric column.
+A *job* describes a training that all peers of the network run together. A peer's *owner* approves
+it before it trains on the owner's data.
+
+This module also has `gossipctl data share` and `data agree`. With them, the owners agree on one
+*scale* (a typical value and a spread) for normalizing each numeric column. An owner's *figures* are
+the rounded scales of its own data.
 """
 
 from __future__ import annotations
@@ -114,7 +118,7 @@ def _add_scales(commands: Commands) -> None:
 
 
 def ordered(answer: JobOrder) -> str:
-    """`gossipctl job pause`, `stop` and `resume`."""
+    """Format the answer of `gossipctl job pause`, `stop` and `resume`."""
     return f"all peers are told: {answer['order']}"
 
 
@@ -128,7 +132,9 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
-    """`gossipctl job show`: the job as TOML. `chosen` is the value of --job."""
+    """Format the answer of `gossipctl job show`: the job as TOML, below comments on its state.
+    `chosen` is the value of --job, which the suggested commands repeat.
+    """
     # Imported here: few commands need them.
     from dataclasses import asdict
 
@@ -162,6 +168,7 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
 
 
 def _share(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl data share`: show this owner's figures, and send them if the owner agrees."""
     scales_answer = call(target, "data.figures")
     if not scales_answer["figures"]:
         least = scales_answer.get("least", 200)  # the limit of older daemons
@@ -175,6 +182,7 @@ def _share(target: Target, arguments: Arguments) -> None:
 
 
 def _agree(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl data agree`: submit the job again, with the scales pooled from all owners."""
     agreement = call(target, "data.scales")
     if not agreement["changed"]:
         what = "the job has this scale already" if agreement["owners"] else (
@@ -187,7 +195,9 @@ def _agree(target: Target, arguments: Arguments) -> None:
 
 
 def _confirm(text: str, question: str, arguments: Arguments) -> None:
-    """Raises ControlError if the owner does not agree."""
+    """Show `text` and ask the question, unless --yes was given. Raises ControlError if the owner
+    does not agree.
+    """
     if arguments.yes:
         return
     print(text)
@@ -198,7 +208,7 @@ def _confirm(text: str, question: str, arguments: Arguments) -> None:
 
 
 def figures(answer: OwnScales) -> str:
-    """An owner's figures beside the job's."""
+    """Format a table of each column's scale in this owner's data and in the job."""
     shown = printable_answer(answer)
     rows = [(_column(name, shown), _scale(own), _scale(shown["in_job"][name]))
             for name, own in shown["figures"].items()]  # fmt: skip
@@ -210,7 +220,7 @@ def figures(answer: OwnScales) -> str:
 
 
 def scales(answer: AgreedScales) -> str:
-    """The job's scale and the agreed one."""
+    """Format a table of the scales that would change: the job's current one, and the pooled one."""
     shown = printable_answer(answer)
     rows = [(_column(name, shown), _scale(both["job"]), _scale(both["agreed"]))
             for name, both in shown["changed"].items()]  # fmt: skip

@@ -1,4 +1,6 @@
-"""`gossipctl landscape`: draw the loss around the models of this peer and its neighbours."""
+"""The command `gossipctl landscape`, which draws the loss landscape around the models of this peer
+and its neighbours. The daemon supplies the models, and a child process evaluates and draws them.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +34,11 @@ def _landscape(target: Target, arguments: Arguments) -> None:
 
 
 def _draw(target: Target, picture: Path, moments: int) -> dict[str, Any]:
-    """Draw the loss around the models of this peer and its neighbours; returns the cost. Raises
-    ControlError."""
+    """Fetch the models and write the picture. `moments` is how many of this peer's rounds are
+    shown.
+
+    Returns what was drawn, and its cost in bytes and time. Raises ControlError.
+    """
     import tempfile  # imported here: few commands need it
 
     from cli.programs import ask_about
@@ -53,7 +58,7 @@ def _draw(target: Target, picture: Path, moments: int) -> dict[str, Any]:
 
 
 def landscape(answer: dict[str, Any]) -> str:
-    """`gossipctl landscape`."""
+    """Format the result of `_draw`."""
     drawing = answer["drawing"]
     names = ", ".join(answer["neighbours"])
     return (

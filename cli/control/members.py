@@ -1,5 +1,10 @@
 """The commands `gossipctl members`, which lists the network's members, and `gossipctl topology`,
-which shows who exchanges models with whom."""
+which shows who exchanges models with whom.
+
+Each member has a certificate, which expires, and a *role*. The *founder* has created the network,
+an *issuer* may invite others with *tickets*, and a *relay* only passes on connections. A *deputy*
+can take over from the founder. To *mix* is to average one's model with those of the neighbours.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +25,7 @@ if TYPE_CHECKING:
 
 EXPIRED = "EXPIRED"
 GRAPHS = {"mixing": "partners for mixing", "overlay": "links for membership and failure detection"}
+# Advice on how a member with an expired certificate returns: another member, or this peer.
 LONGEST_NAME = 16
 WAY_BACK = (
     "An expired member returns with a new ticket from an issuer (gossipctl invite).\n"
@@ -78,7 +84,7 @@ def _topology(target: Target, arguments: Arguments) -> None:
 
 
 def members(answer: list[ListedMember]) -> str:
-    """`gossipctl members`."""
+    """Format the answer of `gossipctl members`: a table, the versions of gossipd, and notes."""
     rows = [
         (
             member["peer"][:SHORT],
@@ -100,8 +106,9 @@ def members(answer: list[ListedMember]) -> str:
 
 
 def _versions(answer: list[ListedMember]) -> list[str]:
-    """Return a line for each version of gossipd, with its members; none if the daemon does not
-    say."""
+    """Return one line for each version of gossipd, with the members that run it. The list is empty
+    if the daemon does not report versions.
+    """
     names: dict[str | None, list[str]] = {}
     for member in answer:
         if "version" in member and member["role"] != "relay":  # a relay announces no version
@@ -125,7 +132,7 @@ def role(member: ListedMember | NodeInfo) -> str | None:
 
 
 def addresses(answer: list[ListedMember]) -> str:
-    """`gossipctl members --addresses`."""
+    """Format the answer of `gossipctl members --addresses`."""
     rows = [
         (member["peer"][:SHORT], _name(member), " ".join(member["addresses"])) for member in answer
     ]
@@ -139,20 +146,22 @@ def _name(member: ListedMember) -> str:
 
 
 def _trains(member: ListedMember) -> str:
-    """Say whether a member trains, or else which part of a shared data set it trains on."""
+    """Say whether a member trains. If it trains on one part of a shared data set, name the part
+    instead.
+    """
     older = "yes" if member["learner"] else "no"  # older daemons do not say more
     trains = str(member.get("trains", older))
     return trains if trains != "yes" or member["part"] is None else f"part {member['part']}"
 
 
 def valid_for(expires_at: float) -> str:
-    """How long a certificate is still valid."""
+    """Format how long a certificate is still valid; `expires_at` is a Unix time."""
     left_s = expires_at - time.time()
     return duration(left_s) if left_s > 0 else EXPIRED
 
 
 def topology(answer: Topology) -> str:
-    """`gossipctl topology`."""
+    """Format the answer of `gossipctl topology`: the graph's measures, and this peer's partners."""
     names = answer["names"]
     lines = [
         ("graph", GRAPHS[answer["graph"]]),
@@ -187,7 +196,7 @@ def topology(answer: Topology) -> str:
 
 
 def _tolerance(robust: Tolerance) -> str:
-    """How many malicious neighbours this peer tolerates."""
+    """Describe how many malicious neighbours ("liars") this peer's averaging rule tolerates."""
     if robust["rule"] == "mean":
         return "no protection: all neighbours are trusted (plain average)"
     text = f"the job expects at most {robust['liars']}, this peer tolerates {robust['tolerated']}"

@@ -1,4 +1,10 @@
-"""Exports the metrics of runs for other programs: as CSV, for TensorBoard, and to MLflow."""
+"""Exports the metrics of training runs for `gossipctl metrics`: as CSV, for TensorBoard, and to
+MLflow.
+
+A *run* is one training of a job, and the daemon stores a row of metrics for each of its *rounds*.
+The *figures* of a round are the numbers in that row. A run's *config* holds the hyperparameters of
+its training script.
+"""
 
 from __future__ import annotations
 
@@ -19,48 +25,54 @@ if TYPE_CHECKING:
     from gossipd.api.runs import DescribedRun
     from gossipd.script.config_values import Config
 
-PAGE = 5000  # rounds in one answer
-BATCH = 1000  # metrics in one request to MLflow, its limit; and 100 parameters
+PAGE = 5000  # how many rounds are requested from the daemon at once
+# MLflow's limits: the metrics and the parameters in one request, and the length of a parameter's
+# value.
+BATCH = 1000
 MAX_PARAMETERS = 100
 MAX_VALUE = 6000
-MAX_NAME = 250  # in MLflow, of a metric, a parameter or a run
-MAX_FOLDER = 100  # characters of ASCII
-# Windows takes a file with such a name for a device, whatever its ending.
+MAX_NAME = 250  # MLflow's limit for the name of a metric, a parameter or a run
+MAX_FOLDER = 100  # the longest name of a run's folder, in ASCII characters
+# Windows treats a file with one of these names as a device, whatever its extension.
 WINDOWS_DEVICE = re.compile(r"(?i)(?<![^/])(con|prn|aux|nul|com\d|lpt\d)(?= *(\.|/|$))")
 
 
 class MissingLibrary(Exception):
-    """A library of the extra `export` is not installed."""
+    """A library for the export is not installed; it comes with `gossipd[export]`."""
 
 
 @dataclass(slots=True)
 class History:
-    """A run and its rounds. `run` is its id, or '' for the current one. The `label` tells it apart
-    from the other chosen runs. `described` is its entry in `gossipctl job runs`, if it has one."""
+    """A run and the metrics of its rounds."""
 
+    # The run's id; '' for the current run.
     run: str
+    # A few words that tell it apart from the other chosen runs.
     label: str
+    # Its entry in `gossipctl job runs`, if it has one.
     described: DescribedRun | None
     rounds: list[StoredRound] = field(default_factory=list)
 
     @property
     def number(self) -> int | str:
-        """Its number in the table of runs, or else its id."""
+        """The run's number in the table of `gossipctl job runs`, or else its id."""
         return (self.described.get("row") if self.described else None) or self.run
 
     @property
     def name(self) -> str:
-        """The name that its script has given it, or ''."""
+        """The name that the training script has given the run, or ''."""
         return self.described.get("name", "") if self.described else ""
 
     @property
     def folder(self) -> str:
-        """The label as a file name. It begins with the number or id, so no other run has it."""
+        """The label as a folder name. It begins with the run's number or id, so it is unique."""
         return re.sub(r"[^A-Za-z0-9.=+-]+", "_", self.label)[:MAX_FOLDER].rstrip("._")
 
     @property
     def parameters(self) -> Config:
-        """Its config, the job's settings that differ between runs, and its number and name."""
+        """The run's hyperparameters: its config, the job's settings that differ between runs, and
+        its number and name. Empty unless the run is of a training script.
+        """
         if self.described is None or "row" not in self.described:
             return {}
         parameters: Config = {"run.number": self.number, "run.name": self.name}
@@ -70,13 +82,14 @@ class History:
 
 
 def all_rounds(target: Target, since: int = 0, run: str = "") -> list[StoredRound]:
-    """The stored rounds of the current run, or of another one, from `since` on, oldest first.
-    Raises ControlError."""
+    """Fetch the stored rounds of a run ('' for the current one), from round `since` on, oldest
+    first. Raises ControlError.
+    """
     pages: list[list[StoredRound]] = []
     before = 0
     while True:
         params: dict[str, Any] = {"since": since, "limit": PAGE} | ({"run": run} if run else {})
-        if before:  # daemons of the first release do not know it
+        if before:  # daemons of the first release do not know this parameter
             params["before"] = before
         page: list[StoredRound] = call(target, "metrics.get", params)["history"]
         if page:
@@ -87,7 +100,9 @@ def all_rounds(target: Target, since: int = 0, run: str = "") -> list[StoredRoun
 
 
 def figures(row: StoredRound) -> dict[str, float]:
-    """The numbers of a round by name; those of a training script as reported.NAME."""
+    """Return the numbers of a round by name. A metric from a training script is named
+    reported.NAME.
+    """
     reported = {f"reported.{name}": value for name, value in (row.get("reported") or {}).items()}
     return {
         name: float(value)
@@ -97,8 +112,9 @@ def figures(row: StoredRound) -> dict[str, float]:
 
 
 def write_csv(histories: Sequence[History], file: TextIO, *, names_runs: bool = False) -> None:
-    """One line a round: perhaps its run's number, its own, its end as Unix time, and all figures
-    that any round has."""
+    """Write one CSV line for each round. The columns are the run's number (only with `names_runs`),
+    the round's number, its end as Unix time, and every figure that any round has.
+    """
     lines: list[dict[str, Any]] = []
     for history in histories:
         run = {"run": history.number} if names_runs else {}
@@ -134,8 +150,10 @@ def to_tensorboard(history: History, folder: Path) -> None:
 def to_mlflow(
     history: History, experiment: str, *, name: str, peer: str, job: dict[str, Any]
 ) -> str:
-    """Write a run with its parameters and the job's settings, to the server in
-    $MLFLOW_TRACKING_URI; returns its id. Raises MissingLibrary, and OSError for what it refuses."""
+    """Write a run with its parameters and the job's settings to the server in $MLFLOW_TRACKING_URI.
+
+    Returns MLflow's id of the run. Raises MissingLibrary, and OSError if MLflow refuses something.
+    """
     try:
         from mlflow import MlflowClient
         from mlflow.entities import Metric, Param
@@ -146,7 +164,7 @@ def to_mlflow(
 
     settings = flat(job)
     for key, value in history.parameters.items():
-        if "." not in key and key in settings:  # a config may have a seed too
+        if "." not in key and key in settings:  # a key such as `seed` is in both: keep the job's
             settings[f"job.{key}"] = settings[key]
         settings[key] = value
     samples = list(_samples(history.rounds))
@@ -173,11 +191,12 @@ def to_mlflow(
 
 
 def mlflow_names(names: Iterable[str]) -> dict[str, str]:
-    """How these names are written in MLflow. They are the same on every system, because its server
-    may run on Windows, and keep each name as a file there.
+    """Map each name to a name that MLflow accepts. The rules of Windows apply on every system,
+    because the MLflow server may run on Windows and store each name as a file.
 
-    Different names stay different, also if case is ignored. Of two that would become equal, the
-    one that MLflow accepts as it is keeps its name."""
+    Different names stay different, even if case is ignored. If two names would become equal, the
+    one that was valid already stays unchanged, and the other gets a number.
+    """
     accepted = {name: _accepted(name) for name in names}
     written = {}
     taken = set()
@@ -193,8 +212,11 @@ def mlflow_names(names: Iterable[str]) -> dict[str, str]:
 
 
 def _accepted(name: str) -> str:
-    """On Windows, MLflow accepts letters, digits and '/_-. ' in normal paths, of which no part ends
-    with a space or a dot (mlflow.utils.validation)."""
+    """Replace what MLflow would refuse in a name.
+
+    On Windows, MLflow accepts letters, digits and '/_-. '. The name must be a normalized path, and
+    no part of it may end with a space or a dot (mlflow.utils.validation).
+    """
     accepted = re.sub(r"[^/\w.\- ]", "_", name)[:MAX_NAME]
     is_normal = accepted not in ("", ".") and posixpath.normpath(accepted) == accepted
     if not is_normal or accepted.startswith(("/", "..")):
@@ -204,6 +226,7 @@ def _accepted(name: str) -> str:
 
 
 def _samples(rows: list[StoredRound]) -> Iterator[tuple[StoredRound, str, float]]:
+    """Yield (round, name, value) for each finite figure of these rounds."""
     for row in rows:
         for name, value in figures(row).items():
             if math.isfinite(value):

@@ -1,6 +1,9 @@
-"""Draws the rounds of several runs into one picture, with a panel for each metric.
+"""Draws the training curves of several runs into one picture, for `gossipctl metrics --plot`.
 
-The picture needs matplotlib, from the extra `plot`.
+The picture has one panel for each metric, and one line for each run. A `History` holds a run's
+metrics by round. Its *label* names the run and the settings in which it differs from the others.
+
+The picture needs matplotlib, which comes with the optional dependencies `gossipd[plot]`.
 """
 
 from __future__ import annotations
@@ -20,8 +23,10 @@ from gossipd.installing import install_command
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
+# The prefix of the metrics that a training script reports.
 REPORTED = "reported."
 TITLES = {"loss": "training loss", "accuracy_after": "accuracy", "test_loss": "held-out loss"}
+# Maps a metric's name in the table of `gossipctl job runs` to its name in a stored round.
 OF_TABLE = {"train_loss": "loss", "loss": "test_loss", "accuracy": "accuracy_after"}
 COLOURS = 10  # in matplotlib's cycle
 DASHES = ("-", "--", ":", "-.")
@@ -32,7 +37,8 @@ LEGEND_LINE_INCHES = 0.22
 CHARACTER_INCHES = 0.085
 MAX_DOTS = 30  # a line with more points gets no markers
 MAX_PANELS = 12  # unless the user names the metrics
-# Longer texts are shortened. A label begins with its run's number, so it stays unique.
+# Limits in characters; longer texts are shortened. A label begins with its run's number, so it
+# stays unique.
 MAX_LABEL = 64
 MAX_SETTING = 28  # one key of a label, with its value
 MAX_TITLE = 40
@@ -40,7 +46,9 @@ MAX_LEGEND_LINES = 20
 
 
 def write_picture(histories: Sequence[History], path: Path, wanted: Sequence[str]) -> None:
-    """Write the picture; the file name's ending gives the format. Raises ControlError (usage)."""
+    """Draw and write the picture, in the format that the file name's ending gives. Raises
+    ControlError.
+    """
     figure = draw(histories, wanted)
     try:
         with written(path) as file:
@@ -50,7 +58,9 @@ def write_picture(histories: Sequence[History], path: Path, wanted: Sequence[str
 
 
 def draw(histories: Sequence[History], wanted: Sequence[str] = ()) -> Figure:
-    """Draw the `wanted` metrics, or else losses and scores. Raises ControlError (usage)."""
+    """Draw the `wanted` metrics; if none are named, draw the losses and main scores. Raises
+    ControlError.
+    """
     try:
         from matplotlib.figure import Figure
         from matplotlib.ticker import MaxNLocator
@@ -99,7 +109,7 @@ def draw(histories: Sequence[History], wanted: Sequence[str] = ()) -> Figure:
 
 
 def _curves(history: History) -> dict[str, dict[int, float]]:
-    """Each metric's values by round. Of a round that is stored twice, the later value counts."""
+    """Return each metric's values by round. If a round is stored twice, the later value counts."""
     curves: dict[str, dict[int, float]] = {}
     for row in sorted(history.rounds, key=lambda row: row["round"]):
         for name, value in figures(row).items():
@@ -108,9 +118,14 @@ def _curves(history: History) -> dict[str, dict[int, float]]:
 
 
 def _panels(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
-    """Choose among the metrics' `names`, which are wanted as in the table of runs or in CSV."""
+    """Choose which of the stored metrics `names` get a panel. Raises ControlError.
+
+    The user may write a `wanted` metric as it is named in the table of runs, or as in the CSV
+    export.
+    """
     names = list(dict.fromkeys(names))
     short = [name.removeprefix(REPORTED) for name in names]
+    # Maps what the user may write to the stored name.
     known = {name: name for name in names}
     known |= {final: name for final, name in OF_TABLE.items() if name in names}
     reported = [name.removeprefix(REPORTED) for name in names if name.startswith(REPORTED)]
@@ -143,7 +158,9 @@ def _legend_label(label: str) -> str:
 
 
 def _shortened(text: str, length: int) -> str:
-    """Leave out the middle, because paths and names of models often differ at their ends."""
+    """Shorten a text by cutting out its middle, because paths and model names often differ at their
+    ends.
+    """
     if len(text) <= length:
         return text
     half = length // 2

@@ -1,4 +1,9 @@
-"""`gossipctl metrics`: the rounds of one run or of several, as tables, a picture or an export."""
+"""The command `gossipctl metrics`, which shows the metrics of each training round as tables, as a
+picture, or as an export for other programs.
+
+A *run* is one training of a job. Commands wrapped in `also_without_daemon` work even if no daemon
+runs: they then read its data directory.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +78,8 @@ def _metrics(target: Target, arguments: Arguments) -> None:
         raise ControlError(USAGE, "--metric chooses what --plot FILE draws; add that")
     if arguments.plot or arguments.csv or arguments.tensorboard or arguments.mlflow:
         also_without_daemon(_export)(target, arguments)
-    elif arguments.watch:  # it would keep a daemon from the directory, where nothing changes
+    # Without a daemon nothing changes, and watching would lock the directory against a daemon.
+    elif arguments.watch:
         _show(target, arguments)
     else:
         also_without_daemon(_show)(target, arguments)
@@ -84,19 +90,24 @@ def _is_one_run(arguments: Arguments) -> bool:
 
 
 def _run_parameter(run: str) -> dict[str, str]:
-    """Return the parameter `run` only if there is one: daemons of the first releases do not know
-    it."""
+    """Return the API parameter `run`, or no parameter for the current run. Daemons of the first
+    releases do not know this parameter.
+    """
     return {"run": run} if run else {}
 
 
 def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
-    """The runs that the user means, without their rounds. Raises ControlError."""
-    from cli.control.metric_export import History  # imported here: one run's table needs none
+    """Find the runs that the user has named. Their rounds are not fetched yet. Raises
+    ControlError.
+    """
+    # Imported here: the table of one run does not need it.
+    from cli.control.metric_export import History
 
     listed = run_names.listed_runs(target)
     chosen: dict[str, DescribedRun | None] = {}
     if arguments.all:
-        chosen = {run["run"]: run for run in listed if run.get("row", True)}  # None: not begun
+        # A `row` of None marks a run that has not begun; runs without the key are included.
+        chosen = {run["run"]: run for run in listed if run.get("row", True)}
     elif not arguments.runs:
         chosen[""] = next((run for run in listed if run["is_current"]), None)
     for word in arguments.runs:
@@ -138,7 +149,9 @@ def _several(answer: dict[str, Any]) -> str:
 
 
 def metrics(answer: MetricsHistory) -> str:
-    """`gossipctl metrics`: the last rounds."""
+    """Format the last rounds of one run as a table. BEFORE and AFTER are the accuracy before and
+    after averaging with the neighbours.
+    """
     rows = [
         (
             row["round"],
@@ -159,7 +172,7 @@ def metrics(answer: MetricsHistory) -> str:
         "REPORTED" if any(row[-1] for row in rows) else "",
     )  # fmt: skip
     steps = [row.get("steps") for row in answer["history"]]
-    if any(steps):  # rounds by the clock
+    if any(steps):  # if rounds end by the clock, the number of steps varies
         cells = [(*row[:2], count, *row[2:]) for row, count in zip(rows, steps, strict=True)]
         return table((*head[:2], "STEPS", *head[2:]), cells)
     return table(head, rows) if rows else "no rounds yet"
@@ -170,7 +183,9 @@ def _seconds(seconds: float | None) -> str | None:
 
 
 def _reported(row: StoredRound) -> str:
-    """Format a script's own metrics and the main ones. A line has no room for all."""
+    """Format the metrics that a training script has reported. If gossipd has computed its full set
+    of metrics, only AUROC is kept of them, because a line has no room for all.
+    """
     figures = row.get("reported") or {}
     if "log_loss" in figures:
         figures = {name: v for name, v in figures.items() if name == "auroc" or name not in METRICS}
@@ -178,7 +193,7 @@ def _reported(row: StoredRound) -> str:
 
 
 def _mixed(row: StoredRound) -> str:
-    """The models that were averaged, of how many neighbours."""
+    """Format how many neighbours' models were averaged in a round, as in "3 of 4"."""
     mixed = row.get("mixed")  # missing in rounds that an older version stored
     return f"{'?' if mixed is None else mixed} of {row.get('neighbours', '?')}"
 
@@ -190,7 +205,8 @@ def _export(target: Target, arguments: Arguments) -> None:
     from cli.control import metric_export
 
     with elapsed("writing"):
-        if arguments.csv and _is_one_run(arguments):  # it names no run, so it needs no list
+        # The CSV of one run needs no label, so no list of runs.
+        if arguments.csv and _is_one_run(arguments):
             run = run_names.run_id(target, arguments.runs[0]) if arguments.runs else ""
             chosen = [metric_export.History(run, "", None)]
         else:
@@ -210,7 +226,7 @@ def _export(target: Target, arguments: Arguments) -> None:
         _write(target, arguments, histories)
     except metric_export.MissingLibrary as missing:
         raise ControlError(USAGE, f"needs {missing}: {install_command('export')}") from None
-    except BrokenPipeError:  # the reader of --csv has read enough
+    except BrokenPipeError:  # a reader of --csv, such as `head`, has closed the pipe
         raise
     except OSError as error:
         raise ControlError(USAGE, f"cannot write the metrics: {error}") from None

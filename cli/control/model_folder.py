@@ -1,4 +1,5 @@
-"""`gossipctl model export FOLDER`: a script's model as transformers or PEFT loads it.
+"""Implements `gossipctl model export FOLDER`, which writes the model of a training script as a
+folder that `from_pretrained` of transformers or PEFT can load.
 
 Rules kept here:
 - files arrive in a hidden folder, and get their places only when all are whole;
@@ -19,6 +20,7 @@ from cli.transfers import RESULT, fetch_folder, write_errors
 from gossipd.client import REFUSED, ControlError, Target
 from gossipd.system import files
 
+# The file by which transformers recognizes a PEFT adapter.
 ADAPTER = "adapter_config.json"
 
 
@@ -28,8 +30,11 @@ def is_folder(named: str) -> bool:
 
 
 def export_folder(target: Target, folder: Path, *, overwrite: bool, **params: Any) -> Any:
-    """`params` and the result are those of model.export_folder; `replaced` names the files that
-    had other contents. Raises ControlError."""
+    """Fetch the model's files from the daemon, and put them into `folder`. Raises ControlError.
+
+    `params` go to the API's method `model.export_folder`. Returns that method's result, plus the
+    `path` and, under `replaced`, the names of files that had other contents.
+    """
     folder = folder.absolute()
     is_new = not folder.exists()
     try:
@@ -42,14 +47,15 @@ def export_folder(target: Target, folder: Path, *, overwrite: bool, **params: An
                 replaced = _move(Path(hidden), folder, overwrite=overwrite)
     finally:
         if is_new:
-            with contextlib.suppress(OSError):  # it has the files
+            with contextlib.suppress(OSError):  # fails if the export has put files there
                 folder.rmdir()
     return result | {"path": str(folder)} | ({"replaced": replaced} if replaced else {})
 
 
 def _move(arrived: Path, folder: Path, *, overwrite: bool) -> list[str]:
-    """Move the files that have arrived into the folder. Returns the names of those that were
-    replaced. Raises OSError, ControlError."""
+    """Move the files from the folder `arrived` into `folder`. Returns the names of the files that
+    were replaced by other contents. Raises OSError, ControlError.
+    """
     names = sorted(path.name for path in arrived.iterdir() if path.name != RESULT)
     there = [name for name in names if os.path.lexists(folder / name)]
     if inner := [name for name in there if (folder / name).is_dir()]:
@@ -70,4 +76,5 @@ def _move(arrived: Path, folder: Path, *, overwrite: bool) -> list[str]:
 
 
 def _in_the_way(message: str) -> ControlError:
+    """Build the error for an existing file that prevents the export."""
     return ControlError(REFUSED, f"nothing was written: {message}", {"kind": "bad_path"})

@@ -1,4 +1,9 @@
-"""The commands `gossipctl model evaluate`, `export`, `import`, `list` and `delete`."""
+"""The commands `gossipctl model evaluate`, `export`, `import`, `list` and `delete`.
+
+A *run* is one training of a job, and the daemon keeps checkpoints of each run. A *script* is a
+user's own training program that uses gossipd. The *constant answer* is a baseline that predicts the
+same for every record. Commands wrapped in `also_without_daemon` work even if no daemon runs.
+"""
 
 from __future__ import annotations
 
@@ -131,7 +136,9 @@ def _evaluate(target: Target, arguments: Arguments) -> None:
 
 
 def evaluated(answer: ModelEvaluation) -> str:
-    """Show the single values, and a table of the metrics beside those of the constant answer."""
+    """Format the answer of `model evaluate`: its plain values, and a table with the metrics of the
+    model and of the constant answer.
+    """
     lines = plain({key: value for key, value in answer.items() if not isinstance(value, dict)})
     last: Mapping[str, Any] = answer.get("last") or {}  # older daemons lack it
     figures = {**last.get("figures", {}), **answer.get("figures", {})}
@@ -152,13 +159,14 @@ def evaluated(answer: ModelEvaluation) -> str:
 
 
 def _export(target: Target, arguments: Arguments) -> None:
-    # The models of --home and --alone are trained beside a daemon.
+    # --home and --alone train a model first, which needs a running daemon.
     command = _write_model if arguments.own else also_without_daemon(_write_model)
     command(target, arguments)
 
 
 @finding_run
 def _write_model(target: Target, arguments: Arguments) -> None:
+    """Export the model to a file or folder, and print warnings about it."""
     wanted = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     if arguments.last_complete:
         wanted["last_complete"] = True
@@ -172,7 +180,7 @@ def _write_model(target: Target, arguments: Arguments) -> None:
         _check_replaceable(file)
 
     def ask() -> Any:
-        if is_folder(arguments.file):  # another process puts it together
+        if is_folder(arguments.file):  # a child process builds the folder, which is slow
             slow = patient._replace(timeout_s=arguments.timeout or MAX_TIMEOUT_S)
             return export_folder(slow, file, overwrite=arguments.overwrite, **wanted)
         written = export_model(patient, file, **wanted)
@@ -194,8 +202,10 @@ def _write_model(target: Target, arguments: Arguments) -> None:
 
 
 def _say_if_incomplete(target: Target, run_id: str) -> None:
-    """Tell a person that an owner was missing from the exported run; '' is the current one."""
-    with suppress(ControlError):  # the file is written
+    """Warn if some data owner was missing from rounds of the exported run. A `run_id` of '' means
+    the current run.
+    """
+    with suppress(ControlError):  # the export has succeeded anyway
         for run in listed_runs(target):
             is_exported = run["run"] == run_id if run_id else run["is_current"]
             if is_exported and run.get("missing"):
@@ -203,8 +213,9 @@ def _say_if_incomplete(target: Target, run_id: str) -> None:
 
 
 def _check_replaceable(file: Path) -> None:
-    """Raises ControlError for a file with other content than a model, such as the owner's table.
-    An export that was cut off counts as a model."""
+    """Raise ControlError if the file exists and is no model, so that an export cannot overwrite,
+    say, the owner's data. A model file that was cut off counts as a model.
+    """
     with write_errors(file):
         if not file.is_file():
             return
@@ -221,7 +232,9 @@ def _check_replaceable(file: Path) -> None:
 
 
 def _how_to_load(file: Path) -> str:
-    """Advice on an exported file whose name promises another format; '' for any other."""
+    """Return advice on loading an exported file whose name suggests another format than it has,
+    such as model.pt. Return '' for any other file.
+    """
     is_for_pickle = file.suffix.lower() in PICKLE_ENDINGS
     is_for_library = not file.suffix or file.name == "adapter_model.safetensors"
     if not (is_for_pickle or is_for_library) or not file.is_file():
@@ -237,16 +250,19 @@ def _how_to_load(file: Path) -> str:
 
 
 def _why_not_chosen(target: Target) -> str:
-    with suppress(ControlError):  # the file is written
+    """Return why this peer has not chosen a best model; '' if it has, or if that is unknown."""
+    with suppress(ControlError):  # the export has succeeded anyway
         return str(call(target, "train.status").get("not_chosen", ""))
     return ""
 
 
 def say_if_unfinished(target: Target, arguments: Arguments) -> None:
-    """Tell a person that the model of an answer is not the final one."""
+    """Warn on standard error if training has not finished, so that the model is not the final
+    one.
+    """
     if arguments.json:
         return
-    with suppress(ControlError):  # the answer itself is complete
+    with suppress(ControlError):  # the command has succeeded anyway
         train = call(target, "train.status")
         if train["rounds"] and train["state"] not in (State.FINISHED, State.FINISHED_ALONE):
             first = "start the script again, and " if train["state"] == State.NO_SCRIPT else ""
@@ -258,13 +274,17 @@ def say_if_unfinished(target: Target, arguments: Arguments) -> None:
 
 
 def _with_long_timeout(target: Target, arguments: Arguments) -> Target:
-    """Allow the longest timeout for an earlier run, unless the user has set one. Its model has to
-    be loaded first, which may take minutes on a busy machine."""
+    """Return the target with the longest timeout if the user has named a RUN and set no timeout.
+    The model of an earlier run has to be loaded first, which may take minutes on a busy machine.
+    """
     is_bounded = arguments.timeout is not None or not chosen_run(arguments)
     return target if is_bounded else target._replace(timeout_s=MAX_TIMEOUT_S)
 
 
 def _import(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl model import`. The argument names a run if it does not look like a file and
+    fits a run.
+    """
     file = Path(arguments.file)
     word = arguments.file
     is_file_name = file.name != word or file.suffix in (".safetensors", *PICKLE_ENDINGS)
@@ -279,7 +299,7 @@ def _import(target: Target, arguments: Arguments) -> None:
 
 
 def runs(answer: RunList) -> str:
-    """`gossipctl model list`."""
+    """Format the answer of `gossipctl model list`."""
     if not answer["runs"]:
         return "there are no checkpoints yet"
     head: tuple[str, ...] = ("RUN", "JOB", "ROUND", "SAVED", "SIZE", "")
@@ -295,6 +315,7 @@ def runs(answer: RunList) -> str:
         for run in answer["runs"]
     ]
     notes = [f"{size(answer['size_bytes'])} in total"]
+    # Runs of training scripts have a `row`, their number in `gossipctl job runs`.
     if any("row" in run for run in answer["runs"]):
         head = ("RUN", "NAME", "ID", *head[1:])
         rows = [
@@ -316,14 +337,17 @@ def _delete(target: Target, arguments: Arguments) -> None:
 
 def _delete_checkpoints(target: Target, arguments: Arguments) -> None:
     params: dict[str, Any] = {"runs": _saved_versions(target, arguments.runs)}
-    if arguments.old:  # daemons of earlier releases do not know it
+    if arguments.old:  # daemons of earlier releases do not know this parameter
         params["old"] = True
     present(lambda: call(target, "model.delete", params), deleted, arguments, doing="deleting")
 
 
 def _saved_versions(target: Target, words: list[str]) -> list[str]:
-    """The ids that the words mean. A number or a name means all versions of its run that have
-    checkpoints. Raises ControlError."""
+    """Convert the user's words for runs to ids. Raises ControlError.
+
+    A run may consist of several versions of the job, each with its own id. A number or a name
+    stands for all of them that have checkpoints.
+    """
     if all(map(is_id, words)):
         return words
     listed = listed_runs(target)
@@ -339,7 +363,7 @@ def _saved_versions(target: Target, words: list[str]) -> list[str]:
 
 
 def deleted(answer: DeletedRuns) -> str:
-    """`gossipctl model delete`."""
+    """Format the answer of `gossipctl model delete`."""
     if not answer["deleted"]:
         return "there are no old checkpoints, so nothing was deleted"
     rows = answer.get("rows", {})

@@ -1,5 +1,11 @@
-"""The commands about this peer's membership in a network: join, invite, tickets, revoke, deputy,
-takeover, rotate and leave."""
+"""The commands about this peer's membership in a network: `gossipctl join`, invite, tickets,
+revoke, deputy, takeover, rotate and leave.
+
+A *ticket* is a text that invites a new peer. The *founder* has created the network; it and other
+*issuers* can make tickets. A *deputy* holds the network's key, so that it can take over from the
+founder. A *site* is a named participant of a study. A *relay* passes on connections to peers that
+cannot be dialled.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +34,9 @@ if TYPE_CHECKING:
         TakenOver,
     )
 
+# The default validity of a ticket.
 TTL_S = 3600.0
-RETRY_S = 5.0  # within a relay's limits for one address
+RETRY_S = 5.0  # between attempts to join; a relay allows this rate for one address
 
 
 def add_commands(commands: Commands) -> None:
@@ -121,14 +128,16 @@ def _duration_s(text: str) -> float:
 
 def _join(target: Target, arguments: Arguments) -> None:
     text = arguments.address
-    if text == "-":  # a whole mail, or one line of a terminal
+    if text == "-":  # from a pipe, read a whole mail; from a terminal, one line
         text = sys.stdin.readline() if sys.stdin.isatty() else standard_input("paste the ticket")
     address = ticket_in(text) or text.partition("\n")[0].strip()
     present(partial(_join_when_online, target, address), joined, arguments, doing="joining")
 
 
 def _join_when_online(target: Target, address: str) -> JoinedNetwork:
-    """Join, and try again while the ticket's issuer is off. Raises ControlError."""
+    """Join the network. While the ticket's issuer is offline, try again until the ticket expires.
+    Raises ControlError.
+    """
     from overlay.enrolment.tickets import read_ticket  # only this command needs it
 
     has_warned = False
@@ -151,7 +160,9 @@ def _join_when_online(target: Target, address: str) -> JoinedNetwork:
 
 
 def ticket_in(text: str) -> str:
-    """The ticket in a text, on one line as every daemon reads it; '' if there is no whole one."""
+    """Find a ticket in a text, such as a mail, and return it on one line, the form that daemons of
+    all releases read. Return '' if the text has no complete ticket.
+    """
     from overlay.enrolment.tickets import read_ticket, write_ticket  # only this command needs it
 
     try:
@@ -161,7 +172,7 @@ def ticket_in(text: str) -> str:
 
 
 def joined(answer: JoinedNetwork) -> str:
-    """`gossipctl join`."""
+    """Format the answer of `gossipctl join`."""
     network = answer["network"][:SHORT]
     if answer.get("site"):
         return f"this peer stands for {answer['site']} in network {network}"
@@ -176,25 +187,32 @@ def _invite(target: Target, arguments: Arguments) -> None:
     params = {"ttl_s": arguments.ttl, "uses": arguments.uses, "role": arguments.role}
     if arguments.site is not None:
         params["site"] = arguments.site
-        if arguments.ttl is TTL_S:  # not given: a typed 1h is another object
+        # `is` tells the default from a typed --ttl 1h, which is another float object. Without the
+        # parameter, the daemon uses its longer default for sites.
+        if arguments.ttl is TTL_S:
             del params["ttl_s"]
     if arguments.remote or arguments.mail or _is_for_another_machine(target):
         params["remote"] = True
     answer = call(target, "network.invite", params)
     view = invitation
     if arguments.mail:
-        from daemon.advice.invitation import mail  # slow to find out the version
+        # Imported here: it reads the version, which is slow.
+        from daemon.advice.invitation import mail
 
         view = partial(mail, job=printable_answer(call(target, "job.show")["job"]))
     present(lambda: answer, view, arguments)
     if arguments.mail:
         print("gossipctl: attach the file that `make wheel` builds", file=sys.stderr)
-    if answer.get("warning"):  # the first release gave none
+    if answer.get("warning"):  # daemons of the first release give no warning
         print(f"gossipctl: {printable_lines(answer['warning'])}", file=sys.stderr)
 
 
 def _is_for_another_machine(target: Target) -> bool:
-    """Ask, if other machines cannot reach the daemon yet. A script gets a warning instead."""
+    """If the daemon listens only on this machine, ask the user whether the ticket is for another
+    one.
+
+    Without a terminal, this returns False, and the daemon's answer has a warning instead.
+    """
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         return False
     from overlay.addresses import is_loopback, split_address  # only this command needs it
@@ -208,7 +226,7 @@ def _is_for_another_machine(target: Target) -> bool:
 
 
 def listed(answer: list[ListedTicket]) -> str:
-    """`gossipctl tickets`."""
+    """Format the answer of `gossipctl tickets`."""
     rows = [
         (ticket["id"][:SHORT], _admits(ticket), f"{len(ticket['used'])} of {ticket['uses']}",
          moment(ticket["expires_at"]), ", ".join(user["name"] for user in ticket["used"]))
@@ -219,16 +237,19 @@ def listed(answer: list[ListedTicket]) -> str:
 
 
 def _admits(ticket: ListedTicket | NewTicket) -> str:
+    """Describe as what a ticket admits its user: the role, and the site if there is one."""
     return str(ticket["role"]) + (f" for {ticket['site']}" if ticket.get("site") else "")
 
 
 def invitation(answer: IssuedTicket) -> str:
-    """`gossipctl invite`: only the ticket, so that scripts can use the output."""
+    """Format the answer of `gossipctl invite`: only the ticket, so that scripts can use the
+    output.
+    """
     return str(answer["ticket"])
 
 
 def deputized(answer: NamedPeer) -> str:
-    """`gossipctl deputy`."""
+    """Format the answer of `gossipctl deputy`."""
     return (
         f"{answer['name']} gets the network's key; gossipctl members shows when it is there. To"
         " take over, its owner types: gossipctl takeover"
@@ -236,7 +257,7 @@ def deputized(answer: NamedPeer) -> str:
 
 
 def taken_over(answer: TakenOver) -> str:
-    """`gossipctl takeover`."""
+    """Format the answer of `gossipctl takeover`."""
     return (
         f"this peer is a {answer['role']} now, and can invite and revoke members; if the old"
         " founder's machine was lost: gossipctl revoke PEER"
@@ -244,10 +265,10 @@ def taken_over(answer: TakenOver) -> str:
 
 
 def left(answer: Leaving) -> str:
-    """`gossipctl leave`."""
+    """Format the answer of `gossipctl leave`."""
     return f"{plain(answer)}\n{LEAVING_KEEPS_APPROVAL.format(program='gossipctl')}"
 
 
 def rotated(answer: RotatedKey) -> str:
-    """`gossipctl rotate`."""
+    """Format the answer of `gossipctl rotate`."""
     return f"the new id of this peer is {answer['spelled']}"

@@ -1,4 +1,6 @@
-"""The parser of gossipctl: its global flags work anywhere, and its help groups the commands."""
+"""The argument parser of gossipctl. It differs from argparse's in two ways: global flags such as
+--json may also come after the command, and --help lists the commands in sections.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,9 @@ from cli.subjects import GOSSIPCTL
 
 
 class ProgramParser(argparse.ArgumentParser):
-    """The parser of the whole command line. Those of the commands are ordinary ones."""
+    """The parser of the whole command line. The parsers of the single commands are ordinary
+    ones.
+    """
 
     def add_subparsers(self, **options: Any) -> Any:
         self._commands = super().add_subparsers(parser_class=argparse.ArgumentParser, **options)
@@ -27,6 +31,7 @@ class ProgramParser(argparse.ArgumentParser):
         entries = self._commands._get_subactions()  # noqa: SLF001 (argparse has no public way)
         commands = {action.dest: action for action in entries}
         sections: dict[str, list[argparse.Action]] = {}
+        # GOSSIPCTL says in which section of the help each command is listed.
         for row in GOSSIPCTL:
             actions = [commands[name] for name in row.commands if name in commands]
             sections.setdefault(row.section, []).extend(actions)
@@ -44,14 +49,17 @@ class ProgramParser(argparse.ArgumentParser):
 
 
 def _global_flags_first(words: Iterable[str], with_value: Collection[str]) -> list[str]:
-    """Move the global flags that are written in full to the front, in their order.
+    """Move the global flags to the front of the command line, in their order. Abbreviated flags are
+    not moved. `with_value` names the global flags that take a value.
 
-    To declare them in each command would make its abbreviations ambiguous, such as `invite --u`."""
+    The alternative, declaring the global flags in each command, would make abbreviations of the
+    command's own flags ambiguous, as in `invite --u`.
+    """
     front: list[str] = []
     rest: list[str] = []
     remaining = iter(words)
     for word in remaining:
-        # The script of `compare` has flags of its own.
+        # `gossipctl compare SCRIPT …` passes everything after the script's name to the script.
         is_value = bool(rest) and rest[-1].startswith("--") and "=" not in rest[-1]
         is_script = rest[:1] == ["compare"] and not word.startswith("-") and not is_value
         if word == "--" or is_script:

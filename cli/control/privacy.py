@@ -1,8 +1,10 @@
-"""The command `gossipctl privacy`, which shows what neighbours can learn about this peer's records,
-and its actions sent, plan, confirm and reset.
+"""The command `gossipctl privacy`, which shows what neighbours can learn about this peer's training
+records, and its subcommands sent, plan, confirm and reset.
 
 The *meter* is a membership inference attack that a peer runs on its own messages. ε is the privacy
-budget of differential privacy.
+budget of differential privacy; the daemon counts it for each *run* (one training of a job), and the
+peer's *owner* may limit it over all jobs. `sums` describes secure aggregation, in which peers see
+only the sum of several masked updates.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ if TYPE_CHECKING:
     from gossipd.api.privacy import MeterReading, PrivacyAccount, PrivacyStatus, SentList
 
     class SpentPrivacy(PrivacyStatus):
-        """With the ε that all jobs and this one have spent."""
+        """The answer of `privacy.show`, with the ε spent by all jobs and by the current run."""
 
         spent: float | None
         spent_by_job: float | None
@@ -42,7 +44,7 @@ LIMITS = (
     "It is one attack, on single records; a better one may find more. See gossipd manual privacy."
 )
 HOUR_S = 3600
-# What the ε of a private job does not include, by the causes in `uncounted`.
+# What the ε of a private job does not include, for each cause that the daemon lists in `uncounted`.
 UNCOUNTED = {
     "script": "the steps of a training script without gossipd.private.attach",
     "import": "what an imported model had learnt before",
@@ -55,6 +57,7 @@ WITHOUT_GRADIENTS = (
     "The attack uses the models only. This job also sends mean gradients, which tell at least\n"
     "as much, so the true figure may be higher."
 )
+# Explains the kinds of messages that `gossipctl privacy sent` lists.
 KINDS = {
     "gradient": "the mean gradient of a round's records, if this site computed one; it is a part\n"
     "of each round or share, whose size includes it",
@@ -76,7 +79,7 @@ WHAT_IS_SUMMED = (
     "A share is a masked slice of your update, a slice the sum of all members' shares, and\n"
     "joint is the model of the last sum."
 )
-WIDTH = 80  # of a sentence beside its name
+WIDTH = 80  # the columns of a wrapped text in the table
 
 
 def add_commands(commands: Commands) -> None:
@@ -124,9 +127,12 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
-    """Add the ε that the job and all jobs have spent. Raises ControlError."""
+    """Compute the ε spent by all jobs and by the current run, and add both to the answer. Raises
+    ControlError.
+    """
     of_all_runs = []
     of_this_run = []
+    # Each entry is a series of DP-SGD steps.
     for taken in answer["taken"]:
         steps = (taken["noise"], taken["rate"], taken["steps"])
         of_all_runs.append(steps)
@@ -143,8 +149,11 @@ def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
 
 
 def epsilons(*parts: tuple[list[tuple[float, float, int]], float]) -> list[float]:
-    """Compute ε for each list of (noise, sampling rate, steps) at its δ. A child process does that
-    (`SpentEpsilon`), so that gossipctl loads neither torch nor opacus. Raises ControlError."""
+    """Compute ε for each part, which is a list of (noise, sampling rate, steps) and a δ.
+
+    A child process does the computation (`SpentEpsilon`), so that gossipctl loads neither torch nor
+    opacus. Raises ControlError.
+    """
     from cli.programs import ask  # imported here: few commands need them
     from learner.questions import SpentEpsilon
 
@@ -152,7 +161,7 @@ def epsilons(*parts: tuple[list[tuple[float, float, int]], float]) -> list[float
 
 
 def privacy(answer: SpentPrivacy) -> str:
-    """`gossipctl privacy`."""
+    """Format the answer of `gossipctl privacy`: the meter's result, and the limits."""
     sums = answer.get("sums")
     meter = answer["meter"]
     is_summed = bool(sums) and (meter is None or meter.get("run") == answer["run"])
@@ -160,7 +169,9 @@ def privacy(answer: SpentPrivacy) -> str:
 
 
 def secure_sums(sums: SecureSums | None) -> list[tuple[str, str]]:
-    """Lines for `pairs` with the daemon's sentences on secure aggregation, if the job has it."""
+    """Return the daemon's explanation of secure aggregation as (name, text) lines for `pairs`. The
+    list is empty if the job does not use it.
+    """
     if not sums:
         return []
     return [
@@ -171,9 +182,11 @@ def secure_sums(sums: SecureSums | None) -> list[tuple[str, str]]:
 
 
 def _meter(meter: MeterReading | None, is_summed: bool) -> str:
+    """Describe the meter's result. `is_summed` says that the job uses secure aggregation."""
     if meter is None:
         return NOT_YET_SUMMED if is_summed else NOT_YET
     right = 100 * meter["right"]
+    # Two standard errors, in percent.
     error = 200 * meter["error"]
     seen = meter["messages"]
     others = meter["others"]
@@ -191,6 +204,9 @@ def _meter(meter: MeterReading | None, is_summed: bool) -> str:
 
 
 def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
+    """Return (name, text) lines with the limits of ε and what is spent, for this job and for all
+    jobs.
+    """
     job = answer["job"]
     owner = answer["owner"]
     lines: list[tuple[str, Any]] = []
@@ -224,7 +240,7 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
 
 
 def not_counted(answer: PrivacyAccount) -> str:
-    """What the ε of a run does not include, '' if it is the whole."""
+    """Describe what the ε of a run does not include; '' if it includes everything."""
     return "; ".join(UNCOUNTED.get(cause, cause) for cause in answer.get("uncounted", ()))
 
 
@@ -235,7 +251,7 @@ def _spent(epsilon: float | None) -> str:
 @also_without_daemon
 def _sent(target: Target, arguments: Arguments) -> None:
     ask = {"days": arguments.days, "limit": 10_000}
-    # The results of a study are also read long after its end.
+    # A study's results are also read long after its end, so an empty list mentions --days.
     period = f" in the last {arguments.days:g} days; --days looks further back"
     present(
         lambda: call(target, "privacy.sent", ask),
@@ -245,7 +261,7 @@ def _sent(target: Target, arguments: Arguments) -> None:
 
 
 def sent(answer: SentList) -> str:
-    """`gossipctl privacy sent`."""
+    """Format the answer of `gossipctl privacy sent`."""
     rows = [
         (
             time.strftime("%Y-%m-%d %H:00", time.localtime(row["hour"] * HOUR_S)),
@@ -286,6 +302,10 @@ def _plan(target: Target, arguments: Arguments) -> None:
 
 
 def _afford(target: Target, arguments: Arguments) -> dict[str, Any]:
+    """Compute how many rounds fit into the privacy budget, for several levels of noise.
+
+    Values that the user has not given come from the job, or else are defaults.
+    """
     known = call(target, "privacy.show")
     job = known["job"] or {"epsilon": 3.0, "delta": known["owner"]["delta"]}
     wanted: dict[str, Any] = {
@@ -301,11 +321,12 @@ def _afford(target: Target, arguments: Arguments) -> dict[str, Any]:
     from cli.programs import ask  # imported here: few commands need them
     from learner.questions import AffordableRounds
 
-    return {**wanted, "spent": [], "rounds": ask(AffordableRounds(**wanted))}  # keys as released
+    # `spent` is always empty; it stays because released versions print this key with --json.
+    return {**wanted, "spent": [], "rounds": ask(AffordableRounds(**wanted))}
 
 
 def plan(answer: dict[str, Any]) -> str:
-    """`gossipctl privacy plan`."""
+    """Format the result of `gossipctl privacy plan`."""
     rows = [(f"{noise:g}", rounds) for noise, rounds in answer["rounds"]]
     batch = min(answer["batch_size"], answer["records"])
     return (

@@ -1,4 +1,8 @@
-"""`gossipctl relay`: list, add and remove the members that only relay."""
+"""The command `gossipctl relay`, which lists, adds and removes relays.
+
+A *relay* is a member that does not train. It only passes on connections between peers that cannot
+reach each other.
+"""
 
 from __future__ import annotations
 

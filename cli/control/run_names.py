@@ -1,7 +1,11 @@
-"""Resolves what a user types for a run, and makes short labels that tell several runs apart.
+"""Finds the run that a user has named on the command line, and makes short labels for runs.
 
-A word is a run's id, its number in `gossipctl job runs`, or its name. An id goes to the daemon as
-it is, so it needs no list, and works with the daemons of all releases.
+A *run* is one training of a job. `gossipctl job runs` shows the runs of training scripts as a
+table; a run's `row` is its number there. A run's *config* holds its script's hyperparameters, and
+its *settings* are those of the job.
+
+A *word* is what the user has typed: a run's id, its number, or its name. An id is sent to the
+daemon unchanged. So it needs no list of the runs, and works with daemons of all releases.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ if TYPE_CHECKING:
 Command = Callable[[Target, argparse.Namespace], None]
 
 HELP = "a run's number or name from 'gossipctl job runs', or its id"
-MAX_CHOICES = 12  # in an error
+MAX_CHOICES = 12  # how many matching runs an error message lists
 
 
 def is_id(word: str) -> bool:
@@ -29,8 +33,9 @@ def is_id(word: str) -> bool:
 
 
 def listed_runs(target: Target) -> list[DescribedRun]:
-    """The runs of `gossipctl job runs`, the oldest first; none if the daemon cannot list them.
-    Raises ControlError."""
+    """Fetch the runs of `gossipctl job runs`, the oldest first. The list is empty if the daemon
+    cannot list them. Raises ControlError.
+    """
     try:
         return call(target, "job.runs")["runs"][::-1]
     except ControlError as error:
@@ -41,7 +46,10 @@ def listed_runs(target: Target) -> list[DescribedRun]:
 
 
 def fitting_runs(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
-    """The `runs` with this name or number. That is the row of a table, and else the version."""
+    """Return the runs whose name or number is `word`.
+
+    The number is the run's `row` if any run has one. Otherwise it is the version of the job.
+    """
     has_table = any("row" in run for run in runs)
     fitting = []
     for run in runs:
@@ -52,8 +60,10 @@ def fitting_runs(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
 
 
 def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
-    """The one of `runs` that a word means; None for an id that they lack. Raises ControlError for
-    another unknown word, and for one that fits several runs."""
+    """Return the run that a word names, or None for an id that is not among `runs`.
+
+    Raises ControlError if a name or number fits no run, or several.
+    """
     if is_id(word):
         return next((run for run in runs if word in run.get("versions", [run["run"]])), None)
     fitting = fitting_runs(runs, word)
@@ -72,7 +82,7 @@ def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
 
 
 def run_id(target: Target, word: str) -> str:
-    """The id of the run that a word means. Raises ControlError."""
+    """Return the id of the run that a word names. Raises ControlError."""
     run = None if is_id(word) else find_run(listed_runs(target), word)
     return word if run is None else run["run"]
 
@@ -90,24 +100,32 @@ def finding_run(command: Command) -> Command:
 
 
 def differing_settings(runs: Sequence[DescribedRun]) -> dict[str, list[Any]]:
-    """The values of each config key and job setting in which the runs differ; None where a run has
-    none. Config keys come first. They have no dot, and all settings get one."""
+    """Return the config keys and job settings in which the runs differ, each with one value per
+    run.
+
+    The value is None where a run lacks the key. Config keys come first. They contain no dot, while
+    every job setting gets one (see `settings_of`).
+    """
     tables = [settings_of(run) for run in runs]
     keys = sorted({key for table in tables for key in table}, key=lambda key: ("." in key, key))
     columns = {key: [table.get(key) for table in tables] for key in keys}
-    # By their texts, because 1 and True are equal to Python.
+    # The values are compared as texts, because 1 and True are equal to Python.
     return {key: values for key, values in columns.items() if len(set(map(repr, values))) > 1}
 
 
 def settings_of(run: DescribedRun) -> dict[str, Any]:
-    """A run's config, and its job's settings that differ between the rows of the table."""
+    """Merge a run's config with those settings of its job that differ between the runs of the
+    table. A setting without a dot gets the prefix "job.".
+    """
     settings = run.get("settings", {})
     dotted = {key if "." in key else f"job.{key}": value for key, value in settings.items()}
     return {**run.get("config", {}), **dotted}
 
 
 def labels(runs: Sequence[DescribedRun]) -> list[str]:
-    """Tell runs apart in a few words each: '4: fold0, lr=0.03, repeat 2'."""
+    """Return a short label for each run that tells it from the others: '4: fold0, lr=0.03, repeat
+    2'.
+    """
     columns = differing_settings(runs)
     texts = []
     for place, run in enumerate(runs):

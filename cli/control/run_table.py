@@ -1,7 +1,10 @@
-"""Formats the tables of `gossipctl job runs`: one that compares the runs of training scripts, and
-one with the owners that took part in a run.
+"""Formats the tables of `gossipctl job runs`. One table compares the runs of training scripts, and
+the other lists the owners that took part in one run.
 
-A run is *incomplete* if an owner was missing from some of its rounds.
+A *run* is one training of a job, and its `row` is its number in the table. An *owner* is a
+participant with its own data and peer. A run is *incomplete* if an owner was missing from some of
+its rounds. An *experiment* is a group of runs. A *score* is a metric of the final model on an
+owner's held-out data.
 """
 
 from __future__ import annotations
@@ -18,15 +21,18 @@ if TYPE_CHECKING:
     from gossipd.api.runs import DescribedRun
 
 TRAIN_LOSS = "train_loss"
-# Of the many metrics that gossipd computes from a script's outputs, a line has room for these.
+# gossipd computes many metrics from a script's outputs. The table has room only for these.
 MAIN_METRICS = ("auroc", "r2", "c_index")
+# After the state of a run that has warnings.
 MARK = "*"
-EARLIER = "~"  # before a metric that is not of the last round
-MAX_NOTES = 5  # of one kind, and names in a cell
+EARLIER = "~"  # before a metric whose value is from an earlier round than the last
+MAX_NOTES = 5  # the most notes on incomplete runs, and the most names in a cell
 
 
 def run_table(runs: Sequence[DescribedRun]) -> str:
-    """Write the table and its notes. `runs` have the key `row`, and the oldest comes first."""
+    """Format the table of runs and the notes below it. Each run must have the key `row`, and the
+    oldest must come first.
+    """
     rows = [run for run in runs if run["row"] is not None]
     parts = [_table(rows), "\n".join(_notes(rows))] if rows else ["no run has trained here yet"]
     for run in runs:
@@ -69,7 +75,9 @@ def _state(run: DescribedRun) -> str:
 
 
 def _owner_count(run: DescribedRun) -> str | None:
-    """Say how many owners have taken part in all of a run. Older daemons do not know them."""
+    """Format how many owners took part in all rounds of a run, as in "2 of 3". Returns None for
+    older daemons, which do not list the owners.
+    """
     if not (owners := run.get("owners")):
         return None
     if run["is_complete"] is None:
@@ -78,7 +86,9 @@ def _owner_count(run: DescribedRun) -> str | None:
 
 
 def _scoring_owners(run: DescribedRun) -> str | None:
-    """Say whose scores are in a run's means. Means of other owners cannot be compared."""
+    """Say whose scores the run's means include. Two means over different owners cannot be
+    compared.
+    """
     if not run["mean_metrics"]:
         return None
     names = sorted(owner["name"] for owner in run["owners"] if owner["metrics"])
@@ -93,7 +103,9 @@ def _metric(run: DescribedRun, name: str) -> str | None:
 
 
 def incomplete_note(run: DescribedRun) -> str:
-    """Say who was missing from a run, and how to get the last model that all have trained."""
+    """Say who was missing from a run, and how to export the last model that all owners have
+    trained.
+    """
     note = f"run {run['row']} is incomplete: {run['missing']}"
     if (last_round := run["last_complete_round"]) is not None:
         command = f"gossipctl model export --last-complete FILE {run['row']}"
@@ -102,7 +114,9 @@ def incomplete_note(run: DescribedRun) -> str:
 
 
 def owner_table(run: DescribedRun) -> str:
-    """Write `gossipctl job runs RUN`: each owner's part in a run, and the scores that it shows."""
+    """Format `gossipctl job runs RUN`: what each owner has contributed, and the scores that it has
+    shared.
+    """
     if not (owners := run.get("owners")):
         return f"run {run.get('row') or run['run']} has no record of its owners"
     names = main_metrics({name: None for owner in owners for name in owner["metrics"]})
@@ -123,6 +137,7 @@ def owner_table(run: DescribedRun) -> str:
 
 
 def _shown_metrics(runs: Sequence[DescribedRun]) -> list[str]:
+    """Return the metrics that get a column, with the training loss last."""
     names: dict[str, None] = {}
     for run in runs:
         names |= dict.fromkeys(main_metrics(run["metrics"]))
@@ -130,7 +145,9 @@ def _shown_metrics(runs: Sequence[DescribedRun]) -> list[str]:
 
 
 def main_metrics(names: Iterable[str]) -> list[str]:
-    """Leave out the lesser metrics, if gossipd has computed all of a task's from outputs."""
+    """Select the metrics to show. If the names include gossipd's full set of computed metrics, keep
+    only MAIN_METRICS and the script's own metrics. Otherwise keep all.
+    """
     names = list(names)
     if "log_loss" not in names or "calibration_error" not in names:
         return names

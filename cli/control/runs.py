@@ -1,5 +1,8 @@
-"""The commands `gossipctl job runs`, `job begin` and `job repeat`. This also formats the *roster*,
-a study's list of sites, for the status."""
+"""The commands `gossipctl job runs`, `job begin` and `job repeat`.
+
+A *run* is one training of a job. A *study* is a job with a *roster*, the list of the *sites* (the
+participating institutions) that it waits for. `roster` formats that list for `gossipctl status`.
+"""
 
 from __future__ import annotations
 
@@ -90,16 +93,19 @@ def _repeat(target: Target, arguments: Arguments) -> None:
 
 
 def runs(answer: DescribedRuns) -> str:
-    """`gossipctl job runs`."""
+    """Format the answer of `gossipctl job runs`: a table for the runs of training scripts, and a
+    paragraph for each other run.
+    """
     of_scripts = [run for run in answer["runs"] if "row" in run]
     others = [run for run in answer["runs"] if "row" not in run]
     if not of_scripts:
         return "\n\n".join(_run(run, run["number"]) for run in others) or "there is no job yet"
-    # The table has the numbers, so the runs of other jobs go by their ids.
+    # The table uses the numbers, so the other runs are named by their ids.
     return "\n\n".join([*(_run(run, run["run"]) for run in others), run_table(of_scripts[::-1])])
 
 
 def _run(run: DescribedRun, name: int | str) -> str:
+    """Format one run that is not of a training script as a paragraph."""
     title = f"Run {name}"
     if run["at"]:
         title += ", " + time.strftime("%d %B %Y", time.localtime(run["at"])).lstrip("0")
@@ -120,7 +126,7 @@ def _run(run: DescribedRun, name: int | str) -> str:
 
 
 def begun(answer: BegunStudy) -> str:
-    """`gossipctl job begin`."""
+    """Format the answer of `gossipctl job begin`."""
     first = f"version {answer['version']} begins without {', '.join(answer['without'])}"
     again = f"it goes on with only {len(answer['sites'])} sites, so their owners approve it again"
     lines = [first, again] if answer["asks_again"] else [first]
@@ -128,7 +134,7 @@ def begun(answer: BegunStudy) -> str:
 
 
 def repeated(answer: RepeatedJob) -> str:
-    """`gossipctl job repeat`."""
+    """Format the answer of `gossipctl job repeat`."""
     start = "again, from the last model" if answer["continues"] else "anew, from fresh weights"
     lines = [f"version {answer['version']} trains {start}"]
     lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
@@ -143,6 +149,7 @@ def repeated(answer: RepeatedJob) -> str:
 
 
 def _next_steps(answer: ResubmittedJob) -> list[str]:
+    """Return lines that say what the new run waits for, followed by the daemon's warnings."""
     whom = ", ".join(answer["sites"]) or f"{answer['min_peers']} peers"
     waits = answer["sites"] or answer["min_peers"] > 1
     lines = [f"it waits until {whom} are ready; see: gossipctl status"] if waits else []
@@ -157,7 +164,9 @@ def _next_steps(answer: ResubmittedJob) -> list[str]:
 
 
 def roster(study_roster: Roster | None) -> list[tuple[str, str]]:
-    """The lines of a status: the sites that are ready, and each other one with its reason."""
+    """Return (name, text) lines for a status: one for all sites that are ready, and one for each
+    other site, with the reason.
+    """
     if not study_roster:
         return []
     sites = study_roster["sites"]

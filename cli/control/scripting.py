@@ -1,4 +1,6 @@
-"""For scripts and shells: rpc, raw and completion."""
+"""The commands of gossipctl for shell scripts: `rpc` and `raw` call the daemon's JSON-RPC API
+directly, and `completion` sets up tab completion.
+"""
 
 from __future__ import annotations
 

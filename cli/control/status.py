@@ -1,4 +1,8 @@
-"""The commands `gossipctl status` and `gossipctl doctor`, which describe the daemon as a whole."""
+"""The commands `gossipctl status` and `gossipctl doctor`, which describe the daemon as a whole.
+
+The doctor runs checks, and each *finding* is the result of one. Most functions here format one line
+of the status; a line whose value is None is left out.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ if TYPE_CHECKING:
 
 PLAIN = "  (PLAIN: neither encrypted nor authenticated)"
 SIGNS = {"ok": "ok", "note": "note", "problem": "PROBLEM"}
-# Defaults for the keys that the answers of the first release lack.
+# Defaults for the keys that were added later, which daemons of the first release do not send.
 LATER: dict[str, Any] = {
     "headline": None, "reach": None, "passed_on": None, "duplicate": "", "clock": {"problem": ""},
     "connections": {}, "checkpoint_bytes": 0, "other_jobs": [],
@@ -56,6 +60,7 @@ def add_commands(commands: Commands) -> None:
 
 
 def _doctor(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl doctor`, and exit with code 1 if it has found a problem."""
     last_findings: list[DoctorFinding] = []
 
     def ask() -> Diagnosis:
@@ -69,7 +74,7 @@ def _doctor(target: Target, arguments: Arguments) -> None:
 
 
 def findings(answer: Diagnosis) -> str:
-    """`gossipctl doctor`."""
+    """Format the answer of `gossipctl doctor`."""
     lines = []
     for finding in answer["findings"]:
         sign = painted(f"{SIGNS[finding['state']]:<8}", finding["state"])
@@ -80,11 +85,12 @@ def findings(answer: Diagnosis) -> str:
 
 
 def status(answer: NodeStatus) -> str:
-    """`gossipctl status`."""
+    """Format the answer of `gossipctl status`."""
     answer = with_defaults(answer, LATER)
     train = answer["train"]
     job = answer["job"]
-    # Port 0 is `overlay.addresses.NOWHERE`, whose module needs the daemon's libraries.
+    # Port 0 means `overlay.addresses.NOWHERE`. That module is not imported, because it needs the
+    # daemon's libraries.
     listen = "nowhere" if answer["listen"].endswith(":0") else answer["listen"]
     lines = [
         ("peer", f"{answer['peer'][:SHORT]} ({answer['name']})"),
@@ -115,8 +121,9 @@ def status(answer: NodeStatus) -> str:
 
 
 def _base(base: BaseArrival | None) -> str | None:
-    """Describe the job's pretrained model. The line `training` says how far its download has
-    come."""
+    """Describe the job's *base*, its pretrained model. The progress of the download is in the line
+    `training`.
+    """
     if base is None:
         return None
     where = f"from {base['source']}" if base["is_here"] else "not here yet"
@@ -125,7 +132,7 @@ def _base(base: BaseArrival | None) -> str | None:
 
 
 def _sums(sums: SecureSums | None) -> list[tuple[str, str | None]]:
-    """How the masked sums go, and what they hide."""
+    """Return the lines on secure aggregation: its last sum, its failures, and what it hides."""
     if not sums:
         return []
     last = f"{', '.join(sums['last_group'])}; {sums['counting']} of them count"
@@ -143,6 +150,7 @@ def _others(names: list[str]) -> str | None:
 
 
 def _headline(headline: StatusHeadline | None) -> str:
+    """Format the sentence that sums up the peer's state, in colour, and the advice below it."""
     if headline is None:
         return ""
     sentence = painted(headline["sentence"], headline["tone"])
@@ -150,7 +158,7 @@ def _headline(headline: StatusHeadline | None) -> str:
 
 
 def _connections(by_peer: dict[str, Connection]) -> str:
-    """A table of the connections that have carried a model."""
+    """Format a table of the connections that have transferred a model, with their speeds."""
     rows = [
         (
             peer[:SHORT],
@@ -172,7 +180,7 @@ def _speed(bytes_s: float | None) -> str:
 
 
 def _links(answer: NodeStatus) -> str:
-    """The number of links, and how many are missing."""
+    """Format the number of links to neighbours, and how many of the wanted links are missing."""
     missing = len(set(answer["wanted"]) - set(answer["neighbours"]))
     return f"{len(answer['neighbours'])}" + (f" ({missing} missing)" if missing else "")
 
@@ -185,6 +193,7 @@ def _passed_on(relayed: RelayedTraffic | None) -> str | None:
 
 
 def _role(answer: NodeStatus) -> str | None:
+    """Describe this peer's role in the network, and how long its certificate is valid."""
     if answer["revoked"] is not None:
         return f"REVOKED: {answer['revoked']}; to rejoin, use a new ticket"
     if answer["role"] is None or answer["certificate_expires_at"] is None:

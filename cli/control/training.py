@@ -1,5 +1,12 @@
-"""Training at this peer: train status, start, stop, pause and resume; block and unblock; allow and
-disallow."""
+"""The commands about the training at this peer: `gossipctl train status`, start, stop, pause,
+resume and prepare; `gossipctl block` and unblock; `gossipctl allow` and disallow.
+
+Most functions here format one line of the status. In each *round*, a peer trains and then *mixes*:
+it averages its model with its neighbours'. The *merge* is the averaging after the last round. A
+*figure* is a metric, and the *constant answer* is a baseline that predicts the same for every
+record. The *plan* says how often and how compressed models are exchanged. A *script* is a user's
+own training program.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +36,7 @@ if TYPE_CHECKING:
         Waiting,
     )
 
-# Defaults for the keys that the answers of the first release lack.
+# Defaults for the keys that were added later, which daemons of the first release do not send.
 LATER: dict[str, Any] = {
     "warnings": (), "earlier_rounds": 0, "step": 0, "steps": 0, "test_loss": None, "reported": None,
     "merged": None, "best": None, "preparation": None,
@@ -37,7 +44,8 @@ LATER: dict[str, Any] = {
 
 
 PAUSED = "training is paused after the current batch; to go on: gossipctl train resume"
-MAX_AWAITED = 3  # peers in the line `waiting`
+MAX_AWAITED = 3  # how many peers the line `waiting` names
+# Plain words for the daemon's verdicts on what a neighbour's model does for this peer.
 INFLUENCE = {"other classes": "helps other classes", "unsure": "not sure"}
 
 
@@ -82,20 +90,20 @@ def add_commands(commands: Commands) -> None:
 
 
 def resumed(answer: ResumedTraining) -> str:
-    """`gossipctl train resume`."""
+    """Format the answer of `gossipctl train resume`."""
     if by := answer.get("still"):
         return f"the job stays paused or stopped {by}; to go on: gossipctl job resume"
     return "training goes on"
 
 
 def allowed(answer: AllowedNames) -> str:
-    """`gossipctl allow`."""
+    """Format the answer of `gossipctl allow` and `gossipctl disallow`."""
     names = "\n".join(f"  {name}" for name in answer["allowed"])
     return f"jobs may use:\n{names}" if names else "jobs may use no code or data of yours"
 
 
 def status(answer: TrainStatus) -> str:
-    """`gossipctl train status`."""
+    """Format the answer of `gossipctl train status`."""
     rows = [
         (peer[:SHORT], neighbour["state"], neighbour["round"], neighbour["samples"] or None,
          _influence(neighbour.get("influence")))
@@ -111,18 +119,19 @@ def status(answer: TrainStatus) -> str:
 
 
 def _share(site: SiteShare) -> tuple[str, str, str | None]:
+    """Return a site's table row: its name, its number of records, and its share of the average."""
     is_cut = site["counted"] < site["records"]
     cut = f" ({site['counted']:,} count, by the robust rule)" if is_cut else ""
     return site["name"], f"{site['records']:,}{cut}", percent(site["share"])
 
 
 def progress(train: TrainProgress) -> list[tuple[str, Any]]:
-    """State, warnings, round and newest figures, by name."""
+    """Return (name, value) lines with the training's state, warnings, round and newest figures."""
     train = with_defaults(train, LATER)
     state = train["state"] + (f" ({train['reason']})" if train["reason"] else "")
     return [
         ("training", state),
-        # The state already shows one of them.
+        # A warning that is also the state's reason is not shown twice.
         *(("ATTENTION", text) for text in train["warnings"] if text != train["reason"]),
         *roster(train.get("roster")),
         ("round", _round(train) if train["rounds"] else None),
@@ -152,12 +161,15 @@ def _round_time(train: TrainProgress) -> str | None:
     if not train["round_s"]:
         return None
     time = train.get("time")
+    # With a plan, one exchange covers several of the job's rounds.
     rounds = time["plan"]["rounds"] if time and time["plan"] and not train["merged"] else 1
     return f"{train['round_s'] / rounds:.3f} s"
 
 
 def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
-    """The share of the time in steps, the bytes, the plan, and what limits the run."""
+    """Return lines on how the time is used: its share in training steps, the traffic, the plan, and
+    what limits the speed.
+    """
     if not time or time["steps_share"] is None:
         return []
     rounds = counted(time["rounds"], "round")
@@ -171,7 +183,7 @@ def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
 
 
 def _waiting(waiting: Waiting | None) -> str | None:
-    """Write how much of its time the peer waits, for whom, and what helps."""
+    """Describe how much of its time the peer waits, for whom, and what would help."""
     if not waiting or not waiting["share"]:
         return None
     text = f"{100 * waiting['share']:.0f} % of the last rounds"
@@ -184,7 +196,9 @@ def _waiting(waiting: Waiting | None) -> str | None:
 
 
 def _last(train: TrainProgress) -> list[tuple[str, Any]]:
-    """The last model's main figure, what the newest mixing did, and a script's own figures."""
+    """Return lines with the last model's main figure, the accuracy before and after the newest
+    mixing, and the figures that a script has reported.
+    """
     last = train["last"]
     before = percent(train["accuracy_before"])
     after = percent(train["accuracy_after"])
@@ -208,7 +222,9 @@ def _last_of_older_daemon(train: TrainProgress) -> list[tuple[str, Any]]:
 
 
 def _all_figures(train: TrainProgress) -> str:
-    """A table of the last and the best model, each beside the constant answer on its records."""
+    """Format a table of the figures of the last and the best model. Beside each model is the
+    constant answer on the same records.
+    """
     columns: list[tuple[str, Mapping[str, float | None], ModelFigures]] = []
     for which, model in (("last", train.get("last")), ("best", train.get("best"))):
         if model and model.get("constant"):
@@ -229,11 +245,14 @@ def _all_figures(train: TrainProgress) -> str:
 
 
 def _records(model: ModelFigures) -> str:
+    """Format on how many held-out records a model was evaluated: on all, or on one half because the
+    other half served to choose it.
+    """
     return f"{model['records']} ({'half' if model['chosen_on'] == OTHER else 'all'})"
 
 
 def reported(figures: RoundFigures) -> str:
-    """The task's metrics, or what a training script has reported."""
+    """Format a round's reported metrics, which come from the task or from a training script."""
     return ", ".join(f"{k} {number(v)}" for k, v in (figures.get("reported") or {}).items())
 
 
@@ -250,6 +269,7 @@ def _round(train: TrainProgress) -> str:
 
 
 def _best(train: TrainProgress) -> str | None:
+    """Describe the best model so far: its round, its figure, and by what it was chosen."""
     if not (best := train["best"]):
         return f"none is chosen: {train['not_chosen']}" if train.get("not_chosen") else None
     loss = number(best["test_loss"])
@@ -264,6 +284,7 @@ def _best(train: TrainProgress) -> str | None:
 
 
 def _merge(train: TrainProgress) -> str | None:
+    """Describe the result of the averaging after the last round; None before it."""
     if (final := train.get("final_models")) and final["text"]:
         return str(final["text"])
     if not (merged := train["merged"]):
@@ -274,7 +295,7 @@ def _merge(train: TrainProgress) -> str | None:
 
 
 def _influence(influence: Influence | None) -> str:
-    """What a neighbour's model does to this peer's loss on held-out data."""
+    """Describe how a neighbour's model changes this peer's loss on held-out data."""
     if influence is None or influence["gain"] is None or not influence["error"]:
         return ""
     change = f"{100 * influence['gain']:+.1f} ± {100 * influence['error']:.1f} %"
@@ -282,7 +303,7 @@ def _influence(influence: Influence | None) -> str:
 
 
 def _problems(trust: TrustCounts) -> list[tuple[str, str]]:
-    """One row for each peer that sent invalid or suspicious models, or is blocked."""
+    """Return one row for each peer that has sent invalid or suspicious models, or is blocked."""
     peers = sorted({*trust["refused"], *trust["suspicious"], *trust["blocked"]})
     rows = []
     for peer in peers:

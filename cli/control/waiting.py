@@ -1,4 +1,9 @@
-"""`gossipctl wait`: block until the daemon has a state, a round, members or a study's answer.
+"""The command `gossipctl wait`, with which a shell script waits until the daemon has reached a
+goal.
+
+The *conditions* are a state of training, a round, a number of members, or the *answer* (the final
+result) of a study. An *obstacle* is a reason why a condition will never hold, such as a failed
+training.
 
 Rules kept here:
 - it asks repeatedly, with methods that a read-only token allows. A state that lasts less than
@@ -30,17 +35,19 @@ if TYPE_CHECKING:
 STATES = tuple(state.value for state in State)
 FINISHED = (State.FINISHED, State.FINISHED_ALONE)
 POLL_S = 0.2  # little delay for a script, and little work for the daemon
-# An obstacle must last this long. A job that was just submitted elsewhere arrives meanwhile, and a
-# learner that has failed once is tried again.
+# The command gives up only if an obstacle lasts this long. In that time, a job that was just
+# submitted elsewhere can arrive, and a training process that has failed once is started again.
 SETTLE_S = 3.0
-NOTE_S = 10.0  # between lines on standard error, so that short waits have none
+NOTE_S = 10.0  # the least time between lines on standard error, so short waits print none
 
 
 @dataclass(frozen=True, slots=True)
 class Unmet:
-    """A condition that does not hold. It has an `obstacle` if waiting will not change that."""
+    """A condition that does not hold yet."""
 
+    # What is waited for, such as "3 members (now 2)".
     text: str
+    # Why waiting will not help; empty if it may.
     obstacle: Message = NO_MESSAGE
 
 
@@ -80,10 +87,15 @@ def _count(text: str) -> int:
 
 
 def _wait(target: Target, arguments: Arguments) -> None:
+    """Poll the daemon until all conditions hold. Raises ControlError on a timeout or a lasting
+    obstacle.
+    """
     began = time.monotonic()
     deadline = began + (arguments.timeout or math.inf)
     settle_s = math.inf if arguments.keep_waiting else SETTLE_S
-    answer_due = began + max(target.timeout_s, settle_s)  # the daemon may still be starting
+    # Until this time, a daemon that does not answer is no error: it may still be starting.
+    answer_due = began + max(target.timeout_s, settle_s)
+    # The last time at which there was no obstacle.
     unobstructed_at = began
     note_due = began + NOTE_S
     last_note = ""
@@ -124,7 +136,8 @@ def _wait(target: Target, arguments: Arguments) -> None:
         if now >= note_due and note != last_note:
             print(f"gossipctl: {printable_lines(note)}", file=sys.stderr)
             last_note = note
-            note_due = now + max(NOTE_S, (now - began) / 2)  # few lines in a run of days
+            # The pauses grow, so a long wait has few lines.
+            note_due = now + max(NOTE_S, (now - began) / 2)
         time.sleep(min(POLL_S, deadline - now))
 
 
@@ -153,7 +166,9 @@ def _unmet(target: Target, status: NodeStatus, arguments: Arguments) -> list[Unm
 
 
 def _missing_answer(target: Target, status: NodeStatus) -> Unmet | None:
-    """Return why the study has no answer, or None if it has one. Raises ControlError."""
+    """Return the unmet condition if the study has no answer yet, and otherwise None. Raises
+    ControlError.
+    """
     if status["job"] is None:
         return Unmet("the answer (there is no job yet)", _revocation(status))
     results = call(target, "job.results")
@@ -162,13 +177,13 @@ def _missing_answer(target: Target, status: NodeStatus) -> Unmet | None:
     if results["state"] in ("none", "failed"):
         return Unmet("the answer", Message(results["reason"]))
     text = f"the answer ({results['reason']})"
-    if status["train"]["state"] in FINISHED:  # the totals follow the training
+    if status["train"]["state"] in FINISHED:  # the study's totals are computed after the training
         return Unmet(text, _revocation(status))
     return Unmet(text, _end_of_training(status))
 
 
 def _end_of_training(status: NodeStatus) -> Message:
-    """Return why this peer's training will not go on, or no message."""
+    """Return why this peer's training will not continue; an empty message if it may."""
     if status.get("withdrawal"):
         return Message(
             "this peer takes no part in the job", Remedy("see: gossipctl job show", page="")
@@ -187,6 +202,7 @@ def _end_of_training(status: NodeStatus) -> Message:
 
 
 def _revocation(status: NodeStatus) -> Message:
+    """Return a message if this peer was excluded from the network, and otherwise an empty one."""
     if not status.get("revoked"):
         return NO_MESSAGE
     return Message(f"this peer was revoked ({status['revoked']})", "ask for a new ticket")

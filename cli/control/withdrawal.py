@@ -1,4 +1,9 @@
-"""`gossipctl job decline` and `job withdraw`: refuse a job, or end its approval."""
+"""The commands `gossipctl job decline` and `gossipctl job withdraw`.
+
+With the first, the owner of a peer refuses a job. With the second, the owner ends an earlier
+approval of the job. Both tell the other members, and can delete the copies that gossipd has made of
+the owner's data.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +51,11 @@ def add_withdrawal_actions(group: Commands) -> None:
 
 
 def _withdraw(action: str, target: Target, arguments: Arguments) -> None:
-    """Withdraw first and ask about the copies afterwards, so that nothing leaves meanwhile."""
+    """Run the command; `action` is "decline" or "withdraw".
+
+    It withdraws first and asks about deleting the copies afterwards, so that the peer sends nothing
+    while the question is open.
+    """
     answer = call(target, f"job.{action}", {"delete": arguments.delete})
     present(lambda: answer, partial(withdrawn, until=approve_command(target)), arguments)
     if arguments.json or not answer["copies"]:
@@ -66,7 +75,9 @@ def _wants_deletion() -> bool:
 
 
 def withdrawn(answer: Withdrawal, until: str = "gossipctl job approve") -> str:
-    """Format the answer of `gossipctl job decline` and `job withdraw`."""
+    """Format the answer of both commands. `until` is the command that would approve the job
+    again.
+    """
     verb = "declined" if answer["withdrawal"] == "declined" else "withdrawn from"
     lines = [
         f"this site has {verb} {answer['name']}; that holds until: {until}",

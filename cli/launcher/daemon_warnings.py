@@ -1,4 +1,8 @@
-"""Turn a daemon's warnings into sentences. They come from its events and from its log file."""
+"""Turns a daemon's warnings into sentences that `gossipd run` shows to the user.
+
+Warnings come from two sources: the events of the control API, and the daemon's log file. `WARNINGS`
+maps each kind of event that is a warning to the type of its data, which also describes it.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +12,15 @@ from typing import Any, get_args
 from gossipd.api.events import WARNINGS
 from gossipd.daemon_process import LogWarning
 
-EVENT_LOGGER = "gossipd.session"  # see `daemon.events`
+EVENT_LOGGER = "gossipd.session"  # the logger to which `daemon.events` writes each event
 # The reason in these events is a whole sentence, so it is shown alone.
 SELF_EXPLAINING = ("train.warning", "clock.wrong", "robust.too_small", "circle.lacks")
 
 
 def warning_of(kind: str, data: Mapping[str, Any], name: str = "") -> str:
-    """Put an event of `WARNINGS` in words. `name` is that of the member which it is about."""
+    """Describe an event of a kind in `WARNINGS`. `name` is the name of the member that it is
+    about.
+    """
     if kind == "peer.refused":
         cause = ", ".join(data[key] for key in ("cause", "detail") if data.get(key))
         return f"a model of {name or 'a neighbour'} was refused: {cause}"
@@ -22,6 +28,7 @@ def warning_of(kind: str, data: Mapping[str, Any], name: str = "") -> str:
     if kind in SELF_EXPLAINING and reason:
         return reason
     declared = WARNINGS[kind]
+    # The description is the text in an `Annotated` type, or else the docstring of the class.
     description = str(get_args(declared)[1] if get_args(declared) else declared.__doc__)
     finding = description[0].lower() + description[1:].removesuffix(".")
     if subject := name or data.get("address") or data.get("from"):
@@ -32,8 +39,9 @@ def warning_of(kind: str, data: Mapping[str, Any], name: str = "") -> str:
 def logged_warnings(warnings: Iterable[LogWarning], *, with_events: bool) -> list[str]:
     """Put the warnings of a log in words.
 
-    Events are included only `with_events`: the control API has more details about them, so the log
-    is needed only when the API does not answer."""
+    Logged events are included only if `with_events` is set. The control API has more details about
+    them, so the log is needed for events only when the API does not answer.
+    """
     sentences = []
     for warning in warnings:
         if warning.logger != EVENT_LOGGER:

@@ -2,8 +2,8 @@
 
 A *launcher* is a command that starts a daemon and a training script, such as `gossipd run`.
 
-A terminal has the progress in its last row. Any other output gets a plain line now and then. All
-text is escaped here, since names and reasons come from other peers.
+On a terminal, the progress is a bar in the last row. Any other output gets a plain line from time
+to time. All text is escaped here, because names and reasons come from other peers.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from gossipd.printable import printable, printable_lines, unescaped
 from gossipd.system.status_line import StatusLine, open_status_line
 
 BAR_WIDTH = 16
-# Without a terminal, a run gets a line for each tenth of its rounds, but no more often than
-# MIN_PAUSE_S. So does each kind of wait that has lasted as long, once in a tenth. A line after
-# MAX_PAUSE_S shows that a long run is alive.
+# Without a terminal, one line is printed for each tenth of a run's rounds (PARTS), with at least
+# MIN_PAUSE_S between lines. A wait that has lasted MIN_PAUSE_S also gets a line, once for each kind
+# of wait in each tenth. If nothing changes, a line after MAX_PAUSE_S shows that a long run is still
+# alive.
 PARTS = 10
 MIN_PAUSE_S = 10.0
 MAX_PAUSE_S = 1800.0
@@ -32,12 +33,15 @@ REPEAT_S = 600.0
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far a run is. `share` is from 0 to 1, or None before its first round. `wait` says for
-    what the peer waits; '' while it trains."""
+    """How far a training run has come."""
 
+    # The run's name.
     run: str = ""
+    # The completed part, from 0 to 1; None before the first round.
     share: float | None = None
+    # Numbers as text, such as the round and the loss.
     figures: str = ""
+    # What the peer waits for; '' while it trains.
     wait: str = ""
 
     def text(self, *, with_bar: bool) -> str:
@@ -51,7 +55,7 @@ class Progress:
 
 
 class Display:
-    """The output of the command `program`."""
+    """Prints the messages and the progress of a command. Each message begins with `program`."""
 
     def __init__(
         self, program: str, line: StatusLine, clock: Callable[[], float] = time.monotonic
@@ -61,7 +65,7 @@ class Display:
         self._clock = clock
         self._warned_at: dict[str, float] = {}
         self._printed_at = clock()
-        self._stage = ("", 0)  # the run, and its tenth
+        self._stage = ("", 0)  # the run's name, and which tenth of it is under way
         self._printed_waits: set[str] = set()  # in this stage; '' stands for training
         self._wait = ""
         self._wait_began_at = clock()
@@ -72,7 +76,7 @@ class Display:
         return self._line.is_available()
 
     def say(self, message: str) -> None:
-        """Print a line that stays."""
+        """Print a message above the bar, where it stays."""
         self._line.print_above(f"{self._program}: {printable_lines(message)}")
 
     def warn(self, message: str) -> None:
@@ -89,7 +93,8 @@ class Display:
             self._line.show(printable(progress.text(with_bar=True)))
             return
         now = self._clock()
-        wait = re.sub(r"\d+ (s|min)\b", "", progress.wait)  # a countdown is one wait
+        # Without times, so a countdown is one wait.
+        wait = re.sub(r"\d+ (s|min)\b", "", progress.wait)
         if wait != self._wait:
             self._wait = wait
             self._wait_began_at = now

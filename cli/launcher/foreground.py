@@ -1,11 +1,15 @@
-"""Run the script of `gossipd run` in the foreground, and handle the signals of a scheduler.
+"""Runs the training script of `gossipd run` in the foreground, and passes on the signals of a
+cluster scheduler.
 
-The *launcher* is the process of `gossipd run`. The *marker* is a file that the launcher creates to
-tell the script that it is preempted. The *witness* is an idle child process: if a signal kills it,
-that signal was sent to all processes of the job, and so to the script.
+The *launcher* is the process of `gossipd run`. A script is *preempted* when the scheduler stops it,
+to start it again later. The *marker* is a file that the launcher creates to tell the script that it
+is preempted. The *witness* is an idle child process: if a signal kills it, that signal was sent to
+all processes of the job, and so to the script too. The *guard* is a process that kills the script
+if the launcher is killed.
 
-Kubernetes signals only the launcher, and Slurm with cgroups only the batch shell. Slurm without
-them and systemd signal all processes of the job. Windows has no such signals.
+Schedulers differ in whom they signal. Kubernetes signals only the launcher, and Slurm with cgroups
+only the batch shell. Slurm without cgroups and systemd signal all processes of the job. Windows has
+no such signals.
 
 Rules kept here:
 - a handler only notes its signal, so none interrupts the start or the stop of a process;
@@ -36,29 +40,33 @@ from gossipd.script.preemption import MARKER, SIGNAL_SPREAD_S
 from gossipd.system import processes
 
 POLL_S = SIGNAL_SPREAD_S / 10  # adds little to the delay of a signal
-# A batch file passes a signal on, and the scheduler may send it to all processes as well. Within
-# this time, the two count as one. A guess, with room for a busy machine.
+# The launcher may get a signal twice: from a batch file that passes it on, and from the scheduler.
+# Within this time, the two count as one. The value is a guess, with room for a busy machine.
 ECHO_S = 5.0
-# The owner's own variables and torchrun's flags override these.
+# Environment variables for torchrun. The user's own variables and torchrun's flags override them.
 TORCHRUN_DEFAULTS = {
-    # Its default, and SIGUSR1, which would kill torchrun and leave its workers running.
+    # torchrun's default list, plus SIGUSR1, which would otherwise kill torchrun and leave its
+    # workers running.
     "PET_SIGNALS_TO_HANDLE": "SIGTERM,SIGINT,SIGHUP,SIGQUIT,SIGUSR1",
-    # Seconds from a signal until it kills its workers, in place of 30: what the manual's batch file
-    # gives a script to save. Without a limit, a worker that hangs would prevent the requeueing.
+    # The seconds from a signal until torchrun kills its workers (default: 30). This is the time
+    # that the manual's batch file gives a script to save. Without a limit, a worker that hangs
+    # would keep the job from being requeued.
     "TORCH_ELASTIC_SHUTDOWN_TIMEOUT": "120",
 }
-# The script may change its working directory before it reads these.
+# These paths are made absolute, because the script may change its working directory before it reads
+# them.
 PATH_VARIABLES = ("GOSSIPD_DATA_DIR", "GOSSIPD_TOKEN_FILE", "GOSSIPD_CA_FILE")
 
 
 @dataclass(frozen=True, slots=True)
 class Launcher:
-    """What a program needs to run a script in the foreground. `signals` has those that it got,
-    except the `interrupts`: each Ctrl-C that was for the script."""
+    """What a command needs to run a script in the foreground."""
 
+    # The signals that the launcher has received, except `interrupts`.
     signals: list[int]
     display: Display
     guard: Guard
+    # Each Ctrl-C that was meant for the script.
     interrupts: list[int] = field(default_factory=list)
 
 
@@ -75,7 +83,9 @@ def open_launcher(program: str) -> Iterator[Launcher]:
 
 @contextmanager
 def noted_signals() -> Iterator[list[int]]:
-    """Collect the signals that would end this program in a list."""
+    """Catch the signals that would end this program, and append their numbers to the yielded
+    list.
+    """
     signals: list[int] = []
     noted_at: dict[int, float] = {}
 
@@ -96,8 +106,9 @@ def run_command(
 ) -> int:
     """Run a script for the daemon at `socket`. Returns its exit code; 128 + n if signal n ended it.
 
-    `flags` has the variables for --set and --fresh. A Ctrl-C for the script is moved from the
-    launcher's signals to its interrupts."""
+    `flags` holds the environment variables for --set and --fresh. A Ctrl-C while the script runs is
+    moved from `launcher.signals` to `launcher.interrupts`.
+    """
     signals = launcher.signals
     display = launcher.display
     guard = launcher.guard
@@ -132,7 +143,9 @@ def run_command(
 
 
 def _pass_signals_on(script: subprocess.Popen[bytes], marker: Path, launcher: Launcher) -> None:
-    """Send the script each signal that has not reached it, until it has ended."""
+    """Until the script has ended, send it each signal that the launcher has received and the script
+    has not.
+    """
     signals = launcher.signals
     handled = 0
     while script.poll() is None or handled < len(signals):
@@ -144,7 +157,8 @@ def _pass_signals_on(script: subprocess.Popen[bytes], marker: Path, launcher: La
                 launcher.interrupts.append(signal.SIGINT)
             elif handled < len(signals):
                 has_received = _has_received(script, signals[handled], witness)
-                # No earlier, or the script would finish before its handler has run.
+                # The marker must not appear earlier, or the script could finish before its signal
+                # handler has run.
                 _mark(marker, launcher.display)
                 if not has_received:
                     script.send_signal(signals[handled])
@@ -152,11 +166,14 @@ def _pass_signals_on(script: subprocess.Popen[bytes], marker: Path, launcher: La
 
 
 def _new_marker(socket: Path) -> Path:
-    """Choose this launch's marker, beside the socket: also a script in a container sees that.
+    """Choose a new path for the marker, and delete old markers. The path is beside the socket,
+    where a script in a container can see it too.
 
-    A marker stays until the next launch, for scripts that outlive a shell around them."""
+    A marker stays until the next launch, because a script may outlive the shell that has started
+    it.
+    """
     for earlier in socket.parent.glob("*.preempted"):
-        with contextlib.suppress(OSError):  # it has another name, so it does no harm
+        with contextlib.suppress(OSError):  # an old marker has another name and does no harm
             earlier.unlink()
     return socket.absolute().with_name(f"{secrets.token_hex(4)}.preempted")
 
@@ -181,9 +198,9 @@ def _witness() -> Iterator[subprocess.Popen[bytes]]:
 def _has_received(
     script: subprocess.Popen[bytes], number: int, witness: subprocess.Popen[bytes]
 ) -> bool:
-    """Check whether a signal has reached the script without this program."""
+    """Return whether the signal `number` has reached the script directly, as it has the witness."""
     try:
-        # A signal to the process group misses a script that has founded its own.
+        # A signal to the process group misses a script that has created a group of its own.
         return witness.wait(SIGNAL_SPREAD_S) == -number and processes.shares_signals(script.pid)
     except (subprocess.TimeoutExpired, OSError):
         return False

@@ -1,12 +1,15 @@
-"""Clean up after a launcher that is killed: end its scripts, and give the terminal its row back.
+"""The *guard*: a small process that cleans up if the launcher is killed. It kills the training
+scripts, and releases the terminal row that held the progress bar.
 
 The *launcher* is the process of `gossipd run`.
 
-The guard is a small process in its own session, so it survives SIGKILL to the launcher's group. It
-reads a pipe from the launcher. A launcher that ends in order kills the guard first.
+The guard runs in its own session, so it survives a SIGKILL to the launcher's process group. It
+reads a pipe from the launcher, and cleans up when that pipe closes. A launcher that ends normally
+kills the guard first.
 
-It finds the scripts' processes by a variable that they inherit. Process groups would not do: a
-script shares the launcher's, for Ctrl-C, and each worker of torchrun has its own.
+The guard finds the scripts' processes by an environment variable that they inherit. Process groups
+would not work: a script shares the launcher's group, so that it gets Ctrl-C, and each worker of
+torchrun has a group of its own.
 """
 
 from __future__ import annotations
@@ -26,13 +29,15 @@ from gossipd.system.status_line import RELEASE, is_capable
 
 
 class Guard:
-    """The launcher's end of the pipe."""
+    """The launcher's handle for telling the guard which processes to kill."""
 
     def __init__(self, pipe: IO[bytes]) -> None:
         self._pipe = pipe
 
     def add_variable(self, name: str, value: str) -> None:
-        """Guard all processes that have this variable, also later ones."""
+        """Guard all processes whose environment has this variable and value, including future
+        ones.
+        """
         self._send({"variable": [name, value]})
 
     def add_process(self, pid: int) -> None:
@@ -40,11 +45,13 @@ class Guard:
         self._send({"pid": pid})
 
     def dismiss(self) -> None:
-        """Forget all processes: the scripts have ended, and what they have left may stay."""
+        """Forget all processes. The scripts have ended, and processes that they have left behind
+        may stay.
+        """
         self._send({"dismiss": True})
 
     def _send(self, message: dict[str, object]) -> None:
-        with contextlib.suppress(OSError):  # a scheduler's signal has ended it during its start
+        with contextlib.suppress(OSError):  # a scheduler's signal killed the starting guard
             self._pipe.write(f"{json.dumps(message)}\n".encode())
 
 
@@ -62,11 +69,11 @@ def open_guard() -> Iterator[Guard]:
     assert process.stdin is not None
     with process:
         yield Guard(process.stdin)
-        process.kill()  # not after an error, which may leave scripts behind
+        process.kill()  # skipped after an error, so that the guard ends remaining scripts
 
 
 def main() -> None:
-    """Wait for the launcher's end, and clean up."""
+    """Run the guard: read the launcher's messages until the pipe closes, and then clean up."""
     processes.leave_stopping_to_parent()
     ignore_scheduler_warning()
     pids = []

@@ -1,4 +1,6 @@
-"""After Ctrl-C, tell the owner that the run has ended only at this peer, and how to rejoin it."""
+"""Builds the message that `gossipd run` prints after Ctrl-C: the training has ended only at this
+peer, the *partners* (the other peers) continue, and this is how to rejoin them.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +8,7 @@ from daemon.job.life import State
 from gossipd.client import ControlError
 from gossipd.daemon import Daemon
 
+# The states of a peer whose run is not finished.
 UNDER_WAY = (
     State.STARTING,
     State.BOOTSTRAPPING,
@@ -17,12 +20,15 @@ UNDER_WAY = (
 
 
 def after_interrupt(daemon: Daemon, *, is_fresh: bool, keeps_daemon: bool) -> str:
-    """Say what the partners do now; '' if no partner has an unfinished run. `is_fresh`: the command
-    had --fresh. `keeps_daemon`: the daemon outlives it."""
+    """Return the message, or '' if this peer or all its partners have no unfinished run.
+
+    `is_fresh` says that the command had the flag --fresh. `keeps_daemon` says that the daemon keeps
+    running after the command.
+    """
     try:
         status = daemon.call("train.status")
         job = daemon.call("job.show")["job"]
-    except ControlError:  # the owner has read that the daemon does not answer
+    except ControlError:  # the user was already told that the daemon does not answer
         return ""
     has_partners = any(peer["state"] in UNDER_WAY for peer in status["neighbour_states"].values())
     if job is None or status["state"] not in UNDER_WAY or not has_partners:

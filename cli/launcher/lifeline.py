@@ -1,10 +1,11 @@
-"""Stop the daemon of `gossipd run` when the *launcher*, the process of that command, has ended.
+"""Stops the daemon of `gossipd run` when the *launcher*, the process of that command, has ended.
 
 This uses two locks in the data directory. An *orphan* is a daemon whose launcher was killed.
 
-The launcher holds one lock, and its daemon the other. The system frees a lock however its process
-ends. So the daemon saves and stops as soon as it gets the launcher's lock. And the next launcher
-can tell such an orphan, for whose end it waits, from a daemon that it can use.
+The launcher holds one lock, and its daemon holds the other. The operating system frees a lock
+however its process ends. So the daemon waits for the launcher's lock, and saves and stops as soon
+as it gets it. The locks also tell the next launcher whether a running daemon is an orphan, whose
+end it must wait for, or a daemon that it can use.
 """
 
 from __future__ import annotations
@@ -27,8 +28,9 @@ DAEMON_LOCK = "run.daemon.lock"
 
 @contextlib.contextmanager
 def as_launcher(data_dir: Path) -> Iterator[None]:
-    """Be the launcher of this directory's next daemon. Raises BlockingIOError while there is
-    another launcher or its daemon, and OSError."""
+    """Hold the launcher's lock during the block. Raises BlockingIOError if another launcher or its
+    daemon uses the directory, and OSError.
+    """
     make_private_folder(data_dir)
     if _is_locked(data_dir / DAEMON_LOCK, shared=False):
         raise BlockingIOError
@@ -38,7 +40,9 @@ def as_launcher(data_dir: Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def as_daemon(data_dir: Path, target: Target) -> Iterator[None]:
-    """Stop the daemon in this process when its launcher has ended. Raises OSError."""
+    """Hold the daemon's lock during the block, and stop the daemon in this process when its
+    launcher has ended. Raises OSError.
+    """
 
     def stop_after_launcher() -> None:
         with _locked(data_dir / LAUNCHER_LOCK, shared=True, wait=True):
@@ -58,6 +62,9 @@ def has_orphan(data_dir: Path) -> bool:
 
 
 def _is_locked(path: Path, *, shared: bool) -> bool:
+    """Return whether a lock of this kind cannot be taken now, because another process holds the
+    file.
+    """
     if not path.exists():
         return False
     try:

@@ -1,9 +1,14 @@
-"""Notice when a partner joins or leaves a run in progress. Without I/O.
+"""Notices when a *partner*, a peer with which this one exchanges models, joins or leaves a running
+training. `watching` feeds in the metrics of each round and prints the results. There is no I/O
+here.
 
-A peer sees only its neighbours, and a topology may give it other partners in each round. So:
-- a new partner has joined only if the round has room for all partners that are known. Otherwise it
-  may have trained with others all the time;
-- a partner has left only if its state or its departure says so, and the run goes on without it.
+A peer sees only its neighbours, and the topology may give it different partners in each round. So:
+
+- a new partner counts as having joined only if the round had at least as many neighbours as there
+  are known partners. Otherwise the partners may just rotate, and it may have trained with others
+  all the time;
+- a partner counts as having left only if its state or its departure from the network says so, and
+  the run continues without it.
 """
 
 from __future__ import annotations
@@ -17,8 +22,8 @@ class Partners:
     """The peers with which this one has exchanged models in one run."""
 
     def __init__(self) -> None:
-        self.round = 0  # the newest that was added
-        self._last_rounds: dict[str, int] = {}  # of the last exchange, by peer id
+        self.round = 0  # the newest round that was added
+        self._last_rounds: dict[str, int] = {}  # by peer id: the last round with an exchange
 
     def add_round(self, metrics: RoundMetrics) -> list[str]:
         """Take note of a round. Returns the ids of the peers that have joined in it."""
@@ -31,8 +36,11 @@ class Partners:
         return new_peers if has_room and not is_first else []
 
     def remove(self, absent: Collection[str], *, is_waiting: bool) -> dict[str, int]:
-        """Forget the partners that are `absent`, once a round has ended without them or this peer
-        `is_waiting`. Returns their last rounds, by peer id."""
+        """Forget and return the partners that have left, each with the round of its last exchange.
+
+        A partner in `absent` has left once a round has ended without it, or if this peer
+        `is_waiting`.
+        """
         departed = {
             peer: last_round
             for peer, last_round in self._last_rounds.items()

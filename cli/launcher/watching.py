@@ -1,6 +1,9 @@
-"""Follow a daemon while its script runs, and show its progress, its warnings and its partners.
+"""Follows a daemon while its training script runs, and shows its progress, its warnings, and which
+*partners* (the peers with which it exchanges models) come and go.
 
-A thread asks the control API, so a slow daemon never delays a signal for the script.
+The *launcher*, the process of `gossipd run` or `gossipd local`, uses this.
+
+A separate thread polls the control API, so a slow daemon never delays a signal for the script.
 """
 
 from __future__ import annotations
@@ -22,21 +25,28 @@ from gossipd.daemon import Daemon
 from gossipd.daemon_process import DaemonLog
 from gossipd.quantities import plan_in_words
 
+# How often the daemon is polled: for a progress bar, and for plain lines.
 BAR_POLL_S = 0.5
 LINES_POLL_S = 2.0
-BRIEF_WAIT_S = 2.0  # each round waits a little for its partners, which would make the bar flicker
-CALL_TIMEOUT_S = 5.0  # the launcher's end waits for a call
+# A wait for partners is shown only in a round that has lasted this long. Each round waits a little,
+# and showing that would make the bar flicker.
+BRIEF_WAIT_S = 2.0
+CALL_TIMEOUT_S = 5.0  # short, because the launcher cannot end during a call
 MAX_EVENTS = 5000  # more than a daemon keeps of all frequent kinds
 MISSED_EVENTS = "some of the daemon's events may be missing here; its log has all warnings"
 DEPARTURES = ("member.dead", "member.left", "member.revoked")
 ABSENT_STATES = (State.OFF, State.IDLE, State.STOPPED, State.FAILED, State.NO_SCRIPT, State.PAUSED)
+# In these states a run begins or has ended, so the partners are forgotten.
 RUN_BOUNDARIES = (State.STARTING, State.FINISHED, State.FINISHED_ALONE)
 
 
 @contextlib.contextmanager
 def watching(target: Target, display: Display, log: DaemonLog | None) -> Iterator[None]:
-    """Show what the daemon does during the block. `log` is that of a daemon which the launcher has
-    started; of any other, earlier events are left out. Raises ControlError."""
+    """Show what the daemon does during the block. Raises ControlError.
+
+    `log` is the daemon's log if the launcher has started it. For a daemon that was running before,
+    `log` is None, and its earlier events are not shown.
+    """
     watcher = Watcher(Daemon(target._replace(timeout_s=CALL_TIMEOUT_S)), display, log)
     if log is None:
         watcher.skip_events()
@@ -64,14 +74,17 @@ class Watcher:
         self._daemon = daemon
         self._display = display
         self._log = log
+        # The sequence number of the last handled event.
         self._last_seq = 0
         self._round_began_at = time.monotonic()
-        self._run = ""  # its id
+        self._run = ""  # the id of the run to which `_run_name` belongs
         self._run_name = ""
         self._partners = Partners()
+        # Ids of peers that have left the network.
         self._departed: set[str] = set()
+        # Of the members, by peer id.
         self._names: dict[str, str] = {}
-        self._advised: set[str] = set()  # in this run
+        self._advised: set[str] = set()  # the advice that was shown in this run
 
     def skip_events(self) -> None:
         """Leave out the events up to now. Raises ControlError."""
@@ -107,7 +120,7 @@ class Watcher:
         kind = event["kind"]
         data = event["data"]
         if kind == "train.warning" and data.get("kind") == "optimizers":
-            return  # the script says that itself
+            return  # the script prints this warning itself
         if kind in WARNINGS:
             name = self._name_of(data["peer"]) if "peer" in data else ""
             self._display.warn(warning_of(kind, data, name))
@@ -122,6 +135,7 @@ class Watcher:
             self._advised.clear()
         elif kind == "train.round" and data.get("merged") is None:
             self._round_began_at = time.monotonic()
+            # The round number went back: a new run.
             if data["round"] <= self._partners.round:
                 self._partners = Partners()
             for peer in self._partners.add_round(data):  # type: ignore[arg-type]
@@ -139,7 +153,9 @@ class Watcher:
             self._display.say(f"{self._name_of(peer)} takes no part after round {last_round}")
 
     def _show_limits(self, status: TrainStatus) -> None:
-        """Say once what slows the run down. Its last lines come from the script."""
+        """Say once in each run what slows it down. After the last round, the script reports that
+        itself.
+        """
         time_use = status.get("time")  # older daemons lack the key
         if not time_use or status["state"] != State.TRAINING or status["merged"] is not None:
             return
@@ -172,8 +188,11 @@ class Watcher:
 
 
 def progress_of(status: TrainStatus, run: str, *, is_slow: bool) -> Progress:
-    """Pick from a daemon's status what a person who waits for the run wants to know. Partners that
-    a round waits for are named only if it `is_slow`."""
+    """Build the progress line from the daemon's answer to `train.status`.
+
+    `run` is the run's name. The partners that a round waits for are named only if the round
+    `is_slow`.
+    """
     is_training = status["state"] == State.TRAINING
     wait = _wait_of(status) if is_slow or not is_training else ""
     if not status["rounds"] or not (status["round"] or is_training):
@@ -206,11 +225,12 @@ def _time_figures(time_use: TimeUse, *, is_brief: bool) -> list[str]:
 
 
 def _wait_of(status: TrainStatus) -> str:
+    """Describe what the peer waits for; '' if it trains without waiting."""
     state = status["state"]
     if state == State.TRAINING:
         names = status["waiting"]["now"]
         return f"waiting for {', '.join(names)}" if names else ""
-    if state == State.NO_SCRIPT:  # its reason says how to start one
+    if state == State.NO_SCRIPT:  # the daemon's reason would say how to start a script
         return "waiting for the script to call gossipd.attach"
     if state == State.IDLE and status["job"] is None:
         return "waiting for the network's job"

@@ -1,4 +1,9 @@
-"""`gossipd local` and `gossipd demo`: several daemons on this machine."""
+"""Declares the commands `gossipd local` and `gossipd demo`, which run several daemons on this
+machine.
+
+This module only parses the command line. `run`, `comparison` and `demo` do the work; they are
+imported late, so that --help is fast.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +19,7 @@ from cli.script_command import is_script, script_command
 if TYPE_CHECKING:
     from cli.local.scripts import Script
 
+# The default number of peers for a training script.
 SCRIPT_PEERS = 3
 DEFAULT_LIMIT_S = 600.0
 MAX_SEEDS = 1000
@@ -95,7 +101,9 @@ def _add_local_flags(local: argparse.ArgumentParser) -> None:
 
 
 class _AfterFile(argparse.Action):
-    """What follows a script belongs to it. After a job file, the flags go on."""
+    """Handles the words after the first argument. After a script, they are the script's arguments.
+    After a job file, they are more flags of `gossipd local`.
+    """
 
     def __call__(
         self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, words: Any, *_: object
@@ -116,6 +124,7 @@ def _count(text: str, what: str = "daemons") -> int:
 
 
 def _seeds(text: str) -> tuple[int, ...]:
+    """Parse --seeds: "3" means the seeds 1, 2 and 3, and a text with a comma lists the seeds."""
     if "," not in text:
         if (count := _count(text, "seeds")) > MAX_SEEDS:
             raise argparse.ArgumentTypeError(f"{count} seeds are too many; for this one: {count},")
@@ -142,6 +151,7 @@ def _local(arguments: argparse.Namespace) -> int:
     if arguments.compare or arguments.seeds or arguments.uplink:
         from cli.local.comparison import request_of, run_comparison
 
+        # `is` tells the default from a typed --limit 600, which is another float object.
         limit_s = None if arguments.limit is DEFAULT_LIMIT_S else arguments.limit
         request = request_of(arguments, job, script)
         return run_comparison(request, as_json=arguments.json, png=arguments.png, limit_s=limit_s)

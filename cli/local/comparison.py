@@ -1,8 +1,10 @@
-"""`gossipd local --compare`: train a script in four ways, and show the progress.
+"""Runs `gossipd local --compare`, which trains a script in four ways and shows the progress.
 
-The *ways* are: each owner alone, FedAvg, gossipd, and on the pooled data.
+The *ways* are: each data owner alone, FedAvg, gossipd, and one model on the pooled data.
 
-The laboratory has a process of its own, because it loads PyTorch.
+The training happens in the *laboratory*, which simulates all peers without daemons. It runs in a
+child process, because it loads PyTorch. It reads a `Request` as JSON, and prints one JSON line for
+each step of progress and each result.
 """
 
 from __future__ import annotations
@@ -35,7 +37,9 @@ IN_EXPERIMENT = "an experiment can have attackers and keep models: gossipd manua
 
 
 def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -> Request:
-    """Read the command line of `gossipd local`. Raises SchemaError."""
+    """Check the command line of `gossipd local --compare`, and build the laboratory's request.
+    Raises SchemaError.
+    """
 
     def mistake(word: str, finding: str, hint: str) -> SchemaError:
         return SchemaError([Problem("command line", word, finding, hint)])
@@ -51,6 +55,7 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         hint = "for a built-in model, write an experiment with `kinds`: gossipd manual laboratory"
         raise mistake("--compare", "needs a training script", hint)
 
+    # The script was named directly, not with --train.
     if script.is_shown:
         file = str(arguments.job)
         words = arguments.arguments
@@ -78,7 +83,9 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
 def run_comparison(
     request: Request, *, as_json: bool, png: Path | None, limit_s: float | None
 ) -> int:
-    """Compare, and print the results; also those so far if it fails. Returns the exit code."""
+    """Run the comparison and print the results. After a failure, print the results so far. Returns
+    the exit code.
+    """
     interrupt_on_sigterm()
     results: list[Result] = []
     code = 0
@@ -116,7 +123,7 @@ def run_comparison(
 
 
 def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Result]:
-    """Yield what the laboratory reports. Raises PeerFailed, ControlError."""
+    """Start the laboratory, and yield what it reports. Raises PeerFailed, ControlError."""
     if lacks_torch():
         raise PeerFailed(NO_TORCH)
     process = processes.start(

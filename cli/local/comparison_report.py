@@ -1,6 +1,7 @@
-"""Format the result of `gossipd local --compare` as JSON, as a table and as a picture.
+"""Formats the result of `gossipd local --compare` as JSON, as a table and as a picture.
 
-A *way* is one method of training: each owner alone, FedAvg, gossipd, or on the pooled data.
+That command trains a script in several *ways*: each data owner alone, FedAvg, gossipd, and one
+model on the pooled data. Each way is trained once for each seed, which gives one `Result`.
 """
 
 from __future__ import annotations
@@ -16,41 +17,50 @@ from gossipd.printable import printable
 from gossipd.quantities import counted, duration
 from learner.protocol.comparison import Request, Result
 
-MAX_COLUMNS = 4  # of metrics; JSON has all
+MAX_COLUMNS = 4  # the most metrics in the table; the JSON has all
 SAME_FOR_ALL_SEEDS = (
     "all seeds give the same result, because the script seeds everything itself. gossipd seeds"
     " torch, NumPy and gossipd.split: leave the script's own seeds out"
 )
 UNEQUAL_SEEDS = "the runs' lengths differ from seed to seed; the steps above are the first one's"
-LINE_STYLES = ("-", "-", "--", ":")  # one way's curve may lie on another's
+LINE_STYLES = ("-", "-", "--", ":")  # different styles, as one curve may cover another
 Metrics = dict[str, float]
 
 
 class Summary(TypedDict):
-    """What --json prints. The tables are by way, and have means over the seeds. A way that has
-    failed with any seed has no metrics, but an entry in `failures`."""
+    """What --json prints. The dictionaries are by way, and hold means over the seeds. A way that
+    has failed with any seed has no metrics, but an entry in `failures`.
+    """
 
     script: str
     peers: int
     seeds: list[int]
-    steps: list[int]  # of each owner, with the first seed
+    steps: list[int]  # the training steps of each owner, with the first seed
+    # The steps in one round.
     local_steps: int
+    # The algorithm of the way "gossipd".
     algorithm: str
     main_metric: str
+    # The final metrics.
     comparison: dict[str, Metrics]
     spread: dict[str, Metrics]  # the standard deviation over several seeds
+    # By one owner.
     bytes_sent: dict[str, float]
     failures: dict[str, str]
+    # From --uplink; None without it.
     uplink_mbit: float | None
+    # The measured time of one step.
     step_s: float
+    # Gossipd's settings for saving bandwidth on that uplink.
     plan: dict[str, Any]
+    # The estimated training time; empty without --uplink.
     estimated_s: dict[str, float]
-    curves: dict[str, list[dict[str, Any]]]  # the `metrics` after so many `steps`
+    curves: dict[str, list[dict[str, Any]]]  # points with the keys `steps` and `metrics`
     notes: list[str]
 
 
 def summarize(request: Request, results: Sequence[Result]) -> Summary:
-    """Combine the seeds of each way. There is at least one result."""
+    """Combine the results of each way over the seeds. `results` must not be empty."""
     by_way: dict[str, list[Result]] = {}
     for result in results:
         by_way.setdefault(result.way, []).append(result)
@@ -97,6 +107,7 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
 
 
 def _by_name(of_runs: Iterable[Mapping[str, float]]) -> dict[str, list[float]]:
+    """Collect the values of each metric over several runs."""
     values: dict[str, list[float]] = {}
     for metrics in of_runs:
         for name, value in metrics.items():
@@ -114,8 +125,11 @@ def _spreads(of_runs: Iterable[Mapping[str, float]]) -> Metrics:
 
 
 def _curve(runs: Sequence[Result]) -> list[dict[str, Any]]:
-    """Average the seeds at equal shares of their runs, which may differ in length."""
-    curves = [list(dict(run.curve).items()) for run in runs]  # the merge replaces the last round
+    """Average the curves of one way over the seeds. The runs may differ in length, so points are
+    matched by the fraction of the run at which they lie.
+    """
+    # The final merge has the same step count as the last round, and `dict` keeps the later point.
+    curves = [list(dict(run.curve).items()) for run in runs]
     count = min(map(len, curves))
     points = []
     for place in range(1, count + 1):
@@ -126,7 +140,7 @@ def _curve(runs: Sequence[Result]) -> list[dict[str, Any]]:
 
 
 def _shown_metrics(summary: Summary) -> list[str]:
-    """Name the main metric first."""
+    """Return the names of the metrics to show, the main metric first."""
     names = list(_by_name(summary["comparison"].values()))
     return sorted(names, key=lambda name: name != summary["main_metric"])[:MAX_COLUMNS]
 
@@ -188,7 +202,7 @@ def _explanation(summary: Summary) -> list[str]:
 
 
 def draw(summary: Summary, path: Path) -> None:
-    """Plot each metric over the steps, with a line for each way. Raises ControlError (usage)."""
+    """Plot each metric over the steps, with one line for each way. Raises ControlError."""
     from matplotlib.figure import Figure
 
     if not (names := _shown_metrics(summary)):

@@ -1,6 +1,9 @@
 """Starts and stops real daemons on this machine, for `gossipd local`, the demo, benchmarks and
 system tests.
 
+`local_peer` starts one daemon and yields a `LocalPeer`. A daemon's *learner* is its child process
+that trains.
+
 Rules kept here:
 - each daemon is a `gossipd start` process on loopback with its own data directory;
 - at the end of the `with` block, the daemon and its learner have ended, also after an error;
@@ -29,9 +32,11 @@ from gossipd.system import processes, signals
 if TYPE_CHECKING:
     from gossipd.api.events import Event
 
+# How long a daemon may take to stop before it is killed.
 STOP_S = 6.0
-JOB_S = 60.0  # until a new member has the job
+JOB_S = 60.0  # how long a new member may take to receive the job
 POLL_S = 0.05
+# Python's arguments that run gossipd.
 GOSSIPD = tuple(python_arguments("cli.gossipd"))
 
 
@@ -61,14 +66,14 @@ class LocalPeer:
 
     @property
     def ticket(self) -> str:
-        """A ticket with which any number of peers can join its network."""
+        """An invitation with which up to 10,000 peers can join its network."""
         if not self._ticket:
             self._ticket = self.call("network.invite", uses=10_000)["ticket"]
         return self._ticket
 
     @property
     def target(self) -> Target:
-        """Its control socket."""
+        """How to reach its control API."""
         return Target(self.data_dir / "control.sock", timeout_s=60.0)
 
     @property
@@ -81,12 +86,15 @@ class LocalPeer:
         return call(self.target, method, params)
 
     def call_about(self, job: str, method: str, **params: Any) -> Any:
-        """Call a method about another job than the one that it trains. Raises ControlError."""
+        """Like `call`, but about the named job instead of the one that it trains. Raises
+        ControlError.
+        """
         return call(self.target._replace(job=job), method, params)
 
     def approve(self) -> None:
-        """Wait for the job, and approve it on behalf of a user who knows it. Raises ControlError,
-        TimeoutError."""
+        """Wait until the job has arrived, and approve it without asking: the caller's user knows
+        the job. Raises ControlError, TimeoutError.
+        """
         wait_until(lambda: self.call("job.show")["job"] is not None, JOB_S, "the job is there")
         shown = self.call("job.show")
         if shown["unapproved"] or (shown.get("sums") or {}).get("question"):
@@ -104,7 +112,7 @@ class LocalPeer:
             return None
 
     def events(self, prefix: str, *, limit: int = 200) -> list[Event]:
-        """Its newest `limit` events of a kind."""
+        """Return its newest `limit` events whose kind begins with `prefix`."""
         return call(self.target, "events.list", {"prefix": prefix, "limit": limit})["events"]
 
     def ask_to_end(self) -> None:
@@ -194,7 +202,9 @@ def is_finished(train: Mapping[str, Any]) -> bool:
 
 
 def distance_of_exports(paths: Sequence[Path]) -> float | None:
-    """sqrt(mean ‖x_i − x̄‖²) / ‖x̄‖ over models that peers exported; None where x̄ is zero."""
+    """Compute how far the exported models x_i are from their mean x̄: sqrt(mean ‖x_i − x̄‖²) /
+    ‖x̄‖. Returns None if x̄ is zero.
+    """
     import numpy as np
     from safetensors.numpy import load_file
 
@@ -203,7 +213,7 @@ def distance_of_exports(paths: Sequence[Path]) -> float | None:
         tensors = load_file(path)
         vectors.append(np.concatenate([tensors[key].ravel() for key in sorted(tensors)]))
     stacked = np.stack(vectors).astype(np.float64)
-    stacked = stacked[:, np.isfinite(stacked).all(axis=0)]  # without the infinities of a mask
+    stacked = stacked[:, np.isfinite(stacked).all(axis=0)]  # skip infinite entries, as in masks
     mean = stacked.mean(axis=0)
     spread = math.sqrt(float(((stacked - mean) ** 2).sum(axis=1).mean()))
     norm = float(np.linalg.norm(mean))
@@ -222,7 +232,8 @@ def interrupt_on_sigterm() -> None:
 def end_process(process: subprocess.Popen[Any], limit_s: float = STOP_S) -> None:
     """Send SIGTERM, and SIGKILL after `limit_s`. SIGCONT first, in case the process is stopped.
 
-    On Windows this kills it at once; `LocalPeer.end` does not."""
+    On Windows this kills the process at once; `LocalPeer.end` stops a daemon cleanly there too.
+    """
     processes.resume(process)
     process.terminate()
     _wait_or_kill(process, limit_s)

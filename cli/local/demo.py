@@ -1,7 +1,9 @@
-"""`gossipd demo`: five real daemons train together, one is killed, and a new one joins.
+"""Runs `gossipd demo`: five real daemons train together, one is killed, and a new one joins.
 
-It starts `gossipd start` processes and uses their control API, like any script. All reported
-numbers are measured. For comparison, the same code also trains each part of the data alone.
+The demo starts `gossipd start` processes and uses their control API, as any script could. The data
+set is split into *parts*, one for each peer. All reported numbers are measured. For comparison, the
+same code also trains on each part alone. To *mix* is to average a model with those of the
+neighbours.
 """
 
 from __future__ import annotations
@@ -155,7 +157,9 @@ class Demo:
     # The steps.
 
     def _alone(self) -> list[float]:
-        """Accuracy after training alone on each part, with as many steps as in the whole run."""
+        """Train on each part alone, with as many steps as in the whole run, and return the
+        accuracies.
+        """
         from learner.job.reading import job_from_toml
 
         job = self._folder / "job.json"
@@ -178,6 +182,9 @@ class Demo:
         return [float(accuracy[str(part)]) for part in range(PARTS)]
 
     def _start(self, index: int) -> Peer:
+        """Start the daemon for part `index`. The first daemon gets the job, and the others join
+        it.
+        """
         name = f"peer{index + 1}"
         flags = ["--job", str(self._job)]
         if self._peers:
@@ -188,7 +195,9 @@ class Demo:
         return peer
 
     def _kill(self) -> tuple[Peer, float]:
-        """Kill one peer with SIGKILL. Returns it, and the seconds until all others knew."""
+        """Kill one peer with SIGKILL. Returns that peer, and the seconds until all others knew of
+        its death.
+        """
         victim = self._peers.pop(2)
         self._progress.say(f"kill -9 {victim.name}")
         at = victim.daemon.kill()
@@ -208,6 +217,7 @@ class Demo:
     # Progress.
 
     def _slowest(self) -> int:
+        """Return the round of the slowest peer."""
         return min(peer.round for peer in self._peers)
 
     def _watch_until(self, done: Callable[[], bool], *, poll_s: float = POLL_S) -> None:
@@ -254,6 +264,7 @@ class Demo:
         }
 
     def _consensus_distance(self) -> float | None:
+        """Export all models, and return their relative distance from their mean."""
         paths = [peer.daemon.data_dir / "model.safetensors" for peer in self._peers]
         for peer, path in zip(self._peers, paths, strict=True):
             peer.daemon.call("model.export", path=str(path))
@@ -275,8 +286,11 @@ class Demo:
 
 def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
     """Measure the accuracy with which the new peer started, and how much accuracy its neighbours
-    lost in its first round. That loss is None if the training ended before any of them had mixed
-    its model."""
+    lost when they first mixed its model.
+
+    `histories` has the metrics of each round for the other peers. The loss of accuracy is None if
+    the training ended before any of them had mixed the new peer's model.
+    """
     events = newcomer.daemon.events("train.bootstrapped")
     if not events:
         raise DemoFailed("the new peer did not start from its neighbours' models")
@@ -299,15 +313,20 @@ def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[s
 
 
 def _entry_round(rows: list[dict[str, Any]], start: int, *, mixed: int) -> int | None:
-    """The first round after `start` in which a neighbour mixed `mixed` models: those of the other
-    old peers and, for the first time, that of the new peer. This can be later than start + 1: a
-    neighbour that has already announced that round mixes the new peer's model in the next one."""
+    """Find the round in which a neighbour first mixed the new peer's model, or None.
+
+    That is the first round after `start` in which the neighbour mixed `mixed` models: one from each
+    other old peer, and one from the new peer. This can be later than start + 1: a neighbour that
+    has already announced that round mixes the new peer's model in the next one.
+    """
     later = (row for row in rows if row["round"] > start)
     return next((r["round"] for r in later if r["neighbours"] - r["missing"] == mixed), None)
 
 
 def _succeeded(summary: dict[str, Any]) -> bool:
-    """Whether every peer is better than alone, and all connections are repaired."""
+    """Return whether every peer is better than the mean of training alone, and all links are
+    repaired.
+    """
     better = all(a > summary["alone_mean_accuracy"] for a in summary["accuracy"].values())
     return bool(better and summary["healed"])
 

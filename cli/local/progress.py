@@ -1,7 +1,7 @@
-"""Show the steps of `gossipd demo`, and how far its training has come.
+"""Shows the steps of `gossipd demo`, and how far its training has come.
 
-A terminal gets one line with a bar, which is drawn again in place below the steps. Any other
-output gets a plain line for each quarter of the rounds, however long they take.
+On a terminal, the progress is one line with a bar, which is redrawn in place below the steps. Any
+other output gets one plain line for each quarter of the rounds, however long they take.
 """
 
 from __future__ import annotations
@@ -26,23 +26,28 @@ ERASE_LINE = "\r\x1b[K"
 
 
 class Progress:
-    """The display on standard output for a run of `rounds` rounds. With `quiet`, it is empty."""
+    """The display on standard output for a run of `rounds` rounds. With `quiet`, it prints
+    nothing.
+    """
 
     def __init__(self, rounds: int, *, quiet: bool) -> None:
         self._rounds = max(rounds, 1)
         self._quiet = quiet
         self._in_place = not quiet and sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
         self._began = time.monotonic()
+        # How many quarters of the rounds have been reported.
         self._plain_lines = 0
 
     def say(self, text: str) -> None:
-        """Print a line that stays."""
+        """Print a line that is not erased later, with the time since the start."""
         if not self._quiet:
             self.erase()
             print(f"[{time.monotonic() - self._began:5.1f} s] {text}", flush=True)
 
     def show(self, trainings: Sequence[TrainProgress]) -> None:
-        """Show the slowest round and the mean accuracy in the peers' answers to `train.status`."""
+        """Show the round of the slowest peer, and the mean accuracy. `trainings` has each peer's
+        answer to `train.status`.
+        """
         # A new peer is in round 0 until it has a model: it must not set the bar back.
         started = [train for train in trainings if train.get("round")]
         done = min((train["round"] for train in started), default=0)

@@ -1,4 +1,10 @@
-"""Format the result of `gossipd local` as a table and as a picture."""
+"""Formats the result of `gossipd local`, which trains a job with several daemons on this machine,
+as a table and as a picture.
+
+The `summary` comes from `cli.local.run.summarise`. A peer that `lies` was made malicious for a
+test. The *weights* are those with which a peer averages its neighbours' models. The *consensus
+distance* says how far the models are from each other.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +17,14 @@ from daemon.job.life import State
 from gossipd.client import USAGE, ControlError
 from learner.metadata.model_figures import OTHER
 
-# With more neighbours, a line of the table would be too long.
+# The most neighbours whose weights are shown. With more, a line of the table would be too long.
 MAX_WEIGHTS = 6
-FIGURES = {"accuracy": "accuracy", "test_loss": "loss"}  # by their keys in a summary
+# Maps the key of a metric in the summary to its name among a model's `figures`.
+FIGURES = {"accuracy": "accuracy", "test_loss": "loss"}
 
 
 def report(summary: dict[str, Any]) -> str:
-    """One line per peer, then a summary."""
+    """Format a table with one line for each peer, and a summary below it."""
     summary, notes = _with_unbiased_figures(summary)
     head = ("PEER", "ROUND", "LOSS", "ACCURACY", "TEST LOSS", "DISTANCE", "MISSED", "SENT",
             "OWN WEIGHT", "WEIGHTS")  # fmt: skip
@@ -59,8 +66,12 @@ def report(summary: dict[str, Any]) -> str:
 
 
 def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
-    """If early stopping (`patience`) has chosen the last models, replace their figures by those on
-    the records that it did not use. Returns the summary, and a note that says so."""
+    """Remove the bias of early stopping (`patience`) from the summary's metrics.
+
+    If early stopping has chosen the last models, their metrics are replaced by the metrics on the
+    held-out records that it did not use. Returns the summary, and a list with a note about this, if
+    it applies.
+    """
     lasts = [peer.get("last") or {} for peer in summary["peers"]]
     if not any(last.get("chosen_on") == OTHER for last in lasts):
         return summary, []
@@ -82,8 +93,9 @@ def _weights(weights: dict[str, float]) -> str:
 
 
 def draw(summary: dict[str, Any], path: Path) -> None:
-    """Plot accuracy and test loss of every peer over the rounds (only those that the job has), or
-    else the consensus distance. Raises ControlError (usage)."""
+    """Plot each honest peer's accuracy and test loss over the rounds, as far as the job has them.
+    Without a test loss, plot the consensus distance. Raises ControlError.
+    """
     from matplotlib.figure import Figure
 
     keys = {"accuracy_after": "held-out accuracy", "test_loss": "test loss"}

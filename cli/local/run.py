@@ -1,10 +1,14 @@
-"""`gossipd local JOB.toml`: run a job with real daemons on this machine and report the results.
+"""Runs `gossipd local JOB.toml`: trains a job with real daemons on this machine, and reports.
 
-It uses the control API, like any script. Rules kept here:
-- one daemon per part of the data. All are connected before the job is submitted, so that they start
-  together;
+The data set is split into *parts*, one for each peer. A *liar* is a peer that is made malicious for
+a test. The *consensus distance* says how far the peers' models are from their mean. The *merge* is
+the averaging after the last round. This module controls the daemons through their API.
+
+Rules kept here:
+- there is one daemon per part of the data. All are connected before the job is submitted, so that
+  they start together;
 - all code and files that the job names are allowed, because the job is the user's own file;
-- with a training script, it ends when the scripts have ended, and reports their last run;
+- with a training script, the command ends when the scripts have ended, and reports their last run;
 - the peers measure all results, except for the final consensus distance, which is computed here
   from the exported models.
 """
@@ -55,16 +59,19 @@ from learner.job.settings import Job
 from learner.schema import Problem, SchemaError
 
 POLL_S = 0.3
-# Daemons to start at the same time. More would only compete for the CPU while they import PyTorch.
+# How many daemons start at the same time. More would only compete for the CPU while they import
+# PyTorch.
 STARTERS = 4
-SAVE_S = 30.0  # for a script of --train after its run, as under `gossipd start`
+# How long a script of --train may go on after its run, to save its model; as under `gossipd start`.
+SAVE_S = 30.0
 MAX_HISTORY = 10_000  # rows per answer of metrics.get
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The job as it will be submitted, and the peers' names. The last `liars` peers are malicious
-    and use `attack`."""
+    """What to run: the job as it will be submitted, and the peers' names. The last `liars` peers
+    are malicious and use `attack`. `script` is what each peer runs, if the job needs a script.
+    """
 
     job: Job
     names: tuple[str, ...]
@@ -109,7 +116,7 @@ class Peer:
         if answer is None:
             return
         self.now = answer["current"]
-        # `now` has the figures after the merge.
+        # The row of the merge is left out of the history; `now` has the figures after it.
         self.history += [row for row in answer["history"] if row.get("merged") is None]
         if self.now["state"] == State.FAILED:
             raise PeerFailed(f"{self.name}: {self.now['reason']}")
@@ -187,8 +194,11 @@ def script_job(peers: int) -> Job:
 
 
 def plan(job: Job, *, peers: int | None, source: str, attack: str = "", liars: int = 0) -> Plan:
-    """Choose the peers: by default one per part of the job. Their names are those in the job's
-    edges, or peer0, peer1, …. Training will wait until all are connected. Raises SchemaError."""
+    """Choose the peers: by default one for each part of the data. Raises SchemaError.
+
+    Their names come from the job's list of edges, or else are peer0, peer1, …. The job is changed
+    so that training waits until all peers are connected.
+    """
     names = peer_names(job.gossip.edges, peers or job.partition.parts)
     count = peers or len(names)
     problems = []
@@ -215,7 +225,7 @@ def plan(job: Job, *, peers: int | None, source: str, attack: str = "", liars: i
 
 
 def check_outputs(png: Path | None, export: Path | None) -> None:
-    """Check before the run that its results can be written. Raises ControlError (usage)."""
+    """Check before the run that its results can be written. Raises ControlError."""
     if png and importlib.util.find_spec("matplotlib") is None:
         raise ControlError(USAGE, f"pictures need matplotlib: {install_command('plot')}")
     try:
@@ -298,7 +308,9 @@ def start(plan: Plan, folder: Path, stack: ExitStack, *, data_dir: str) -> list[
 
 
 def lie(plan: Plan, index: int) -> list[str]:
-    """The flags that make a peer malicious and name the other malicious peers."""
+    """Return the flags that make peer `index` malicious and name its accomplices; none for an
+    honest peer.
+    """
     if not plan.lies(index):
         return []
     others = [n for i, n in enumerate(plan.names) if plan.lies(i) and i != index]
@@ -348,8 +360,12 @@ def run_scripts(
 def _await_scripts(
     scripts: Sequence[RunningScript], peers: Sequence[Peer], until: float, *, may_cut_short: bool
 ) -> bool:
-    """Wait until the scripts have ended, and their run is finished. With `may_cut_short`, scripts
-    with a single run get only SAVE_S after it, because they may loop for ever."""
+    """Wait until the scripts have ended and their run is finished. Returns False if the monotonic
+    time `until` comes first.
+
+    With `may_cut_short`, scripts that have a single run get only SAVE_S after that run, because
+    they may loop forever.
+    """
     finished_at = math.inf
     while time.monotonic() < until:
         have_ended = [script.has_ended() for script in scripts]
@@ -374,7 +390,9 @@ def _await_scripts(
 
 
 def _has_named_runs(peer: Peer) -> bool:
-    """Check whether the script has a config or names its runs, so that another may follow."""
+    """Return whether the script has a config or names its runs. Such a script may start another
+    run.
+    """
     job = peer.daemon.call("job.show")["job"]
     return bool(job.get("experiment", {}).get("number"))
 
@@ -414,14 +432,14 @@ def end_together(peers: Sequence[Peer]) -> None:
 def summarise(
     plan: Plan, peers: Sequence[Peer], distance: float | None, seconds: float
 ) -> dict[str, Any]:
-    """All results, for JSON."""
+    """Collect all results in a dictionary, which --json prints and `report` formats."""
     names = {peer.daemon.peer_id: peer.name for peer in peers}
     rows = [row for peer in peers for row in peer.history]
     began = min((row["at"] - row["round_s"] for row in rows), default=0.0)
     honest = [peer for peer in peers if not peer.lies]
     return {
         "job": plan.job.name,
-        # A script may have planned another length.
+        # A script may have chosen another number of rounds than the job file.
         "rounds": (plan.script and peers[0].now.get("rounds")) or plan.job.training.rounds,
         "finished": all(peer.finished for peer in peers),
         "attack": plan.attack,

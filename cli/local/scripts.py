@@ -1,4 +1,4 @@
-"""Run a training script beside each daemon of `gossipd local`.
+"""Starts one copy of the user's training script for each daemon of `gossipd local`.
 
 Rules kept here:
 - the scripts start after the job is submitted, and each runs once: a crash ends the trial;
@@ -21,32 +21,39 @@ from cli.local.daemons import STOP_S, LocalPeer, PeerFailed
 from gossipd.script.config_values import FRESH, SET
 from gossipd.system import processes
 
-SHOWN_LINES = 60  # enough for a traceback through PyTorch
+SHOWN_LINES = 60  # how much of a crashed script's log is shown; enough for a PyTorch traceback
 SHOWN_BYTES = 1 << 16
+# File descriptors.
 STDOUT = 1
 STDERR = 2
 
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """What each peer runs. `values` are those of --set. A script that `is_shown` was named in place
-    of a job file: the first peer's output is then the user's."""
+    """The script that each peer runs."""
 
     command: tuple[str, ...]
+    # From --set KEY=VALUE.
     values: Mapping[str, str] = field(default_factory=dict)
+    # Whether the user sees the output of the first peer's script. This is so if the script was
+    # named instead of a job file, and not with --train.
     is_shown: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class RunningScript:
-    """The script of the peer `name`. `log` has its output; None if the user sees that."""
+    """The running script of the peer `name`. `log` is the file with its output; None if the output
+    goes to the user.
+    """
 
     name: str
     process: subprocess.Popen[bytes]
     log: Path | None
 
     def has_ended(self) -> bool:
-        """Check whether it has ended. Raises PeerFailed with its last lines if it has crashed."""
+        """Return whether the script has ended. Raises PeerFailed with its last lines if it has
+        crashed.
+        """
         code = self.process.poll()
         if not code:
             return code is not None
@@ -63,8 +70,12 @@ class RunningScript:
 def running_scripts(
     script: Script, daemons: Sequence[LocalPeer], guard: Guard, *, parts: int, quiet: bool
 ) -> Iterator[list[RunningScript]]:
-    """Start the scripts. `parts` is the number of parts of the data, or 0. With `quiet`, standard
-    output stays free. Raises PeerFailed."""
+    """Start the scripts, and end them with the block. Raises PeerFailed.
+
+    `parts` is the number of parts of the data, or 0 if each peer uses all data. The `guard` kills
+    the scripts if this process is killed. With `quiet`, no script writes to standard output, which
+    stays free for JSON.
+    """
     inherited = {name: value for name, value in os.environ.items() if name not in (SET, FRESH)}
     scripts = []
     with contextlib.ExitStack() as stack:
@@ -73,7 +84,7 @@ def running_scripts(
                 "GOSSIPD_DATA_DIR": str(daemon.data_dir.absolute()),
                 "GOSSIPD_SOCKET": str(daemon.target.socket_path.absolute()),
                 "OMP_NUM_THREADS": "1",
-                "PYTHONUNBUFFERED": "1",  # or a log would have the traceback before the prints
+                "PYTHONUNBUFFERED": "1",  # else a log would have the traceback before the prints
             }
             if parts:
                 variables["GOSSIPD_DATA_PART"] = f"{index + 1}/{parts}"

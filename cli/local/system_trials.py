@@ -1,4 +1,7 @@
-"""The trials of `gossipd check-system`: each purpose of `gossipd.system`, and two real daemons.
+"""Runs `gossipd check-system`, which tests whether this machine does what gossipd relies on.
+
+Each *trial* tests one service of `gossipd.system`, such as file locks or private folders. The last
+one trains with two real daemons.
 
 Rules kept here:
 - a trial that fails hides no other;
@@ -31,7 +34,7 @@ from learner.protocol.libraries import NO_TORCH, lacks_torch
 
 PACKAGES = ("torch", "trio", "cryptography", "psutil", "pywin32")
 WAIT_S = 60.0
-TRAINING_S = 300.0  # a virus scanner may read all of PyTorch at its first start
+TRAINING_S = 300.0  # long, because a virus scanner may read all of PyTorch at its first start
 TEXT = "Größe und Maße\n".encode()
 JOB = """
 model.name = "linear"
@@ -45,7 +48,10 @@ class TrialFailed(Exception):
 
 
 def check_system(parent: Path | None) -> int:
-    """Do all trials in a new folder within `parent`, and print the report. Returns an exit code."""
+    """Run all trials in a new folder within `parent`, and print the report. Returns an exit code.
+
+    Without `parent`, the data directory is used, or else its nearest parent folder that exists.
+    """
     if parent is None:
         data_dir = data_dir_of(None).absolute()
         parent = next(filter(os.path.isdir, (data_dir, *data_dir.parents)), data_dir)
@@ -80,11 +86,11 @@ def _describe_machine() -> None:
 
 
 def _passes(name: str, trial: Callable[[Path], None], folder: Path) -> bool:
-    """Do one trial, and print its line."""
+    """Run one trial and print its result. Returns whether it has passed."""
     began = time.monotonic()
     try:
         trial(folder)
-    except Exception as error:  # an unforeseen one is what the report is for
+    except Exception as error:  # the report exists to show unforeseen errors too
         reason = str(error)
         if not isinstance(error, TrialFailed):
             reason = f"{type(error).__name__}: {reason}"
@@ -145,7 +151,9 @@ def _local_connection(folder: Path) -> None:
 
 
 def _two_daemons(folder: Path) -> None:
-    """Train together. Then kill one daemon: its learner must end, and the other must notice."""
+    """Let two daemons train together. Then kill one: its training process must end, and the other
+    daemon must notice. Finally, start it again on the same port.
+    """
     if lacks_torch():
         raise TrialFailed(NO_TORCH)
     settings = folder / "gossipd.toml"

@@ -1,9 +1,15 @@
-"""`gossipd start` asks its owner whether another member's job may train on the owner's data.
+"""Lets `gossipd start` ask the peer's owner whether another member's job may train on the owner's
+data.
 
-Theory of operation. A thread follows the daemon's events through the control API, like any client,
-and asks in the terminal in which the daemon was started. Without a terminal, or if the daemon runs
-in its background, the log says which command approves the job. A second thread asks about members
-that a job with secure aggregation needs, and that have joined after the approval.
+A thread follows the daemon's events through the control API, like any client, and asks in the
+terminal in which the daemon was started. Without a terminal, or if the daemon runs in the
+background of one, the log says which command approves the job.
+
+A second thread is for jobs with secure aggregation (`sums`). There, the owner also approves the
+members that *count* as partners in a sum. The thread asks about members that the job needs and that
+have joined after the approval.
+
+In this module, `answer` is what the API's method `job.show` returns.
 """
 
 from __future__ import annotations
@@ -39,8 +45,11 @@ TERMINAL = threading.Lock()  # one question at a time
 
 
 def watch_jobs(target: Target, *, approves: bool, asks: bool) -> None:
-    """Start the threads. `approves`: the first job that waits needs no answer. `asks`: there is a
-    terminal."""
+    """Start both threads.
+
+    With `approves` (the flag --approve), the first job that waits is approved without a question.
+    `asks` says that there is a terminal in which to ask.
+    """
     if asks:
         fail_reads_in_background()
     for watch in (_watch_job, _watch_members):
@@ -52,19 +61,24 @@ def _run_until_daemon_ends(watch: Callable[..., None], *arguments: object) -> No
     try:
         watch(*arguments)
     except ControlError as error:
-        if error.exit_code != UNREACHABLE:  # the daemon ends
+        if error.exit_code != UNREACHABLE:  # UNREACHABLE only means that the daemon ends
             print(f"gossipd: {printable_lines(str(error))}", file=sys.stderr)
 
 
 def _watch_job(target: Target, approves: bool, asks: bool) -> None:
+    """Approve or ask about each job that waits for the owner. Such a job puts the training into the
+    state STOPPED.
+    """
     for event in follow(target, prefix="train.state", since=0):
+        # A "gap" means that events were missed.
         if event["kind"] != "gap" and event["data"]["state"] != State.STOPPED:
             continue
         with TERMINAL:
             answer = call(target, "job.show")
             if answer["job"] is None:
                 continue
-            if answer.get("withdrawal"):  # only `gossipctl job approve` or the page ends it
+            # Only `gossipctl job approve` or the browser page ends a withdrawal.
+            if answer.get("withdrawal"):
                 print(f"{printable_lines(answer['unapproved'])}; {TO_RETURN}", flush=True)
                 approves = False
                 continue
@@ -82,16 +96,19 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
                     _ask(target, changed)
             elif asks:
                 _ask(target, answer)
+        # --approve covers only the first job.
         approves = False
         if not asks:
             return
 
 
 def _watch_members(target: Target, approves: bool, asks: bool) -> None:
-    """Ask about members that secure aggregation needs.
+    """Ask the owner about members that secure aggregation needs.
 
-    `approves` holds for the first job, and only while too few members count for any sum, as when a
-    founder starts with a job. So a restart with the same flags adds no member."""
+    `approves` applies only to the first job, and only while too few members count for any sum, as
+    when the network's founder starts with a job. So a restart with the same flags approves no new
+    member.
+    """
     runs: list[str] = []
     for _ in follow(target, prefix="circle.lacks", since=0):
         with TERMINAL:
@@ -100,7 +117,7 @@ def _watch_members(target: Target, approves: bool, asks: bool) -> None:
                 continue
             runs.append(answer["run"])
             sums = answer["sums"]
-            assert sums is not None  # an approved job waits only for their members
+            assert sums is not None  # an approved job waits only for the members of its sums
             are_few = sum(member["counts"] for member in sums["members"]) < sums["smallest"]
             is_first = answer["run"] == runs[0] and not call(target, "train.status")["round"]
             if approves and is_first and are_few:
@@ -110,7 +127,10 @@ def _watch_members(target: Target, approves: bool, asks: bool) -> None:
 
 
 def _approve_unasked(target: Target, answer: ShownJob) -> None:
-    """Approve for `--approve`, which covers a change of the data as a standing approval does."""
+    """Approve the job because of the flag --approve. Like an approval of later versions, the flag
+    also covers a change of the owner's data, unless the daemon says that the change needs the
+    owner.
+    """
     arguments = _unseen_members(answer) | shown_data(answer)
     if answer.get("is_added"):
         print(f"ATTENTION: {ADDED}", flush=True)
@@ -125,7 +145,9 @@ def _approve_unasked(target: Target, answer: ShownJob) -> None:
 
 
 def _unseen_members(answer: ShownJob) -> dict[str, Any]:
-    """The arguments of `job.approve` for an owner who has not been shown the members."""
+    """Return the arguments of `job.approve` which say that the owner has not been shown the
+    members.
+    """
     return {"unseen": True} if answer.get("sums") else {}
 
 
@@ -150,8 +172,11 @@ def _approve(target: Target, answer: ShownJob, more: dict[str, Any]) -> None:
 
 
 def _answer(text: str) -> str:
-    """Ask at the terminal. This thread may wait for ever, so it holds no lock of `sys.stdin`, with
-    which Python could not end."""
+    """Print the question and read the reply from the terminal.
+
+    This thread may wait forever. So it reads the file descriptor directly: if it held the lock of
+    `sys.stdin`, Python could not exit.
+    """
     print(f"\n{text}", end="", flush=True)
     try:
         return os.read(sys.stdin.fileno(), 1000).decode(errors="replace").strip().lower()

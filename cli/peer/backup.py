@@ -1,4 +1,9 @@
-"""`gossipd backup`, `restore` and `downgrade`: copies of a peer's data directory."""
+"""The commands `gossipd backup`, `restore` and `downgrade`, which work with copies of a peer's data
+directory.
+
+When an update converts the data directory to a new format, a copy of the old data is *kept*.
+`downgrade` returns to that copy.
+"""
 
 from __future__ import annotations
 
@@ -42,12 +47,13 @@ NOT_KNOWN = (
     " site or tightened a setting, do that again"
 )
 
-# After `gossipctl stop`, the daemon needs some time to save.
+# How long `downgrade` waits for a running daemon to end. After `gossipctl stop`, the daemon needs
+# some time to save.
 STOPS_S = 10.0
 
 
 class NothingKept(Exception):
-    """The directory was not converted."""
+    """There is no copy of the data from before an update."""
 
 
 def add_commands(commands: Any) -> None:
@@ -72,7 +78,7 @@ def add_commands(commands: Any) -> None:
 
 
 def _reporting(run: Callable[[argparse.Namespace, Path], str]) -> Any:
-    """Print what a command did, or why it failed."""
+    """Wrap a command, so that it prints its result or its error and returns an exit code."""
 
     def reported(arguments: argparse.Namespace) -> int:
         from daemon.storage.backup import BackupFailed
@@ -113,7 +119,9 @@ def _restore(arguments: argparse.Namespace, data_dir: Path) -> str:
 
 
 def _listed(distrusted: dict[str, str]) -> str:
-    """Format what was dropped and what waits for the owner."""
+    """Format a table of what the older data may have wrong: what was dropped, and what the owner
+    must check or do again.
+    """
     rows = [(name, printable(sentence)) for name, sentence in distrusted.items()]
     return pairs([("revocations", REVOKE_AGAIN), *rows, ("the rest", NOT_KNOWN)])
 
@@ -132,6 +140,7 @@ def _downgrade(_: argparse.Namespace, data_dir: Path) -> str:
 
 
 def _go_back(data_dir: Path) -> str:
+    """Replace the data by the copy from before the update. Returns the text for the user."""
     from daemon.migration import DATA_VERSIONS
     from daemon.storage import audit
     from daemon.storage.kept import data_version, go_back, kept_copies

@@ -1,4 +1,5 @@
-"""`gossipd bundle`: a folder from which a machine without internet installs gossipd.
+"""The command `gossipd bundle`, which makes a folder from which a machine without internet can
+install gossipd.
 
 pip collects and installs the wheels, and checks their hashes; cyclonedx-py lists the components.
 """
@@ -70,10 +71,12 @@ def _bundle(arguments: argparse.Namespace) -> int:
 
 
 def _fill(folder: Path, package: str) -> str:
-    """Collect the wheels and write the other files of the bundle. It gets this environment's build
-    of PyTorch, so that all sites have the same.
+    """Collect the wheels and write the other files of the bundle. The bundle gets the build of
+    PyTorch that is installed here, so that all sites have the same.
 
-    Returns the hash that stands for the whole folder. Raises CalledProcessError, OSError."""
+    Returns the SHA-256 of the file SHA256SUMS, which covers all other files. Raises
+    CalledProcessError, OSError.
+    """
     import hashlib  # imported here: --help should not wait for them
     import subprocess
     from importlib import metadata

@@ -1,4 +1,8 @@
-"""Describes the packages in a bundle or in the installer, for an IT department."""
+"""Lists the licences of the Python packages that are shipped with gossipd, for an IT department.
+
+The packages are in the installer, or in a *bundle*: the folder for offline installation that
+`gossipd bundle` makes. A bundle has a CycloneDX file, a standard list of software components.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +32,12 @@ def licence_of(package: metadata.Distribution) -> str:
 
 
 def complete_cyclonedx(file: Path, wheels: Iterable[Path]) -> None:
-    """Add the wheels' licences to a list of cyclonedx-py, and remove the sources that it guesses.
+    """Add the wheels' licences to a file that cyclonedx-py has written, and remove its guessed
+    sources.
 
-    It says that every wheel is from PyPI. But pip may have built one, or used another index."""
+    cyclonedx-py says that every wheel is from PyPI. But pip may have built a wheel, or used another
+    index.
+    """
     licences = {wheel.name.partition("-")[0]: _licence_in(wheel) for wheel in wheels}
     document = json.loads(file.read_bytes())
     for component in document["components"]:
@@ -38,7 +45,7 @@ def complete_cyclonedx(file: Path, wheels: Iterable[Path]) -> None:
         component["hashes"] = [digest for source in sources for digest in source.get("hashes", [])]
         if licence := licences[component["name"]]:
             component["licenses"] = [{"license": {"name": licence}}]
-        # Scanners look up vulnerabilities by the package's name on PyPI, which gossipd lacks.
+        # Scanners look up vulnerabilities by a package's name on PyPI, and gossipd is not on PyPI.
         if component["name"] == "gossipd":
             component["purl"] = f"pkg:generic/gossipd@{component['version']}"
     file.write_text(json.dumps(document, indent=2), encoding="utf-8")

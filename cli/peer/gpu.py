@@ -1,4 +1,8 @@
-"""`gossipd gpu`: try this machine's GPU, and print a report for the developers."""
+"""The command `gossipd gpu`, which tests this machine's GPU and prints a report for the developers.
+
+The tests run in a child process. They are repeated *confined*, in the sandbox that is used for code
+which comes with a job.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ def _try(arguments: argparse.Namespace) -> int:
     if not HAS_SANDBOX:
         confined = Checked(True, ["Confined code was not tried: this system cannot confine it."])
     else:
-        try:  # as for a job that brings its code
+        try:  # in the sandbox, as for a job that brings its own code
             confined = programs.ask(TryGpu(arguments.device, is_brief=True), reach=Reach())
         except (programs.ProgramFailed, OSError) as error:
             confined = Checked(False, [f"FAILED  confined code: {error}"])

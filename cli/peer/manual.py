@@ -1,4 +1,6 @@
-"""`gossipd manual`: read the manual where only the package is installed."""
+"""The command `gossipd manual`, which shows a page of the manual that is installed with the
+package.
+"""
 
 from __future__ import annotations
 

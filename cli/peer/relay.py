@@ -1,4 +1,9 @@
-"""`gossipd relay`: run a relay in the foreground."""
+"""The command `gossipd relay`, which runs a relay in the foreground.
+
+A *relay* is a member of a network that does not train. It only passes on connections between
+*sites* (participants) that cannot reach each other. A new relay prints a *code*, with which the
+network's founder adds it.
+"""
 
 from __future__ import annotations
 
@@ -122,6 +127,9 @@ def _relay(arguments: argparse.Namespace) -> int:
 
 
 def _announce(arguments: argparse.Namespace, relay: Listening) -> None:
+    """Print where the relay listens, and its network or its code. Warn if others may not reach
+    it.
+    """
     from dataclasses import asdict
 
     from overlay.addresses import is_loopback, is_private, split_address

@@ -1,4 +1,6 @@
-"""`gossipd run`: train with your own script, as a peer of a network."""
+"""Declares the command `gossipd run`, which runs the user's training script as a peer of a network.
+`cli.peer.script` does the work.
+"""
 
 from __future__ import annotations
 
@@ -45,10 +47,11 @@ def _run(arguments: argparse.Namespace) -> int:
     if not arguments.script:
         hint = "write: gossipd run SCRIPT.py"
         raise SchemaError([Problem("command line", "SCRIPT", "is missing", hint)])
-    # Read before a daemon starts, so that a mistake in the file costs nothing.
+    # Read the job file before a daemon starts, so that a mistake in it is reported at once.
     job = job_of(arguments.job) if arguments.job is not None else None
     name, *script_arguments = arguments.script
-    # A folder may have the name of a program, as in `gossipd run python train.py`.
+    # In `gossipd run python train.py`, the first word is a program, even if a folder has the same
+    # name. A folder wins only if it has a pyproject.toml, as a Flower app does.
     is_program = not name.endswith(".py") and shutil.which(name) is not None
     if not is_program or Path(name, "pyproject.toml").is_file():
         arguments.script = script_command(Path(name), script_arguments) or arguments.script

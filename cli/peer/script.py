@@ -1,4 +1,8 @@
-"""`gossipd run SCRIPT`: train with your own script in the foreground, as a peer of the network.
+"""Runs `gossipd run SCRIPT`: the user's training script in the foreground, with a daemon beside it.
+
+The *launcher* is the process of this command. The *job* describes the training that all peers
+share. *Totals* are sums over the data of all sites, which a script can ask for. To *mix* is to
+average models.
 
 Rules kept here:
 - a script may end before the job. A daemon that was started for it then goes on until the others
@@ -32,16 +36,19 @@ from gossipd.daemon import Daemon
 from gossipd.script.config_values import FRESH, SET
 from learner.job.settings import Job
 
-# States in which a daemon still takes part in the job, and how often they are looked at.
+# The states in which a daemon still takes part in the job.
 MIXING = (State.BOOTSTRAPPING, State.TRAINING, State.WAITING, State.PAUSED)
+# Between two requests for the daemon's state.
 POLL_S = 0.3
+# A wait is explained to the user only after this many polls.
 QUIET_POLLS = 5
 
 
 def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
-    """Run the command `arguments.script`, and return its exit code. `job` is that of --job. Raises
-    SchemaError."""
-    for name in (SET, FRESH):  # those of a launcher around this one
+    """Run the command `arguments.script`, and return its exit code. `job` comes from --job. Raises
+    SchemaError.
+    """
+    for name in (SET, FRESH):  # drop the variables of an outer `gossipd run`
         os.environ.pop(name, None)
     with open_launcher("gossipd run") as launcher:
         signals = launcher.signals
@@ -90,7 +97,9 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
 
 
 def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, str]:
-    """Return the variables that pass --set and --fresh to the script. Raises ControlError."""
+    """Return the environment variables that pass --set and --fresh to the script. Raises
+    ControlError.
+    """
     variables = {}
     if arguments.set:
         variables[SET] = json.dumps(arguments.set)
@@ -101,9 +110,12 @@ def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, 
 
 @contextmanager
 def _expecting_script(target: Target) -> Iterator[None]:
-    """Keep a call of `script.expect` open, so that a first round waits for this peer's script.
+    """Keep a call of the API's method `script.expect` open during the block. This tells the daemon
+    that a script is coming, so that the first round waits for it.
 
-    The answer is not read: only a daemon without that method sends one. Raises ControlError."""
+    The answer is not read: only an older daemon, which lacks that method, sends one. Raises
+    ControlError.
+    """
     request = {"jsonrpc": "2.0", "id": 1, "method": "script.expect", "params": {}}
     headers = {"Content-Type": "application/json", **target.headers()}
     with contextlib.closing(http.client.HTTPConnection("localhost")) as connection:
@@ -114,10 +126,14 @@ def _expecting_script(target: Target) -> Iterator[None]:
 
 
 def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: bool) -> bool:
-    """Tell the daemon that the script needs no more totals. With `waits`, wait until the other
-    sites have theirs, or until a signal: the daemon is about to end.
+    """Tell the daemon that the script will ask for no more totals.
 
-    Returns whether the job has nothing else to do."""
+    `waits` is set if the daemon ends with this command. Then wait until the other sites have their
+    totals, or until a signal comes.
+
+    Returns whether the job has nothing else to do, because it computes only totals.
+    """
+    # The job's section [statistics].
     asked = {}
     try:
         asked = (daemon.call("job.show")["job"] or {}).get("statistics", {})
@@ -135,7 +151,9 @@ def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: 
 
 
 def _let_others_finish(daemon: Daemon, signals: list[int], display: Display) -> None:
-    """The script may have ended before the job: wait until this is finished, or a signal."""
+    """Wait until the job is finished or a signal comes. The script may have ended before the
+    job.
+    """
     printed_waits: set[str] = set()
     with contextlib.suppress(ControlError):
         for polls in itertools.count():

@@ -1,4 +1,7 @@
-"""Find or start the daemon for the script of `gossipd run`.
+"""Finds or starts the daemon for the training script of `gossipd run`.
+
+The *launcher* is the process of `gossipd run`. `signals` is the list of signals that it has
+received; it grows while the functions here wait.
 
 Rules kept here:
 - a daemon that already runs with this data directory is used, and keeps running;
@@ -32,7 +35,7 @@ from gossipd.system import processes
 
 POLL_S = 0.1
 QUIET_S = 2.0  # a shorter wait needs no explanation
-# Flags for `gossipd start`.
+# The flags that are passed to `gossipd start`, and that a running daemon cannot take.
 ONLY_AT_START = ("config", "name", "listen", "join")
 
 
@@ -42,14 +45,14 @@ class Interrupted(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ScriptDaemon:
-    """A running daemon. `log` is None if it ran before the launcher."""
+    """A running daemon. `log` is None if the daemon was running before the launcher started."""
 
     daemon: Daemon
     log: DaemonLog | None = None
 
     @property
     def is_new(self) -> bool:
-        """Whether it ends with the launcher."""
+        """Whether the launcher has started this daemon, which then ends with the launcher."""
         return self.log is not None
 
 
@@ -57,7 +60,7 @@ class ScriptDaemon:
 def running_daemon(
     arguments: argparse.Namespace, signals: list[int], display: Display
 ) -> Iterator[ScriptDaemon]:
-    """Return the daemon with this data directory. A new one ends with the block.
+    """Yield the daemon with this data directory. If it had to be started, it ends with the block.
 
     Raises Interrupted, ControlError, and SchemaError for a wrong configuration."""
     with contextlib.ExitStack() as stack:
@@ -77,7 +80,9 @@ def running_daemon(
 def _await_daemon_or_folder(
     arguments: argparse.Namespace, signals: list[int], display: Display, stack: contextlib.ExitStack
 ) -> Daemon | Path:
-    """Return a daemon that stays, or the data directory in which this launcher may start one."""
+    """Return a running daemon that is not about to end. If there is none, lock the data directory
+    until `stack` ends and return its path, so that the caller can start a daemon there.
+    """
     began = time.monotonic()
     has_explained = False
     while not signals:
@@ -94,6 +99,7 @@ def _await_daemon_or_folder(
             if not (info.get("stopping") or lifeline.has_orphan(data_dir)):
                 return daemon
         except BlockingIOError:
+            # Another launcher or its daemon still holds the directory.
             pass
         except OSError as error:
             raise _unusable(data_dir, error) from None
@@ -129,18 +135,20 @@ def _new_daemon(
 ) -> Iterator[ScriptDaemon]:
     """Start a daemon, and end it with the block. Raises Interrupted, ControlError."""
     flags = []
-    # A daemon that joins posts its job only if the network has none.
+    # A daemon that joins gets --job too. It submits that job only if the network has none.
     joins_with_job = ("job",) if arguments.join else ()
     for name in ("data_dir", *ONLY_AT_START, *joins_with_job):
         argument = getattr(arguments, name)
         for value in argument if isinstance(argument, list) else [argument]:
             if value is not None:
                 flags.append(f"--{name.replace('_', '-')}={value}")
+    # Warnings from logged events. They are shown only if the start fails; otherwise the API has
+    # them.
     early_events: list[str] = []
 
     def on_waiting(warnings: list[LogWarning]) -> None:
         for warning in warnings:
-            if warning.logger == EVENT_LOGGER:  # a daemon that starts shows them by its API
+            if warning.logger == EVENT_LOGGER:  # see `early_events`
                 early_events.extend(logged_warnings([warning], with_events=True))
             else:
                 display.warn(warning.message)

@@ -1,8 +1,12 @@
-"""Submit the job for the script of `gossipd run`, unless the network has that job already.
+"""Submits the job for the script of `gossipd run`, unless the network has that job already.
+
+Submitting a job again would start a new run, so the hard part is to recognize the same job. `shown`
+is the daemon's answer to `job.show`, which describes the network's current job.
 
 The *template* is the job as its owner submitted it. A script then *plans* what the template leaves
-open, such as the length of the run. So the network's job may differ from the file that it was made
-from.
+open, such as the length of the run, and the daemon *chooses* the keys of [algorithm] that are left
+open. So the network's job may differ from the file that it was made from. An *experiment* is a
+series of runs that a script makes from one template.
 """
 
 from __future__ import annotations
@@ -16,13 +20,18 @@ from learner.job.lengths import open_length_keys, with_length_of
 from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Job
 
-# The releases whose daemons refuse a [plan].
+# The releases whose daemons refuse a job with the section [plan], the settings for saving
+# bandwidth.
 WITHOUT_PLANS = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 
 def submit_job(daemon: Daemon, job: Job | None) -> None:
-    """Submit the `job` of a file unless it is the network's already. A founder without a job
-    submits the default one. Raises ControlError."""
+    """Submit `job`, which comes from --job, unless it is the network's job already. Raises
+    ControlError.
+
+    If `job` is None and the network has no job, the network's founder submits the default job for
+    scripts.
+    """
     shown = daemon.call("job.show")
     if job is None:
         if shown["job"] is not None or daemon.call("node.status")["role"] != "founder":
@@ -33,23 +42,28 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
     if shown["job"] is None:
         daemon.call("job.submit", job=as_submitted(job))
         return
-    template = shown.get("template")  # only of this peer's own job
+    template = shown.get("template")  # only if this peer has submitted the job
     length = shown.get("written_length")  # older daemons lack the key
     if template == as_submitted(job):
         return
+    # Whether the daemon knows exactly what the job's file said, so that the comparison above is
+    # final.
     is_file_known = template and length and not length["is_assumed"]
     if not is_file_known and _may_be_file_of(shown, job):
+        # Leave the current run alone, but use this file as the template of later runs.
         if template and length:
             daemon.call("job.submit", job=as_submitted(job), for_later_runs=True)
         return
-    if not length and not _is_planned_from_template(shown):  # else the daemon keeps the plan
+    # Carry over what the script has planned. In the other cases, the daemon keeps that itself.
+    if not length and not _is_planned_from_template(shown):
         job = replace(_as_planned(job, shown), length_keys=None)
     daemon.call("job.submit", job=as_submitted(job))
 
 
 def _may_be_file_of(shown: ShownJob, job: Job) -> bool:
-    """Whether the network's job may have been made from `job`, by another member or by an earlier
-    release. Its run must not be disturbed then."""
+    """Return whether the network's job may have been made from `job`, by another member or by an
+    earlier release. If so, its run must not be disturbed.
+    """
     if shown.get("has_plan") and not (job.leaves_plan or job.plan.is_named):
         return False
     if (table := shown.get("template")) is not None:
@@ -66,16 +80,19 @@ def _network_job(shown: ShownJob) -> Job:
 
 
 def _is_planned_from_template(shown: ShownJob) -> bool:
-    """Whether the current run is of an experiment of this peer."""
+    """Return whether the current run belongs to an experiment whose template this peer has
+    submitted.
+    """
     return bool(shown.get("template") and _network_job(shown).experiment.number)
 
 
 def _as_planned(job: Job, shown: ShownJob) -> Job:
-    """Return `job` with the keys that a script has planned for the current job. Keys that `job`
-    sets itself stay."""
+    """Return `job` with the values that a script has planned for the current job. Values that `job`
+    sets itself are kept.
+    """
     current = _network_job(shown)
     job = with_length_of(job, current, open_length_keys(job))
-    weighting = current.algorithm.weighting  # a client of Flower sets it
+    weighting = current.algorithm.weighting  # a Flower client sets this key
     is_written = job.algorithm_keys is None or WEIGHTING in job.algorithm_keys
     is_chosen = WEIGHTING in shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
     if is_written or is_chosen or weighting == job.algorithm.weighting:
@@ -85,8 +102,12 @@ def _as_planned(job: Job, shown: ShownJob) -> Job:
 
 
 def _is_current(job: Job, current: Job, chosen_keys: list[str]) -> bool:
-    """Whether `job` is the `current` one, apart from what it leaves open in [algorithm], and from
-    the run that a script has asked for."""
+    """Return whether `job` equals the `current` job. The comparison ignores the keys of [algorithm]
+    that `job` leaves open, and the section [experiment], which a script fills in.
+
+    `chosen_keys` are the keys that the daemon has chosen. If `job` sets one of them, it is a
+    different job.
+    """
     keys = open_keys(job)
     names_chosen_key = job.algorithm_keys is not None and not set(chosen_keys) <= set(keys)
     job = replace(as_chosen_for(job, keys, current), experiment=current.experiment)

@@ -1,4 +1,9 @@
-"""`gossipd start`: run a daemon in the foreground."""
+"""The command `gossipd start`, which runs a daemon in the foreground.
+
+The daemon's settings come from flags, environment variables and a configuration file. The data
+directory also *remembers* some settings, and the next start *recalls* them. A `Start` holds the
+resulting configuration, and what was recalled.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +60,8 @@ def add_commands(commands: Any) -> None:
     ))  # fmt: skip
     start.set_defaults(run=_start)
     add_flags(start)
-    start.add_argument("--launched", action="store_true", help=argparse.SUPPRESS)  # by gossipd run
+    # Set by `gossipd run`: the daemon then stops when that command ends.
+    start.add_argument("--launched", action="store_true", help=argparse.SUPPRESS)
 
 
 def add_flags(parser: Any) -> None:
@@ -142,7 +148,9 @@ def _start(arguments: argparse.Namespace) -> int:
 def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) -> int:
     config = start.config
 
-    gc.disable()  # what the imports create stays: no collection has to look at it, now or later
+    # The objects that the imports create live forever. So no garbage collection needs to look at
+    # them, now or (after `gc.freeze`) later.
+    gc.disable()
     import trio
 
     from cli.logs import log_to_stderr
@@ -167,7 +175,7 @@ def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) ->
 
 
 def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
-    """The configuration and the job. Raises SchemaError with the problems of both."""
+    """Read the configuration and the job file. Raises one SchemaError with the problems of both."""
     from learner.job.data_sources import missing_path
     from learner.schema import Problem, SchemaError
 
@@ -191,7 +199,7 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
 
 
 def recalled(arguments: argparse.Namespace) -> Start:
-    """The settings of a start with these flags. Raises SchemaError."""
+    """Combine the flags with the remembered settings and the configuration. Raises SchemaError."""
     from daemon.config.remembered import recall
 
     flags: dict[str, Any] = {
@@ -205,18 +213,23 @@ def recalled(arguments: argparse.Namespace) -> Start:
 
 
 def _reload(arguments: argparse.Namespace, first: Start) -> Config:
-    """The configuration after SIGHUP. A later backup has its limits too. Raises SchemaError."""
+    """Read the configuration again after SIGHUP. Raises SchemaError.
+
+    The new settings are remembered too, so that a later backup contains their limits.
+    """
     from dataclasses import replace  # imported here: --help should not wait for it
 
-    start = recalled(argparse.Namespace(**vars(arguments) | {"forget": False}))  # that is done
+    # --forget applies only to the start itself.
+    start = recalled(argparse.Namespace(**vars(arguments) | {"forget": False}))
     if start.config.data_dir == first.config.data_dir:
         _remember(replace(start, recalled=()))
     return start.config
 
 
 def _remember(start: Start) -> None:
-    """Say what this start takes from the last one, and store it for the next. A start that fails
-    does not come here, so it changes nothing."""
+    """Log which settings this start has recalled, and store its settings for the next start. This
+    is not called for a start that fails, so such a start changes nothing.
+    """
     import logging
 
     from daemon.config.remembered import FORGET, remember
@@ -234,6 +247,10 @@ def _remember(start: Start) -> None:
 
 
 def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
+    """Return the function that the daemon calls when it is ready. That function remembers the
+    settings, starts the questions about approving jobs, and prints how to use the daemon.
+    """
+
     def ready(node: Node) -> None:
         _remember(start)
         overlay = node.overlay

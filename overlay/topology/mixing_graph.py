@@ -180,7 +180,7 @@ class Scheduled:
         return {members[other]: weight for other, weight in row.items()}
 
     def _current(self) -> tuple[list[str], dict[str, int], Schedule]:
-        """Return the members, the position of each member and the schedule; compute them if needed."""
+        """Return the members, each member's position and the schedule; compute them if needed."""
         if self._cached is None:
             members = self._rings.order(self._is_member)
             positions = {peer: position for position, peer in enumerate(members)}

@@ -371,7 +371,7 @@ class DataLink:
             self._end_upload(upload)
 
     def _end_upload(self, upload: Upload) -> None:
-        """End an upload. Its slot is freed at once, because the next Want may follow immediately."""
+        """End an upload and free its slot now, because the next Want may follow immediately."""
         upload.scope.cancel()
         self._sender.remove(upload)
         if self._uploads.get(upload.want.request) is upload:

@@ -37,7 +37,7 @@ def socket_below(stream: Any) -> trio.SocketStream | None:
 
 
 def _end_of(stream: Any, which: str) -> Endpoint | None:
-    """Ask the stream's socket for an address. `which` is the name of the socket's method to call."""
+    """Ask the stream's socket for an address. `which` names the socket's method to call."""
     if (below := socket_below(stream)) is None:
         return None
     try:

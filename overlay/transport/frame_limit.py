@@ -57,7 +57,7 @@ class FrameCount:
         self._head = b""
 
     def feed(self, data: bytes | bytearray) -> bool:
-        """Count the frames in the received bytes. Returns False if there are too many idle frames."""
+        """Count the frames in the received bytes. Returns False if too many frames are idle."""
         if not self._begun:
             data = self._head + data
             blank = BLANK_LINE.search(data)

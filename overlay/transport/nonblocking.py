@@ -68,7 +68,7 @@ class End(Protocol):
         """Block a thread for at most `seconds`. Returns whether there is something to read."""
 
     def wait_writable(self, seconds: float) -> bool:
-        """Block a thread for at most `seconds`. Returns whether the connection accepts more bytes."""
+        """Block a thread for at most `seconds`. Returns whether the connection accepts bytes."""
 
     async def readable(self) -> None:
         """Wait until there is something to read."""

@@ -74,7 +74,7 @@ def anonymous_context(authority: bytes | None) -> ssl.SSLContext:
 
 
 class Tls:
-    """Opens and accepts TLS connections for a peer that has a certificate; see `websocket.Network`."""
+    """Opens and accepts TLS connections for a peer with a certificate; see `websocket.Network`."""
 
     secured = True
 
@@ -154,7 +154,7 @@ async def leave_tls(socket: WebSocket) -> trio.abc.Stream:
 
 
 def _is_foreign(cause: BaseException | None) -> bool:
-    """Return whether a TLS error means that the other end has another authority, or lacks TLS 1.3."""
+    """Whether a TLS error means that the other end has another authority, or lacks TLS 1.3."""
     if isinstance(cause, ssl.SSLCertVerificationError):
         return cause.verify_code not in OUTDATED
     return isinstance(cause, ssl.SSLError) and "PROTOCOL" in (cause.reason or "")

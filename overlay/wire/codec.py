@@ -87,8 +87,7 @@ def size_of(value: msgspec.Struct) -> int:
     return len(_ENCODER.encode(value))
 
 
-# Msgspec's encoder takes a tenth of the time of the `msgpack` package, but it cannot leave out
-# fields.
+# This encoder takes a tenth of the time of the `msgpack` package, but cannot leave out fields.
 _ENCODER = msgspec.msgpack.Encoder()
 
 
@@ -114,7 +113,7 @@ def _known_fields(kind: type[msgspec.Struct], version: int) -> int:
 
 
 def _last_addition(kind: Any) -> int:
-    """Return the newest protocol version that added a field to a type, or to a type nested in it."""
+    """Return the newest protocol version that added a field to a type or to a type inside it."""
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         hints = get_type_hints(kind, include_extras=True)
         inside = tuple(hints[name] for name in kind.__struct_fields__)

@@ -318,7 +318,7 @@ class Decline(Packed, frozen=True, tag="decline"):
 
 
 class Accept(Packed, frozen=True, tag="accept"):
-    """Asks for the offered blob's chunks from `offset` on. The offset must be the start of a chunk."""
+    """Asks for the offered blob's chunks from `offset` on, which must be the start of a chunk."""
 
     request: int
     offset: int = 0

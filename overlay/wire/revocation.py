@@ -132,7 +132,7 @@ def is_authorised(
     authority_key: bytes,
     network: str,
 ) -> bool:
-    """Return whether the revocation's author may revoke this member, and has signed the revocation."""
+    """Return whether the revocation's author may revoke this member, and has signed it."""
     key = authority_key
     if revocation.chain:
         try:
@@ -161,7 +161,7 @@ def consent(peer_id: str, network: str, successor: Ed25519PrivateKey) -> bytes:
 
 
 def _is_succession(revocation: Revocation, network: str) -> bool:
-    """Return whether the new key has signed its consent. True if the revocation names no new key."""
+    """Return whether the new key has signed its consent. True if there is no new key."""
     if not revocation.successor:
         return True
     key = revocation.consent[:KEY_BYTES]
