@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 TRAIN_LOSS = "train_loss"
 # gossipd computes many metrics from a script's outputs. The table has room only for these.
 MAIN_METRICS = ("auroc", "r2", "c_index")
-# After the state of a run that has warnings.
+# This sign follows the state of a run that has warnings.
 MARK = "*"
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
 MAX_NOTES = 5  # the most notes on incomplete runs, and the most names in a cell

@@ -1,2 +1,4 @@
-"""What `gossipd run` and `gossipd local` need around a training script: signals, the terminal, and
-an end that leaves no process."""
+"""The helpers of `gossipd run` and `gossipd local`, the commands that launch a training script.
+
+They pass on signals, show the progress in the terminal, and make sure that no process is left over.
+"""

@@ -82,7 +82,7 @@ class Watcher:
         self._partners = Partners()
         # Ids of peers that have left the network.
         self._departed: set[str] = set()
-        # Of the members, by peer id.
+        # The members' names, by peer id.
         self._names: dict[str, str] = {}
         self._advised: set[str] = set()  # the advice that was shown in this run
 

@@ -1,1 +1,1 @@
-"""Real daemons on this machine, started by a script."""
+"""Starts several real daemons on this machine, for `gossipd local`, the demo and tests."""

@@ -44,14 +44,14 @@ class Summary(TypedDict):
     # The final metrics.
     comparison: dict[str, Metrics]
     spread: dict[str, Metrics]  # the standard deviation over several seeds
-    # By one owner.
+    # The bytes that one owner has sent.
     bytes_sent: dict[str, float]
     failures: dict[str, str]
-    # From --uplink; None without it.
+    # The value of --uplink; None without that flag.
     uplink_mbit: float | None
     # The measured time of one step.
     step_s: float
-    # Gossipd's settings for saving bandwidth on that uplink.
+    # The settings with which gossipd saves bandwidth on that uplink.
     plan: dict[str, Any]
     # The estimated training time; empty without --uplink.
     estimated_s: dict[str, float]

@@ -33,7 +33,7 @@ class Script:
     """The script that each peer runs."""
 
     command: tuple[str, ...]
-    # From --set KEY=VALUE.
+    # The values of --set KEY=VALUE.
     values: Mapping[str, str] = field(default_factory=dict)
     # Whether the user sees the output of the first peer's script. This is so if the script was
     # named instead of a job file, and not with --train.

@@ -1,1 +1,1 @@
-"""Issues certificates to new members with a ticket, and renews certificates."""
+"""Issues certificates to new members that have a ticket (an invitation), and renews them."""

@@ -1,1 +1,1 @@
-"""The identity of a peer and its proof: ids, keys, certificates."""
+"""The ids of peers, and the keys and certificates with which a peer proves its id."""

@@ -1,1 +1,1 @@
-"""Live links on Trio: dial, accept, handshake, rate limits, close."""
+"""Runs the connections to other peers on Trio: dials, handshakes, rate limits and closing."""

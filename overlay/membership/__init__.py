@@ -1,1 +1,1 @@
-"""The member table, its signatures, and how changes spread."""
+"""Each peer's table of the network's members, and how signed changes of it spread."""

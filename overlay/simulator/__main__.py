@@ -1,4 +1,7 @@
-"""`python -m overlay.simulator`: simulate an overlay of thousands of peers.
+"""`python -m overlay.simulator`: simulates an overlay of thousands of peers.
+
+The *overlay* is the daemons' layer for membership and failure detection. A *scenario* is a pattern
+of failures. This module parses the command line, runs one scenario and prints its report:
 
     python -m overlay.simulator --peers 1000 --scenario kill --fraction 0.5 --seed 1 --json
 

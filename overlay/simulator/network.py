@@ -79,7 +79,7 @@ class SimulatedNetwork(Timeline):
         self.seed = seed
         self.profile = profile
         self.network_id = network_id
-        # By number.
+        # All peers that were started, by their numbers.
         self.peers: dict[int, SimulatedPeer] = {}
         # The number of messages that all peers have sent.
         self.messages = 0

@@ -78,7 +78,7 @@ class SimulatedPeer:
     address: str
     machine: OverlayMachine
     instance: bytes  # identifies this run of the process
-    # By the other peer's id.
+    # Its open links, by the other peer's id.
     connections: dict[str, Connection] = field(default_factory=dict)
     # False once the process was killed or has left.
     running: bool = True

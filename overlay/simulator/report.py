@@ -47,7 +47,7 @@ class Settings:
     options: Options
     # The overlay's timeouts: a key of PROFILES.
     profile: str = "lan"
-    # In a format of `parse_latency`.
+    # The distribution of the latency, in a format of `parse_latency`.
     latency: str = "lan"
     # The probability that a packet is lost.
     loss: float = 0.0

@@ -1,1 +1,1 @@
-"""Transfers tensors over a data link: requested by the receiver, in chunks with checksums."""
+"""Transfers models between two neighbours. The receiver requests them, and gets them in chunks."""

@@ -1,1 +1,1 @@
-"""One encrypted websocket: TCP, TLS, framing, byte counts."""
+"""The layers of a connection between two peers: TCP, proxies, TLS and websockets."""

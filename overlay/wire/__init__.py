@@ -1,1 +1,1 @@
-"""Every message between two peers, and its bytes."""
+"""Defines every message between two peers, and how it is encoded as bytes."""

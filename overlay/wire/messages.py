@@ -87,9 +87,9 @@ class Hello(Packed, frozen=True, tag="hello", forbid_unknown_fields=False):
     instance: bytes
     # Identifies this pair of websockets; see DataHello.
     link_id: bytes
-    # Of the sender's member table.
+    # The digest of the sender's member table.
     digest: int
-    # Only from a peer without a network.
+    # None unless the sender has no network yet.
     candidacy: Candidacy | None
     # Whether it relays for other members.
     relays: Annotated[bool, since(12)] = False
