@@ -10,6 +10,7 @@ PROGRAM := $(VENV)/.program
 INSTALLED := $(VENV)/.installed
 TRAINERS := $(VENV)/.trainers
 WINE := $(VENV)/wine
+MYPY_CACHE_DIR ?= .mypy_cache
 WITH_UV = PATH="$(abspath $(BIN)):$$PATH"
 JAVASCRIPT_TOOLS := .ci/javascript/node_modules/.package-lock.json
 INSTALLER = $(BIN)/python -m pip install --disable-pip-version-check
@@ -64,8 +65,8 @@ types: $(INSTALLED)
 # The benchmarks are for Linux only.
 SOURCE := $(addprefix -p ,cli daemon gossipd gossipd_study learner overlay deploy.windows)
 other-types: $(INSTALLED)
-	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 $(SOURCE)
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(SOURCE)
+	$(BIN)/mypy --platform win32 --cache-dir $(MYPY_CACHE_DIR)/win32 $(SOURCE)
+	$(BIN)/mypy --platform darwin --cache-dir $(MYPY_CACHE_DIR)/darwin $(SOURCE)
 
 # Lint and type checks. They need Node.js, which `make test` does not.
 javascript: $(JAVASCRIPT_TOOLS)
