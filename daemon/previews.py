@@ -46,7 +46,7 @@ async def preview(catalogue: Catalogue, name: str, ticket: str) -> Preview:
 
 
 def _offered(catalogue: Catalogue) -> list[LocalJob]:
-    """List the jobs that a new member gets: all jobs except the added jobs whose submitter was
+    """List the jobs that a new member gets: all jobs except the added jobs whose leader was
     revoked.
     """
     return [job for job in catalogue.shown() if not (job.id and has_revoked_author(job))]

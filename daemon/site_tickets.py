@@ -156,7 +156,7 @@ class SiteTickets:
     def _why_not_replaced(self, members: list[str]) -> Message:
         """Say why a ticket may not replace these members; empty if it may.
 
-        Revoking an issuer or the submitter of a job has further consequences, so the user has to do
+        Revoking an issuer or the leader of a job has further consequences, so the user has to do
         that explicitly.
         """
         authors = {job.posted.brief()["author"] for job in self._catalogue.shown() if job.posted}

@@ -31,17 +31,17 @@ NO_MEMORY = ("out of memory", "_STATUS_ALLOC_FAILED")
 class LearnerError(Exception):
     """A mistake that a user can correct. `kind` says where it is (see `Kind`)."""
 
-    def __init__(self, kind: Kind, message: Message | str, told: str = "") -> None:
-        """`told` is a code for the reason that other peers may be told (`learner.job.reasons`), or
+    def __init__(self, kind: Kind, message: Message | str, reason_code: str = "") -> None:
+        """`reason_code` is the reason that other peers may be told (`learner.job.reasons`), or
         '' if there is none.
         """
         super().__init__(message)
         self.kind: Kind = kind
         self.message = Message.of(message)
-        self.told = told
+        self.reason_code = reason_code
 
     def __reduce__(self) -> tuple[type[LearnerError], tuple[Kind, Message, str]]:
-        return LearnerError, (self.kind, self.message, self.told)  # for pickle, between processes
+        return LearnerError, (self.kind, self.message, self.reason_code)  # for pickle
 
 
 def is_out_of_memory(error: BaseException | None) -> bool:

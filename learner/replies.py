@@ -45,7 +45,7 @@ def reply_to(
     except LearnerError as error:
         if error.__cause__ is not None:
             logger.info("%s failed", type(command).__name__, exc_info=error)
-        return messages.Failed(error.kind, error.message, error.told), memoryview(b"")
+        return messages.Failed(error.kind, error.message, error.reason_code), memoryview(b"")
     except Exception as error:
         logger.exception("bug while carrying out %s", type(command).__name__)
         text = f"{type(command).__name__}: {type(error).__name__}: {error}"

@@ -38,4 +38,4 @@ def after_interrupt(daemon: Daemon, *, is_fresh: bool, keeps_daemon: bool) -> st
         text += f" while {min_peers} peers train, and wait otherwise"
     text += f". To rejoin it, run the same command {'without --fresh' if is_fresh else 'again'}"
     stop = "gossipctl job stop" if keeps_daemon else "gossipctl job stop, beside a running daemon"
-    return f"{text}. To stop it for all, its submitter types {stop}"
+    return f"{text}. To stop it for all, its leader types {stop}"

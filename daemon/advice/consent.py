@@ -46,7 +46,7 @@ Lines = list[tuple[str, str | None]]
 
 SHORT = 8  # an id is shortened to this many characters
 GRADIENTS = "with it, the mean gradient of your records in that round, which tells at least as much"
-OPTIMIZER = "the settings in which your optimizer differs from the submitter's, if there are any"
+OPTIMIZER = "the settings in which your optimizer differs from the leader's, if there are any"
 ASKS_JOB = "Train this job on your data?"
 ASKS_MEMBERS = "Let these members count?"
 LATER_VERSIONS = "later versions with the same model, columns and privacy, even with new records"

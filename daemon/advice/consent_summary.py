@@ -144,9 +144,7 @@ def _optimizer(job: dict[str, Any]) -> str:
     if job["model"]["name"] != "script" or not _trains(job):
         return ""
     learnt = "their values" if job["privacy"]["mechanism"] == "none" else "their names"
-    return (
-        f"If settings of your optimizer differ from the submitter's, the recipients get {learnt}."
-    )
+    return f"If settings of your optimizer differ from the leader's, the recipients get {learnt}."
 
 
 def _trains(job: dict[str, Any]) -> bool:

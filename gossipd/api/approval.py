@@ -79,7 +79,7 @@ class SecureSums(SumGroup):
 
 
 class WrittenLength(TypedDict):
-    """What the submitter's job file says about the length of a script's run."""
+    """What the leader's job file says about the length of a script's run."""
 
     rounds: Annotated[int | None, "null if it leaves training.rounds to the script"]
     local_steps: Annotated[int | None, "null if it does not name training.local_steps"]

@@ -9,7 +9,7 @@ class ExperimentStanding(TypedDict):
     reason: Annotated[str, "why the script waits or is refused, or ''"]
     experiment: Annotated[int, "its number; 0 if there is none"]
     is_idle: Annotated[bool, "at a peer that follows: whether no other script trains it now"]
-    is_leader_starting: Annotated[bool, "whether gossipd run is starting the submitter's script"]
+    is_leader_starting: Annotated[bool, "whether gossipd run is starting the leader's script"]
 
 
 class FoundConfig(ExperimentStanding):

@@ -156,7 +156,7 @@ def depends_on_preparation(file: Path) -> bool:
         return False  # `pixels` reports it
 
 
-def changes_in_version_3(file: Path) -> bool:
+def has_converted_colours(file: Path) -> bool:
     """Whether versions 2 and 3 of the preparation give other pixels for a picture."""
     try:
         with opened(file, preparation=AS_SEEN) as image:

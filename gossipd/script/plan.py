@@ -37,7 +37,7 @@ DEFAULT_LENGTH = {"rounds": USUAL_ROUNDS, "local_steps": 10}  # keys of [trainin
 IS_FLOWER = "a client of Flower shows no optimizer"
 IGNORES_SAMPLES = "this job does not weigh peers by their `samples`"
 HOW_TO_WEIGH = (
-    '. For that, its submitter writes algorithm = {{{}weighting = "samples"}} at the top of the'
+    '. For that, its leader writes algorithm = {{{}weighting = "samples"}} at the top of the'
     " job; your partners then learn this number"
 )
 LEAVE_ROUNDS_OUT = (
@@ -231,7 +231,7 @@ class Planner:
         elif job.is_own:
             text += ", with which it has begun. To begin anew: gossipd run --fresh"
         else:
-            text += f", which {printable(job.author_name) or 'the submitter'} decides"
+            text += f", which {printable(job.author_name) or 'the leader'} decides"
         say(text)
 
     def explain(self) -> None:

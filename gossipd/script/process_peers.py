@@ -23,7 +23,7 @@ from gossipd.script.terminal import say
 
 INTERRUPTED = (
     "Ctrl-C has ended only this script. Any partners go on with the run, or wait if they are too"
-    " few. To rejoin it, start the script again. To stop it for all, its submitter types gossipctl"
+    " few. To rejoin it, start the script again. To stop it for all, its leader types gossipctl"
     " job stop"
 )
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from learner.protocol.totals import FEWEST_WITHHELD
+from learner.protocol.totals import MINIMAL_WITHHOLDING
 
 # Measurements seldom have more significant digits; phone, case and insurance numbers do.
 MAX_EXACT_DIGITS = 5
@@ -16,7 +16,7 @@ SUMMARY_DIGITS = 14  # of means and deviations, which need only exact sums
 FULL_DIGITS = 8  # of other figures, so that all sites agree although their exp and log differ
 COARSE_DIGITS = 2  # of a figure whose further digits would reveal a withheld count
 ABOUT = "≈"  # begins a figure that is coarser than its digits suggest
-SINCE_0_5 = {"since": FEWEST_WITHHELD}  # marks a field for `stored.as_json`
+SINCE_0_5 = {"since": MINIMAL_WITHHOLDING}  # marks a field for `stored.as_json`
 
 
 @dataclass(frozen=True, slots=True)

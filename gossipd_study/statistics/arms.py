@@ -15,7 +15,7 @@ from gossipd.messages import Message, Remedy
 from gossipd_study.statistics.computation import Computation, Group, total_of_counts
 from gossipd_study.statistics.disclosure import exposed, too_few
 from gossipd_study.statistics.rows import OTHER, Rows
-from learner.protocol.totals import FEWEST_WITHHELD
+from learner.protocol.totals import MINIMAL_WITHHOLDING
 
 LIST_IN_JOB = Remedy(
     "If they are to be told apart, list them in the job's data.columns, or match them to listed"
@@ -31,7 +31,7 @@ LIST_WITH_FLAG = Remedy(
 
 def remedy_for_unlisted(group: Group) -> Remedy:
     """Say how to tell unlisted values apart. Sites of earlier releases must store the same note."""
-    return LIST_WITH_FLAG if group.version >= FEWEST_WITHHELD else LIST_IN_JOB
+    return LIST_WITH_FLAG if group.version >= MINIMAL_WITHHOLDING else LIST_IN_JOB
 
 
 def rows_of_shown_arms(

@@ -30,7 +30,7 @@ from gossipd_study.statistics.computation import Computation, Group, gather_text
 from gossipd_study.statistics.rows import OTHER, Rows, Variable
 from learner.job.analysis import Analysis
 from learner.metadata.totals import MIN_IN_NAMED_ARM
-from learner.protocol.totals import FEWEST_WITHHELD
+from learner.protocol.totals import MINIMAL_WITHHOLDING
 
 MAX_PROPOSED = 50  # levels of one column by one site; a longer table would be unreadable
 MAX_PROPOSED_EXACT = 1000  # the same with the threshold 1, which asks for the pooled rows' table
@@ -69,7 +69,7 @@ def with_common_levels(
         for proposal in proposals:
             proposed += proposal.get(name, ())
         variables[name] = _recode(variables[name], analysis.listed_values(name), proposed)
-        if group.version >= FEWEST_WITHHELD:
+        if group.version >= MINIMAL_WITHHOLDING:
             variables[name] = variables[name].in_line_order()
     recoded = replace(rows, variables=variables)
     names = [name for name in categorical if name != compared]

@@ -25,7 +25,7 @@ from typing import TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from learner.protocol.totals import CHECKED_PARTS, FEWEST_WITHHELD, TOTALS_VERSION
+from learner.protocol.totals import CHECKED_PARTS, MINIMAL_WITHHOLDING, TOTALS_VERSION
 
 Result = TypeVar("Result")
 Integers = NDArray[np.int64]
@@ -53,7 +53,7 @@ class Group:
     @property
     def is_exact(self) -> bool:
         """Whether nothing is rounded for the patients' sake, because the threshold is 1."""
-        return self.least_records <= 1 and self.version >= FEWEST_WITHHELD
+        return self.least_records <= 1 and self.version >= MINIMAL_WITHHOLDING
 
     @property
     def is_masked(self) -> bool:

@@ -46,7 +46,7 @@ from gossipd_study.statistics.rows import Mask, Rows, Variable
 from gossipd_study.statistics.shown_curves import ROUNDING, Grid, Level, in_steps, shown_curve
 from gossipd_study.statistics.suppression import suppress
 from learner.job.analysis import Analysis
-from learner.protocol.totals import FEWEST_WITHHELD
+from learner.protocol.totals import MINIMAL_WITHHOLDING
 
 MAX_CELLS = 1 << 19  # steps times curves; beyond it, the step is made longer
 MAX_STEP = 2**53  # beyond it, float64 cannot count steps
@@ -145,7 +145,7 @@ def curves(
         excess, covariance = yield from totals_of_floats(*excess_events(own_at_risk, own_events))
         stratified_test = log_rank_test(excess, covariance)
     follow_up = None
-    if group.version >= FEWEST_WITHHELD:
+    if group.version >= MINIMAL_WITHHOLDING:
         is_censored = is_in_curve & ~has_event
         table = LifeTable(at_risk.sum(0), events.sum(0))
         patients = rows.patients_among(is_censored)
@@ -181,7 +181,7 @@ def _exposed_levels(
     all_levels = ~pools[name]
     if few_events:  # exact steps and numbers at risk would tell their times
         return all_levels, all_levels
-    if group.version >= FEWEST_WITHHELD:  # the same questions as for Table 1, in the same order
+    if group.version >= MINIMAL_WITHHOLDING:  # the same questions as for Table 1, in the same order
         overall = yield from suppress([rows], [name], group)
         hides_rows = overall[name].withheld_lines
         if few_censored:
@@ -213,7 +213,7 @@ def _count_levels(
     row_counts, patients = total.reshape(2, len(names), 2)  # each [levels, censored and event]
     hides_rows = row_pool
     hides_events = row_pool | event_pool
-    if group.version < FEWEST_WITHHELD:  # beside 0.3.0, the sites have agreed on no pools
+    if group.version < MINIMAL_WITHHOLDING:  # beside 0.3.0, the sites have agreed on no pools
         hides_rows = withheld_lines(patients.sum(1, keepdims=True), group.least_records, row_pool)
         hides_events = withheld_lines(patients, group.least_records, hides_rows | event_pool)
     levels = []

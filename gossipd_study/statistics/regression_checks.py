@@ -36,7 +36,7 @@ from gossipd_study.statistics.rows import Mask, Rows, Variable
 from gossipd_study.statistics.small_sites import informative_rows, outcome_cells, sharing_sites
 from gossipd_study.statistics.suppression import Suppression, merged_levels
 from learner.job.analysis import Analysis
-from learner.protocol.totals import FEWEST_WITHHELD
+from learner.protocol.totals import MINIMAL_WITHHOLDING
 
 Pools = dict[str, Integers]  # by column, as `Suppression.pools`
 
@@ -154,7 +154,7 @@ def _references(rows: Rows, analysis: Analysis) -> dict[str, str]:
 
 def _pool_levels(used: Rows, names: Sequence[str], group: Group) -> Computation[Pools]:
     """Agree on the levels that share a term."""
-    if group.version >= FEWEST_WITHHELD:
+    if group.version >= MINIMAL_WITHHOLDING:
         return (yield from merged_levels(used, names, group))
     pools = yield from widen_pools([used], no_pools(used, names), group)
     return {name: Suppression.of_pool(pool, 1).pools for name, pool in pools.items()}

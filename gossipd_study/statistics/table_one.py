@@ -49,7 +49,7 @@ from gossipd_study.statistics.summaries import (
     quartiles,
 )
 from gossipd_study.statistics.suppression import Suppression, suppress
-from learner.protocol.totals import FEWEST_WITHHELD
+from learner.protocol.totals import MINIMAL_WITHHOLDING
 
 ALL_ROWS = 0  # the index of the first group
 
@@ -144,7 +144,7 @@ def _split(
         notes.append(Message(text))
     elif np.count_nonzero(row_counts) > 1:
         levels = np.flatnonzero(row_counts).tolist()
-        if sites.version >= FEWEST_WITHHELD:
+        if sites.version >= MINIMAL_WITHHOLDING:
             order = line_order(variable.levels, variable.column.values)
             levels = [level for level in order if level in levels]
         for level in levels:
@@ -187,7 +187,7 @@ def _count_levels(
         replace(group, variables={name: for_counting(group.variables[name]) for name in names})
         for group in groups
     )
-    if sites.version < FEWEST_WITHHELD:
+    if sites.version < MINIMAL_WITHHOLDING:
         overall, divided = yield from _pools_of_earlier_releases(everyone, by_group, names, sites)
     else:
         overall = yield from suppress([everyone], names, sites)
@@ -243,7 +243,7 @@ def _groups_to_summarize(
         for name, is_exposed in zip(names, are_exposed, strict=True):
             if not is_exposed:
                 allowed[name] += indices
-            elif len(indices) > 2 and sites.version >= FEWEST_WITHHELD:
+            elif len(indices) > 2 and sites.version >= MINIMAL_WITHHOLDING:
                 allowed[name] += yield from _groups_beside_exposed(groups, name, sites)
         names = [name for name in names if allowed[name]]
     return allowed
@@ -327,7 +327,7 @@ def _shown_counts(counts: _Counts, sites: Group) -> list[list[int | None]]:
     """Return the row counts [lines, groups], with None for those that are withheld."""
     hides_overall = counts.overall.withheld[:, 0]
     hides_by_group = counts.by_group.withheld
-    if sites.version < FEWEST_WITHHELD:  # beside 0.3.0, the sites have agreed on no pools
+    if sites.version < MINIMAL_WITHHOLDING:  # beside 0.3.0, the sites have agreed on no pools
         hides_overall = withheld_lines(counts.patients[:, :1], sites.least_records, hides_overall)
         hides_by_group = withheld_lines(
             counts.patients[:, 1:], sites.least_records, hides_overall | hides_by_group[:, 0]
@@ -352,7 +352,7 @@ def _describe_levels(name: str, variable: Variable, counts: _Counts, sites: Grou
     test, p = compare_counts(counts.rows[:-1, 1:])  # without "missing" and the group of all rows
     if any(None in line for line in lines):
         p = None  # a reader could try all withheld counts, and find those that give this p
-    if sites.version < FEWEST_WITHHELD:
+    if sites.version < MINIMAL_WITHHOLDING:
         return Described(name, "", missing, shown, test=test, p=p)
 
     pools = counts.by_group.pools
@@ -404,7 +404,7 @@ def _describe_numbers(
 ) -> Described:
     """Build the table's entry for a numeric column."""
     min_records = sites.least_records
-    if sites.version < FEWEST_WITHHELD:  # judge by two lines: with a number, and without
+    if sites.version < MINIMAL_WITHHOLDING:  # judge by two lines: with a number, and without
         counts = _Counts(
             rows=np.stack([counts.rows[:-1].sum(0), counts.rows[-1]]),
             patients=np.stack([counts.patients[:-1].sum(0), counts.patients[-1]]),
@@ -431,7 +431,7 @@ def _describe_numbers(
         mean = sample.mean
         deviation = sample.deviation
         decimals = None
-        has_divisor = missing[index] is not None and sites.version >= FEWEST_WITHHELD
+        has_divisor = missing[index] is not None and sites.version >= MINIMAL_WITHHOLDING
         if is_coarse and deviation and not has_divisor:
             decimals = COARSE_DIGITS - 1 - math.floor(math.log10(deviation))
             mean = round(mean, decimals)
@@ -444,7 +444,7 @@ def _describe_numbers(
         if index != ALL_ROWS:
             compared_groups.append(sample)
     # A test of only some groups would be taken for one of all.
-    lacks_group = sites.version >= FEWEST_WITHHELD and any(
+    lacks_group = sites.version >= MINIMAL_WITHHOLDING and any(
         shown[index] is None and missing[index] != size
         for index, size in enumerate(counts.rows.sum(0).tolist())
     )

@@ -75,7 +75,7 @@ class Dataset:
     """The version of the preparation."""
     depends_on_preparation: bool = False
     """Whether versions 1 and 2 of the preparation give different inputs."""
-    changes_in_version_3: bool = False
+    has_converted_colours: bool = False
     """Whether versions 2 and 3 of the preparation give different inputs."""
     train_groups: Tensor | None = None
     """The group of each training record, int64 [n]; None if each record is a group by itself. Equal

@@ -108,7 +108,7 @@ def read_and_split(
         have_pixels=have_pixels and preparation >= AS_SEEN,
         preparation=preparation,
         depends_on_preparation=depends,
-        changes_in_version_3=raw.changes_in_version_3,
+        has_converted_colours=raw.has_converted_colours,
     )
     return dataset, None if past is None else outcome.history
 

@@ -85,7 +85,7 @@ class Raw:
     normal: tuple[float, float] | None = None
     # Whether another version of the preparation would give other inputs.
     depends_on_preparation: bool = False
-    changes_in_version_3: bool = False  # Versions 2 and 3 would give different inputs.
+    has_converted_colours: bool = False  # Versions 2 and 3 would give different inputs.
     # Digests that identify the samples and the test samples, if x alone does not.
     records: tuple[Records, ...] = ()
     # The group ids of the samples and of the test samples, as the source gives them.
@@ -156,7 +156,7 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
     return replace(
         raw,
         depends_on_preparation=folder.depends_on_preparation,
-        changes_in_version_3=folder.changes_in_version_3,
+        has_converted_colours=folder.has_converted_colours,
         records=of_sources.of_pictures(
             [x for x in identifying if x is not None], folder.files, groups
         ),

@@ -108,7 +108,7 @@ def choose(
     if continued is not None:
         return continued, ""
     if script.uncorrected:
-        return plain, f"the submitter's script cannot correct its gradients ({script.uncorrected})"
+        return plain, f"the leader's script cannot correct its gradients ({script.uncorrected})"
     weighted = _with_algorithm(corrected, weighting="samples")
     may_weigh = WEIGHTING in keys and not job.privacy.secure_aggregation
     if script.has_samples and may_weigh and not problems_of(weighted):

@@ -39,7 +39,7 @@ def weighs_records(job: Job) -> bool:
     return job.algorithm.weighting == "samples" and not job.traits.pushes
 
 
-def are_told(job: Job) -> bool:
+def are_announced(job: Job) -> bool:
     """Whether each site tells all members how many training records it has. That also tells how
     many sites train."""
     optimizer = job.optimizer
@@ -60,7 +60,7 @@ def about(records: int) -> int:
     return 2 ** round(math.log2(records)) if records else 0
 
 
-def told(job: Job, records: int) -> int:
+def announced(job: Job, records: int) -> int:
     """Return the size that a site announces. It is exact only if the weights need it."""
     return max(1, min(MAX_RECORDS, records if weighs_records(job) else about(records)))
 

@@ -45,7 +45,7 @@ from learner.exchange.top_k import NO_PLACES, Copy, TopK
 from learner.exchange.wire_format import WireFormat
 from learner.job.merging import EQUAL, MAX_PASSES, merging_job, robust_exchanges
 from learner.job.settings import Job
-from learner.job.sizes import are_told, weighs_records
+from learner.job.sizes import are_announced, weighs_records
 from learner.lab.conditions import Conditions, Faults
 from learner.lab.liars import Inboxes, Liars, with_flipped_labels
 from learner.lab.sites import Paces, Sites
@@ -93,7 +93,7 @@ class Lockstep:
         self._job = job
         self.dataset = dataset
         by_clock = bool(job.training.round_s and conditions.work)
-        singly = singly or conditions.churns or (alone and are_told(job)) or by_clock
+        singly = singly or conditions.churns or (alone and are_announced(job)) or by_clock
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
         self.groups = [algorithms.build(trainer, job) for trainer in trainers]
         self.paces = Paces(job, self.groups, conditions.work, alone=alone)

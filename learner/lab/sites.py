@@ -45,7 +45,7 @@ class Sites:
         """`parts` has the indices of each peer's training samples."""
         self._job = job
         # The size that each peer announces when it joins.
-        self._claims = [sizes.told(job, len(part)) for part in parts]
+        self._claims = [sizes.announced(job, len(part)) for part in parts]
         self._announced: dict[int, int] = {}  # the claims of the peers that have joined
         # The claims of liars outside the graph, with negative keys.
         self._outside: dict[int, int] = {}
@@ -59,7 +59,7 @@ class Sites:
         """Announce the sizes of these peers, which take part from now on. If the job weighs peers
         by their records, also update the mixing `weights`.
         """
-        if not sizes.are_told(self._job):
+        if not sizes.are_announced(self._job):
             return
         self._announced |= {peer: self._claims[peer] for peer in peers}
         self._counted = sizes.counted(self._job, self._announced | self._outside)

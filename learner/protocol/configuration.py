@@ -88,6 +88,6 @@ class Configured:
     # For a script: a separate digest of each fact about its data (`tensors.meaning`).
     meaning: str = ""
     # Whether versions 2 and 3 of the preparation give different pixels.
-    changes_in_version_3: bool = False
+    has_converted_colours: bool = False
     # If the checkpoint has a script's steps that are not mixed yet: how many rounds they cover.
     resumed_span: int = 1

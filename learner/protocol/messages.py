@@ -170,7 +170,7 @@ class Failed:
     # 'bug'. The kind 'anew' asks for a new learner, which can continue from the checkpoint.
     kind: str
     message: OwnerMessage  # tells the owner what to do
-    told: str = ""  # the reason code for other peers (`learner.job.reasons`)
+    reason_code: str = ""  # for other peers (`learner.job.reasons`)
 
 
 Command = (

@@ -19,8 +19,8 @@ from typing import Any
 # the answer. So the sites use the newest version that all of them know.
 FIRST_TOTALS = 1  # release 0.3.0
 CHECKED_PARTS = 2  # 0.4.0: the sites agree on coarser totals if one site adds few records
-FEWEST_WITHHELD = 3  # 0.5.0: only needed cells are withheld; bands; the median follow-up
-TOTALS_VERSION = FEWEST_WITHHELD
+MINIMAL_WITHHOLDING = 3  # 0.5.0: only needed cells are withheld; bands; the median follow-up
+TOTALS_VERSION = MINIMAL_WITHHOLDING
 
 
 @dataclass(frozen=True, slots=True)

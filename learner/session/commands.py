@@ -205,7 +205,7 @@ class Session:
             merge_bytes=self._merging.message_bytes,
             start="" if self._exchange.copies is None else self._exchange.copies.start_digest,
             depends_on_preparation=self._data.depends_on_preparation,
-            changes_in_version_3=self._data.changes_in_version_3,
+            has_converted_colours=self._data.has_converted_colours,
             fingerprint=self._data.fingerprint,
             test_groups=self._data.held_out_groups,
             data_since=self._run_data.since,

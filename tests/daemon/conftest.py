@@ -257,7 +257,7 @@ class InlineLearner:
             reply, data = self.learner.answer(command, bytearray(b"".join(payload)))
             reply = decode(encode(reply))  # as it comes from a learner's process
             if isinstance(reply, Failed):
-                raise LearnerFailed(reply.kind, reply.message, reason_code=reply.told)
+                raise LearnerFailed(reply.kind, reply.message, reason_code=reply.reason_code)
             assert isinstance(reply, answer), reply
             if isinstance(command, Configure) and self._peer.on_configured is not None:
                 self._peer.on_configured(self.learner)

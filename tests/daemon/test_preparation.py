@@ -170,7 +170,7 @@ def test_versions_must_be_equal_where_they_make_a_difference(theirs, mine_depend
 
 def test_versions_2_and_3_differ_only_for_pictures_with_a_ground_or_a_profile():
     def drawings(version):
-        return msgspec.structs.replace(state(version, False), changes_in_version_3=True)
+        return msgspec.structs.replace(state(version, False), has_converted_colours=True)
 
     assert state(3, True).fits(state(2, True))
     assert state(3, True).for_version(17).layout == "layout"

@@ -133,7 +133,7 @@ def claiming(monkeypatch, liar, text):
         notice = own(topic)
         if topic != RECORDS.name or notice is None:
             return notice
-        true = sizes.told(liar.job.posted.job, liar.progress.data.samples)
+        true = sizes.announced(liar.job.posted.job, liar.progress.data.samples)
         return type(notice)(notice.peer, topic, notice.run, str(true), notice.proof)
 
     monkeypatch.setattr(liar.job.notices, "post", lie)

@@ -68,14 +68,14 @@ def test_strokes_on_a_transparent_ground_stay_visible(tmp_path, form, grey):
     assert (pixels(file, size=8) == expected).all()
     assert (numpy.asarray(seen(file).convert("L")) == expected).all()
     assert (pixels(file, size=8, preparation=2) == grey).all()
-    assert pictures.changes_in_version_3(file)
+    assert pictures.has_converted_colours(file)
 
 
 @pytest.mark.parametrize("alpha", [0, 255])
 def test_an_unused_alpha_channel_changes_nothing(tmp_path, alpha):
     Image.new("RGBA", (8, 8), (10, 20, 30, alpha)).save(tmp_path / "a.png")
     assert seen(tmp_path / "a.png").getpixel((0, 0)) == (10, 20, 30)
-    assert not pictures.changes_in_version_3(tmp_path / "a.png")
+    assert not pictures.has_converted_colours(tmp_path / "a.png")
 
 
 def test_a_colour_profile_is_applied(tmp_path, monkeypatch):

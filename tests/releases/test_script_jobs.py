@@ -74,7 +74,7 @@ def test_the_unchanged_file_of_a_stored_run_goes_on_with_it(network):
     assert "this job uses dpsgd, not scaffold: it continues an earlier run" in errors
 
 
-def test_the_submitters_script_may_have_an_older_copy_of_gossipd(network):
+def test_the_leaders_script_may_have_an_older_copy_of_gossipd(network):
     ann = network.daemon("ann", TODAY, *network.write_job(5, min_peers=2))
     bob = network.daemon("bob", TODAY, "--join", ann.ticket)
     scripts = [network.script(ann, BEFORE), network.script(bob, TODAY)]

@@ -29,8 +29,8 @@ async def share_sizes(local: LocalPeer, notices: Notices, board: JobBoard) -> No
     while True:
         site_sizes = SiteSizes()
         posted = board.posted
-        # `posted` is the current job. `are_told` says whether its sites share their numbers.
-        if posted is not None and sizes.are_told(posted.job):
+        # `posted` is the current job. `are_announced` says whether its sites share their numbers.
+        if posted is not None and sizes.are_announced(posted.job):
             _announce_own_size(local, notices, posted)
             claims = notices.read(RECORDS, posted.run)
             site_sizes = SiteSizes(local.overlay.my_id, claims, sizes.counted(posted.job, claims))
@@ -51,4 +51,4 @@ def _announce_own_size(local: LocalPeer, notices: Notices, posted: PostedJob) ->
         # The run has ended. Keep the number that it trained on, even if the data change.
         records = tally.records
     # `told` rounds the number, if the job asks for that.
-    notices.publish(RECORDS, sizes.told(posted.job, records), run=posted.run)
+    notices.publish(RECORDS, sizes.announced(posted.job, records), run=posted.run)

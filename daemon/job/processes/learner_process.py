@@ -124,7 +124,7 @@ class LearnerProcess:
                 await between(reply)
             reply, data = await self._ask(GoOn())
         if isinstance(reply, Failed):
-            raise LearnerFailed(reply.kind, reply.message, reply.told)
+            raise LearnerFailed(reply.kind, reply.message, reply.reason_code)
         if not isinstance(reply, answer):
             self._process.kill()
             raise LearnerDied(f"answered {type(command).__name__} with {type(reply).__name__}")

@@ -16,7 +16,7 @@ from daemon.job.round.work import Work
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
-from learner.job.sizes import are_told, weighs_records
+from learner.job.sizes import are_announced, weighs_records
 
 # How long the first round waits for missing sizes. NOTICE_SPREAD_S is the time that a notice needs
 # to pass through the network. NEEDED_S applies while fewer sites than `training.min_peers` have
@@ -38,7 +38,7 @@ class KnownSizes:
         self._local = local
         self._job = job
         # True until the first round has waited, and only if the job's sites share their sizes.
-        self._is_first = are_told(job)
+        self._is_first = are_announced(job)
 
     async def before_round(self, work: Work) -> None:
         """Before the first round, wait for the sizes of the members that are about to train.

@@ -230,7 +230,7 @@ class RunFinder:
 
     @property
     def _leader(self) -> str:
-        return self._local.progress.author or "the job's submitter"
+        return self._local.progress.author or "the job's leader"
 
     # The run.
 

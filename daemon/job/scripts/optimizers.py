@@ -52,7 +52,7 @@ WITHHELD = ""  # sent in place of a value in a private job
 NUMBER = re.compile(r"(?<![\w.])\d+(\.\d*)?(e[-+]?\d+)?(?![\w.])")
 REMEDY = (
     "A script's own flags and edits reach no other owner. To give all the same values, declare them"
-    " with gossipd.config (gossipd manual scripts)"
+    " with gossipd.config (gossipd manual guide/experiments)"
 )
 
 

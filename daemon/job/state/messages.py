@@ -135,7 +135,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     - `preparation`: the version of the sender's data preprocessing; 0 while it is not known.
     - `depends_on_preparation`: whether another version would give other inputs; None if it is not
       sent.
-    - `changes_in_version_3`: whether preprocessing versions 2 and 3 give different pixels.
+    - `has_converted_colours`: whether preprocessing versions 2 and 3 give different pixels.
 
     The start:
     - `fetched_bytes`: in the state `bootstrapping`, how much of the model the sender has
@@ -157,7 +157,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     depends_on_preparation: Annotated[bool | None, since(PREPARATION_SINCE)] = None
     frozen: Annotated[str, since(FREEZING_SINCE)] = ""
     freezing: Annotated[int, since(FREEZING_SINCE)] = 0
-    changes_in_version_3: Annotated[bool, since(PREPARATION_SINCE)] = False
+    has_converted_colours: Annotated[bool, since(PREPARATION_SINCE)] = False
     meaning: Annotated[str, since(FREEZING_SINCE)] = ""
     is_spent: Annotated[bool, since(JOINT_SINCE)] = False
     fetched_bytes: Annotated[int, since(FETCHES_SINCE)] = 0
@@ -204,7 +204,7 @@ class TrainState(Packed, frozen=True, tag="train"):
         # A state does not say whether the job has a pretrained base.
         if len(named) > 1 and max(named) >= WHOLE:
             return False
-        has_other_pixels = self.changes_in_version_3 or other.changes_in_version_3
+        has_other_pixels = self.has_converted_colours or other.has_converted_colours
         if has_other_pixels and len(named) > 1 and BY_RECORD in named:
             return False
         versions = {

@@ -60,7 +60,7 @@ def train_state_of(progress: Progress) -> TrainState:
         depends_on_preparation=progress.data.depends_on_preparation,
         frozen=progress.model.frozen,
         freezing=progress.model.freezing,
-        changes_in_version_3=progress.data.changes_in_version_3,
+        has_converted_colours=progress.data.has_converted_colours,
         meaning=progress.data.meaning,
         is_spent=position.is_spent,
         fetched_bytes=progress.start.fetched_bytes if progress.state is State.BOOTSTRAPPING else 0,

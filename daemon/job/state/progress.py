@@ -132,7 +132,7 @@ class LoadedData:
     meaning: str = ""
     preparation: int = 0
     depends_on_preparation: bool = False
-    changes_in_version_3: bool = False
+    has_converted_colours: bool = False
 
 
 @dataclass(slots=True)

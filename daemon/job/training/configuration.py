@@ -308,7 +308,7 @@ class Configuration:
         progress = self._local.progress
         progress.data.preparation = choice.version
         progress.data.depends_on_preparation = configured.depends_on_preparation
-        progress.data.changes_in_version_3 = configured.changes_in_version_3
+        progress.data.has_converted_colours = configured.has_converted_colours
         return dataclasses.replace(configured, notes=(*configured.notes, *notes))
 
     async def _note_data(self, run: str, configured: Configured) -> bool:

@@ -22,7 +22,7 @@ Terms:
 Rules kept here:
 - a copy of the current job leaves the same settings open as the current job, except the settings
   whose values it changes. Scripts and `job.repeat` submit such copies;
-- the submitter's script changes the choice only before the run has trained;
+- the leader's script changes the choice only before the run has trained;
 - if a member with an older release joins a run that got scaffold by default, the author submits it
   again with dpsgd. First the run *gives way*: its notice says so, and each peer saves every round,
   from which the new run goes on at the same round;
@@ -83,7 +83,7 @@ class Choice:
 
     - `keys`: the settings of [algorithm] that gossipd has chosen.
     - `reason`: why the run does not use scaffold; '' if there is no such reason.
-    - `script`: what the submitter's script has reported about itself.
+    - `script`: what the leader's script has reported about itself.
     - `gives_way`: true if the run is about to be replaced by a run with dpsgd.
     - `plans`: true if models are sent as with the setting `plan.auto`.
     - `length`: what the author's file says about a run's length. None from release 0.5.0, which
@@ -174,7 +174,7 @@ class Defaults:
     ) -> tuple[Job, Choice]:
         """Fill in the algorithm of a job that is being submitted. Returns the job and the choice.
 
-        `runs` are the saved runs, the newest first. `script` is given if the submitter's script
+        `runs` are the saved runs, the newest first. `script` is given if the leader's script
         submits the job.
         """
         keys = open_keys(job)

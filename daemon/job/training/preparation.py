@@ -202,7 +202,7 @@ def _inputs_differ(before: int, now: int, configured: Configured, has_base: bool
         return False
     if has_base and max(before, now) >= WHOLE:
         return True
-    if configured.changes_in_version_3 and min(before, now) < BY_RECORD <= max(before, now):
+    if configured.has_converted_colours and min(before, now) < BY_RECORD <= max(before, now):
         return True
     return configured.depends_on_preparation and SAME_INPUTS[before] != SAME_INPUTS[now]
 

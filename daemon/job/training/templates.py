@@ -7,7 +7,7 @@ values are the script's *plan*. The result is submitted to the network as a new 
 job, the *posted* job. The next run must start from the template again, and not from the last plan.
 
 The member that submits the job stores its template. Every other member derives a template from the
-posted job, and from the submitter's signed notice about what was left open
+posted job, and from the leader's signed notice about what was left open
 (`daemon.job.training.defaults`). So a member that takes over also plans each run anew.
 
 Rules kept here:
@@ -94,7 +94,7 @@ class Templates:
         return as_written(template, length)
 
     def is_assumed(self) -> bool:
-        """Whether the template is only a guess, because the submitter's release is too old to say
+        """Whether the template is only a guess, because the leader's release is too old to say
         what its owner wrote.
         """
         choice = self._defaults.current()

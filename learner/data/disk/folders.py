@@ -127,7 +127,7 @@ class Folder:
     depends_on_preparation: bool = False  # whether versions 1 and 2 give different pixels
     files: tuple[Files, ...] = ()  # the training files, and perhaps the test files
     notes: tuple[Message, ...] = ()  # about the files that are not used
-    changes_in_version_3: bool = False  # whether versions 2 and 3 give different pixels
+    has_converted_colours: bool = False  # whether versions 2 and 3 give different pixels
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,7 +251,7 @@ def read(
     labelled = [_labelled(content, part, classes, version) for part in range(len(content.parts))]
     files, y = labelled[0]
     sampled_files = files.paths[:: len(files.paths) // SAMPLED + 1] if decode else ()
-    changes = any(map(pictures.changes_in_version_3, sampled_files))
+    changes = any(map(pictures.has_converted_colours, sampled_files))
     images = _images if decode else ImageFiles
     x, *x_test = (images(part.paths, look) for part, _ in labelled)
     notes = content.left_out.notes()
@@ -266,7 +266,7 @@ def read(
         depends_on_preparation=any(map(pictures.depends_on_preparation, sampled_files)),
         files=tuple(part for part, _ in labelled),
         notes=tuple(notes),
-        changes_in_version_3=changes,
+        has_converted_colours=changes,
     )
 
 

@@ -15,13 +15,13 @@ def job_of(name="qg-dsgdm", weighting="samples", **table):
 
 
 def test_only_a_job_that_weighs_records_tells_their_exact_number():
-    assert sizes.told(job_of(), 3000) == 3000
-    assert sizes.told(job_of(weighting="equal"), 3000) == 4096
-    assert not sizes.are_told(job_of(weighting="equal"))
-    assert sizes.are_told(job_of(weighting="equal", optimizer={"penalty": 10.0}))
+    assert sizes.announced(job_of(), 3000) == 3000
+    assert sizes.announced(job_of(weighting="equal"), 3000) == 4096
+    assert not sizes.are_announced(job_of(weighting="equal"))
+    assert sizes.are_announced(job_of(weighting="equal", optimizer={"penalty": 10.0}))
     private = {"optimizer": {"penalty": 10.0}, "privacy": {"mechanism": "records"}}
-    assert not sizes.are_told(job_of(weighting="equal", **private))
-    assert not sizes.are_told(job_of("sgp"))  # its masses do it, as in earlier releases
+    assert not sizes.are_announced(job_of(weighting="equal", **private))
+    assert not sizes.are_announced(job_of("sgp"))  # its masses do it, as in earlier releases
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import pytest
 
 from gossipd_study.totals.group import SITE_STATES
-from learner.protocol.totals import CHECKED_PARTS, FEWEST_WITHHELD, FIRST_TOTALS
+from learner.protocol.totals import CHECKED_PARTS, FIRST_TOTALS, MINIMAL_WITHHOLDING
 
 
 @pytest.mark.parametrize(
@@ -11,7 +11,7 @@ from learner.protocol.totals import CHECKED_PARTS, FEWEST_WITHHELD, FIRST_TOTALS
     [
         ('{"key":""}', FIRST_TOTALS),
         ('{"key":"","checks_parts":true}', CHECKED_PARTS),
-        ('{"key":"","checks_parts":true,"version":3}', FEWEST_WITHHELD),
+        ('{"key":"","checks_parts":true,"version":3}', MINIMAL_WITHHOLDING),
     ],
 )
 def test_a_notice_of_any_release_gives_its_version(notice, version):

@@ -42,7 +42,7 @@ async def until_all_have_the_job(author, *others):
         )
 
 
-async def test_the_submitters_script_decides_and_its_partners_learn_why(peers):
+async def test_the_leaders_script_decides_and_its_partners_learn_why(peers):
     async with peers() as start:
         ann = await start("ann", learner={"enabled": False})
         bob = await start("bob", learner={"enabled": False})
@@ -55,7 +55,7 @@ async def test_the_submitters_script_decides_and_its_partners_learn_why(peers):
         await until_all_have_the_job(ann, bob)
         assert await algorithm_at(bob) == ("dpsgd", "equal")
         assert (await shown(bob))["fallback"] == (
-            "this job uses dpsgd, not scaffold: the submitter's script cannot correct its gradients"
+            "this job uses dpsgd, not scaffold: the leader's script cannot correct its gradients"
             " (no optimizer\\x1b)"
         )
         await submit_copy(ann, uncorrected="")  # the owner has mended the script
