@@ -10,10 +10,11 @@ Rules kept here:
   backup;
 - the newest KEPT events of each kind are kept, so that a thousand rounds do not remove the one
   crash among them;
-- a reader with a cursor gets every later event, or an event of kind `gap`. That holds for polls and
-  subscriptions alike: a subscriber is a cursor, and the daemon never waits for it;
-- a gap means that events are lost. Events that are left out only because of a reader's own limit
-  are counted, and cause no gap.
+- a reader with a cursor gets every later event, or else an event of kind `gap`. That holds for
+  polls and subscriptions alike. The log keeps only a cursor for each subscriber, and never waits
+  for a slow subscriber, which may therefore get a gap too;
+- a gap means that events are lost. If a reader asks for only the newest N events (`newest`), the
+  older events are not lost, so leaving them out causes no gap.
 """
 
 from __future__ import annotations
@@ -38,11 +39,12 @@ from overlay.identity.ids import is_id, short
 
 log = logging.getLogger("gossipd.session")
 
-KEPT = 500
+KEPT = 500  # the number of events that are kept of each kind
 # Whatever the clock says, numbers stay below 2**53, so that JavaScript reads them exactly.
 MAX_START_SEQ = 2**52
-# The kinds of warning that are reported again and again while their cause lasts. Each is written to
-# the log file only once, unless its text changes or it pauses for PAUSE_S.
+# The kinds of warning that are reported again and again while their cause lasts. A repetition is
+# written to the log file only if its text has changed, or if the warning has not been reported for
+# PAUSE_S.
 LASTING = ("disk.full", "store.failed", "checkpoint.failed")
 PAUSE_S = 600.0
 
@@ -67,6 +69,8 @@ class Subscription:
     def __init__(self, events: EventLog, prefix: str, since: int) -> None:
         self._events = events
         self._prefix = prefix
+        # The events that were taken from the log, and not yet given to the subscriber. `_cursor` is
+        # the number up to which they were taken.
         self._unread = deque(events.since(since, prefix=prefix))
         self._cursor = events.newest_seq
         self._added = trio.Event()
@@ -91,8 +95,10 @@ class Subscription:
 
 
 class EventLog:
-    """The events of one job in this process. The log of the network's first job also has the events
-    of the whole daemon.
+    """The events of one job in this process.
+
+    A daemon can run several jobs: the network's first job, and jobs that were *added* later. The
+    log of the first job also has the events that belong to no job, such as lost links.
     """
 
     def __init__(self, clock: Callable[[], float] = time.time, *, job: str = "") -> None:
@@ -104,14 +110,14 @@ class EventLog:
         self.newest_seq = self.start_seq
         """The cursor after the newest event."""
         self._clock = clock
-        self._about = {"in_job": job} if job else {}
-        self._events: dict[str, deque[Event]] = {}
+        self._about = {"in_job": job} if job else {}  # appended to each line of the log file
+        self._events: dict[str, deque[Event]] = {}  # by kind, oldest first
         # By kind: the number of the newest event that is no longer kept.
         self._dropped: dict[str, int] = {}
         self._subscriptions: set[Subscription] = set()
         # By LASTING kind: the last line for the log file, and when it was reported.
         self._logged: dict[str, tuple[str, float]] = {}
-        self._of_jobs = WeakValueDictionary[str, EventLog]()
+        self._of_jobs = WeakValueDictionary[str, EventLog]()  # the logs of added jobs, by job id
 
     def of_job(self, job: str) -> EventLog:
         """Return the event log of an added job.
@@ -138,9 +144,9 @@ class EventLog:
         event = self.add(kind, data)
         line = _line({**data, **self._about})
         if kind in LASTING:
-            last, at = self._logged.get(kind, ("", 0.0))
+            last_line, last_reported_at = self._logged.get(kind, ("", 0.0))
             self._logged[kind] = line, event.at
-            if line == last and event.at - at < PAUSE_S:
+            if line == last_line and event.at - last_reported_at < PAUSE_S:
                 return
         level = logging.WARNING if kind in WARNINGS else logging.INFO
         log.log(level, "%s %s", kind, line)
@@ -159,22 +165,31 @@ class EventLog:
         Unless `cursor` is 0, lost events are replaced by a gap, whatever `prefix` is. A gap has the
         number of the last event that it stands for, so the next call does not repeat it.
         """
+        # A cursor outside this process's range of numbers is from before a restart of the daemon.
+        # It is not known how many events were lost then. Return a gap, and then all events since
+        # the start.
         if cursor > 0 and not self.start_seq <= cursor <= self.newest_seq:
             restart = self._gap(self.start_seq, "restart", lost=0)
             return [restart, *self.since(self.start_seq, prefix=prefix)]
+        # Collect the events after the cursor. Each kind is read from its newest event backwards.
         events: list[Event] = []
         for kind, kept in self._events.items():
             if kept[-1].seq > cursor and kind.startswith(prefix):
                 events += takewhile(lambda event: event.seq > cursor, reversed(kept))
         events.sort(key=_number)
+        # A reader without a cursor has seen nothing yet, so it is told of no loss.
         if cursor <= 0:
             return events
 
+        # For each wanted kind that has lost events after the cursor: the number of its last lost
+        # event.
         dropped = [
             seq for kind, seq in self._dropped.items() if seq > cursor and kind.startswith(prefix)
         ]
         if dropped:
-            # With a prefix, it is not known how many of the dropped events had that prefix.
+            # Without a prefix, the count is exact: the events since the cursor, minus those that
+            # are kept. With a prefix, only a lower bound is known: one event for each kind in
+            # `dropped`.
             lost = len(dropped) if prefix else self.newest_seq - cursor - len(events)
             gap = self._gap(max(dropped), "overflow", lost=lost)
             insort(events, gap, key=_number)

@@ -1,5 +1,6 @@
-"""Chooses the *headline* of the status: one sentence about how training goes at this peer, and what
-its owner can do about it.
+"""Chooses the *headline* of the status: a short text that says how training goes at this peer, and
+what its owner can do about it (the *remedies*). A headline also has a *tone*: 'good', 'quiet'
+(neutral), or 'attention' (the owner should act).
 
 The most important thing comes first: this site's withdrawal, a collapse of the model (its metrics
 have dropped sharply), a serious finding of the doctor, a site that is missing from the finished
@@ -50,8 +51,13 @@ from learner.job.reasons import NO_BASE, TURN
 
 # The subjects of the doctor's findings that are shown as the headline even while training goes on.
 SERIOUS = ("data", "clock", "disk", "database", "certificate", "versions", "other jobs", "base")
+# Appended while a pretrained model computes the features of this peer's records.
 ONCE = "This is done once. After a pause, a stop or a crash it goes on where it was."
-RESUMED = "Training starts when it is here. After a cut or a restart, the download goes on."
+# Appended while a base is being downloaded.
+DOWNLOAD_RESUMES = (
+    "Training starts when it is here. After a cut or a restart, the download goes on."
+)
+# The kind of the event that reports a job which this peer cannot read.
 UNREADABLE = "job.unreadable"
 NOT_YET = "So far the model is not shown to be better than guessing, as is usual early on."
 AWAITED = Remedy(
@@ -95,6 +101,7 @@ def headline(node: Node, job: LocalJob) -> Headline:
 
 
 def _most_important(node: Node, job: LocalJob) -> Headline:
+    """Choose the headline in the order that the module's docstring gives."""
     if withdrawal := own_withdrawal(job):
         return Headline("quiet", withdrawal)
     state_headline = _headline_without_collapse(node, job)
@@ -103,7 +110,9 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
         return state_headline
     progress = job.local.progress
     message = after_collapse(collapse.message, progress)
-    # Append the other news, but no second statement on the model's quality.
+    # The collapse comes first, and the other news is appended. The normal headline of a running or
+    # finished job would judge the model's quality a second time. So in these two states, append
+    # only what it says about the other peers.
     if progress.state not in (State.TRAINING, State.FINISHED) or _serious_problem(node, job):
         message = message.with_remedies(as_sentence(state_headline.message))
     elif progress.state is State.FINISHED:
@@ -114,6 +123,7 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
 
 
 def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
+    """Return the headline that applies if the model has not collapsed."""
     if problem := _serious_problem(node, job):
         return Headline("attention", as_sentences(problem))
     state_headline = _job_headline(job)
@@ -134,8 +144,11 @@ def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
 def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     """Return a problem that matters more than the state of training."""
     progress = job.local.progress
+    # 1. This peer cannot work at all: it is excluded from the network, another peer uses its
+    #    identity, or its learner fails again and again.
     if urgent := exclusion(node) or duplicate(node) or failing_learner(progress):
         return urgent.message
+    # 2. The doctor's serious findings, except those about versions, which come last.
     serious = [
         finding
         for finding in examine(node, job)
@@ -144,13 +157,15 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     for finding in serious:
         if finding.subject != "versions":
             return finding.message.prefixed(f"{finding.subject}: ")
+    # 3. Checkpoints cannot be saved, or the connections to the relays are lost.
     if progress.checkpoint.error:
         error = progress.checkpoint.error.prefixed("The model cannot be saved: ")
         return Message(str(error), "Training goes on; free some space.", page=error.page)
     if progress.state.is_active and (lost := lost_relays(node)):
         return lost
-    # A member with an old version may stay for the whole run, so that problem must not hide any
-    # other problem.
+    # 4. Only findings about versions can be left in `serious`. A member with an old version may
+    #    stay for the whole run, so such a finding must not hide another warning about the running
+    #    training.
     if serious and not (
         progress.state is State.TRAINING and _job_headline(job).tone == "attention"
     ):
@@ -159,13 +174,18 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
 
 
 def _job_headline(job: LocalJob) -> Headline:
-    """Say what the job waits for, or else in which state it is."""
+    """Say what the job waits for, or else in which state it is. The first case that applies wins."""
     progress = job.local.progress
+    # This peer could train, but its member record says that it does not: the owner has left the
+    # network's first job. (`job.id` is '' for the first job.)
     if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
         join = Remedy(f"To take part again: gossipctl job join {shell.quote(job.name)}.", page="")
         return Headline("quiet", Message("This site has left the job.", join))
+    # The study is closed, and this peer is not one of its sites.
     if job.local.is_outside:
         return Headline("quiet", as_sentences(OUTSIDE))
+    # The next four cases: the job is held up by other sites, which have withdrawn, are
+    # disconnected, are not approved here, or are still awaited.
     if withdrawn := _held_up_by_withdrawal(job):
         return Headline("attention", withdrawn)
     if _needs_other_sites(job) and (alone := disconnected(job)):
@@ -176,6 +196,7 @@ def _job_headline(job: LocalJob) -> Headline:
         return Headline("attention", as_sentences(unapproved.message))
     if progress.state in (State.WAITING, State.OFF) and (awaited := awaited_sites(job)):
         return Headline("attention", awaited)
+    # The study's statistics have something to report.
     if answer := study_headline(job):
         return answer
     if progress.status.reason_code == NO_BASE:
@@ -183,6 +204,7 @@ def _job_headline(job: LocalJob) -> Headline:
     delay = hold_up(job)
     if delay is not None and delay.state == "problem" and progress.state is not State.PAUSED:
         return Headline("attention", as_sentences(delay.message))
+    # Nothing special holds the job up, so describe its state.
     reason = as_sentence(progress.reason)
     match progress.state:
         case State.TRAINING:
@@ -219,10 +241,12 @@ def _needs_other_sites(job: LocalJob) -> bool:
     """Whether this site has done or is doing its part of a run that has not ended, and so depends
     on the other sites.
     """
+    # `stage` says how far the study's totals are; it is 'none' if the job computes no totals.
     stage = job.extension.stage().state
     if stage in ("done", "failed"):
         return False
     state = job.local.progress.state
+    # A site that has finished training still needs the others if totals are to be computed.
     return state.is_active or (state.is_finished and stage != "none")
 
 
@@ -234,10 +258,12 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
     withdrawn = withdrawn_sites(job)
     if withdrawn is None or job.posted is None:
         return None
+    # Before the first round, a withdrawal matters only while this peer waits for the start.
     if not progress.start.has_begun:
         return withdrawn if progress.state in (State.WAITING, State.OFF) else None
     if not (progress.state.is_active or progress.state.is_finished):
         return None
+    # Later, say what the withdrawal means for the totals or for the training.
     if job.extension.stage().state not in ("none", "done"):
         effect = "The study's totals wait, because they need every site."
     elif progress.state is State.WAITING:
@@ -250,6 +276,7 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
 
 
 def _before_training(job: LocalJob) -> Headline:
+    """Return the headline while there is no job, or while the learner prepares the first round."""
     progress = job.local.progress
     if progress.state is State.IDLE and job.board.posted is None:
         if job.local.events.since(0, prefix=UNREADABLE):
@@ -262,26 +289,31 @@ def _before_training(job: LocalJob) -> Headline:
             )
             return Headline("quiet", Message(text, ONCE))
         if job.base.arrival is not None and not job.base.arrival.is_whole:
-            return Headline("quiet", as_sentences(progress.reason).with_remedies(RESUMED))
+            return Headline("quiet", as_sentences(progress.reason).with_remedies(DOWNLOAD_RESUMES))
     return Headline(
         "quiet", Message(f"{_subject(job)} is about to start.", as_sentence(progress.reason))
     )
 
 
 def _while_training(job: LocalJob) -> Headline:
+    """Return the headline of a running training: warnings first, then smaller matters."""
     progress = job.local.progress
     if progress.reason or progress.warnings:
         return Headline("attention", as_sentences(progress.reason or progress.warnings[0]))
+    # The model should be better than guessing by now, and is not. `shortfall` has the cause.
     if progress.shortfall:
         return Headline(
             "quiet", as_sentences(progress.shortfall.prefixed("Training goes on, but "))
         )
     if slower := slower_peers(job) or slow_transfers(job):
         return Headline("quiet", as_sentences(slower.message))
+    # The model is not better than guessing either, but it is too early to expect that.
     if progress.standing == "not yet":
         return Headline("quiet", Message("Training goes on.", NOT_YET))
+    # `merged` is set during the averaging after the last round.
     if progress.results.merged is not None:
         return Headline("good", MERGING)
+    # The time per round is not known until a round is complete.
     if not progress.results.pace_s:
         return Headline("quiet", Message("Training has begun; no round is complete yet."))
     return Headline("good", Message("Training goes well."))
@@ -291,6 +323,7 @@ def _interrupted(job: LocalJob) -> Headline:
     """Say who has paused or stopped training, and how to continue it."""
     local = job.local
     progress = local.progress
+    # This peer's own owner has paused it.
     if progress.state is State.PAUSED and local.paused:
         return Headline("quiet", Message(f"{_subject(job)} is paused.", "Resume it when you like."))
     if progress.state is State.STOPPED and job.board.unapproved:
@@ -299,8 +332,10 @@ def _interrupted(job: LocalJob) -> Headline:
         )
         message = Message(job.board.unapproved, approve, read_again(job))
         return Headline("attention", as_sentences(message))
+    # The job waits until a person does something, and lets another job train meanwhile.
     if progress.status.gives_way:
         return Headline("attention", as_sentences(progress.reason))
+    # A member has paused or stopped the job at all peers; `progress.reason` says who.
     if local.paused_for_all or local.stopped_for_all:
         resume = Remedy(
             "Whoever may submit jobs can go on: gossipctl job resume.",

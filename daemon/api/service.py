@@ -46,11 +46,14 @@ class ControlApi:
         self.binds: list[str] = []  # the addresses of the listeners
         self.websockets = OpenWebsockets()
         self._nursery = nursery
+        # The node whose methods are called; None until the first call of `ControlApi.serve`.
         self._node: Node | None = None
-        self._transfers = Transfers(config.data_dir)
-        self._auditor = Auditor(config.data_dir)
-        self._refusals = Refusals()
+        self._transfers = Transfers(config.data_dir)  # uploads and downloads of model files
+        self._auditor = Auditor(config.data_dir)  # writes calls into the audit log
+        self._refusals = Refusals()  # counts the requests that had no valid token
+        # Set and renewed whenever a new node takes over. This wakes the calls that wait for it.
         self._replaced = trio.Event()
+        # Give the application the parts with which it can open further listeners of its own.
         application.serve(
             ControlServer(
                 self,
@@ -64,8 +67,9 @@ class ControlApi:
         )
 
     async def serve(self, node: Node) -> None:
-        """Use the methods of this node from now on. Raises OSError if a listener cannot be
-        opened."""
+        """Answer calls with the methods of `node` from now on. The first call also opens the
+        listeners, and raises OSError if one cannot be opened.
+        """
         self._node = node
         self._replaced.set()
         self._replaced = trio.Event()
@@ -73,8 +77,10 @@ class ControlApi:
             await self._listen(node.config)
 
     async def _listen(self, config: Config) -> None:
+        """Open the Unix socket, and the TCP port if one is configured."""
         await trio.to_thread.run_sync(self._transfers.delete_leftovers)
         self._nursery.start_soon(self._refusals.keep_writing, config.data_dir)
+        # The imported function `serve` runs one HTTP listener in a task, and reports its address.
         unix = f"unix:{config.control_socket}"
         self.binds.append(await self._nursery.start(serve, self._app(Access()), unix))
         if not config.control.tcp:
@@ -89,6 +95,7 @@ class ControlApi:
         self.binds.append(await self._nursery.start(serve, self._app(access), bind, tls))
 
     def _app(self, access: Gate) -> ControlApp:
+        """Build the ASGI application of one listener. `access` decides who may call what."""
         return ControlApp(
             self,
             self.events,
@@ -100,9 +107,11 @@ class ControlApi:
         )
 
     async def _average(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
+        """Handle an HTTP request that averages tensors with other members (an ASGI handler)."""
         await average.serve(await self._current(), self._auditor, scope, receive, send)
 
     async def _current(self) -> Node:
+        """Return the current node. If it is about to be replaced, wait for the new node."""
         while self._node is None or self._node.wants_restart:
             await self._replaced.wait()
         return self._node

@@ -2,10 +2,12 @@
 is summed.
 
 The agreement is that of secure aggregation (`daemon.job.sums.agreement`), for a run of one round.
-The mean takes the place of the model that all members share there.
+There, members share a *joint* model; here the mean takes its place. So `Joint()` stands for "no
+mean yet", and `Joint(1, ...)` for "has the mean".
 
 Terms:
-- a *key* is the name that callers give to a series of means;
+- a *key* is the name that callers give to a series of means. Each attempt also has a new *public
+  key* for masking (in `Ready`), which is always called by this full name;
 - a *note* is a small message between members;
 - a *donor* is a member that has the mean, and from which the others can fetch it;
 - the *layout* is the names, types and shapes of a call's tensors;
@@ -13,9 +15,11 @@ Terms:
 - the *grace period* is the time for which a call waits for further callers;
 - a call *admits* the members that may be in its mean.
 
-A call that expects only the kept group (`used_key`) sends one note to each member: its offer to sum
-with that group again. A member that has the offers of all begins the sum. Anything else withdraws
-the offer and begins the agreement: another caller, a changed link, or the end of the grace period.
+There is a shortcut. A call that expects only the kept group (`used_key`) sends one note to each
+member: its *offer* to sum with that group again (`AverageAgain`). This is not the agreement's event
+`Offered`, which says that this peer's values are ready. A member that has the offers of all begins
+the sum. Anything else withdraws the offer and begins the agreement: another caller, a changed link,
+or the end of the grace period.
 
 Rules kept here:
 - only members that the call admits get its notes, and only their notes count;
@@ -77,16 +81,21 @@ class Callers:
         """`after` is the number of means that the key has had before this mean."""
         self._partners = partners
         self._request = request
-        self._used = used
+        self._used = used  # what this peer remembers about the key from earlier calls
         self._me = partners.overlay.my_id
-        self._key = digest(request.key)
-        self._number = after
+        self._key = digest(request.key)  # notes carry this digest in place of the key
+        self._number = after  # notes identify a mean by the number of means before it
+        # The members of the previous mean; None if this peer was not in it.
         self._last_group = used.group if after == used.number else None
+        # The agreement's name for this mean, and a random number that identifies this call in it.
         self._run = digest((self._key, self._number))
         self._session = secrets.randbits(53)
         self._description = describe(request, layout)
-        self._layout = digest(self._description)
+        self._layout = digest(self._description)  # equal at all callers whose tensors fit
+        # The members that this call admits, as its notes list them; None admits all.
         self._peers = None if request.peers is None else tuple(sorted(request.peers))[:MAX_NAMED]
+        # The agreement sums only with approved members. Here, each admitted member is approved as
+        # soon as it calls with the same layout.
         self._approved = ApprovedMembers(frozenset({self._me}), request.min_peers)
         self.agreement = Agreement(
             self._me, run=self._run, rounds=1, session=self._session, approved=self._approved
@@ -104,14 +113,14 @@ class Callers:
         # The members that have got only this peer's offer, and no note of the agreement.
         self._uninformed: set[str] = set()
         self._named: dict[str, Named] = {}  # by member: whom its call admits
-        self._deadline = math.inf
+        self._deadline = math.inf  # the Trio time at which the call times out
         self._is_open = False  # True from `begin` to `leave`
-        self._has_gathered = False
+        self._has_gathered = False  # only the first attempt waits for callers (`_gather`)
         # The notes that wait to be sent, by member and kind.
         self._unsent: dict[str, dict[type, GroupTerms | SumState]] = {}
         self._differences: dict[str, str] = {}  # by member: how its layout differs, in words
-        self._linked: set[str] = set()
-        self._changed = trio.lowlevel.ParkingLot()
+        self._linked: set[str] = set()  # the admitted members with a link and a fitting release
+        self._changed = trio.lowlevel.ParkingLot()  # the tasks that wait for any change
 
     # Agreeing.
 
@@ -122,6 +131,9 @@ class Callers:
         self._deadline = deadline
         self._is_open = True
         self._linked = self._reachable()
+        # The shortcut needs a kept group that is large enough, whose members are all linked and
+        # have a release that knows the shortcut. And no member outside of that group may have
+        # called.
         group = self._last_group or frozenset()
         others = group - {self._me}
         can_offer = others <= self._linked and all(map(self._partners.keeps_groups, others))
@@ -137,14 +149,16 @@ class Callers:
         Returns None if the mean is over, or if the offer was withdrawn. Raises AverageFailed if a
         caller has another layout.
         """
-        is_offered = bool(self.kept_group)
-        if is_offered:
+        tries_shortcut = bool(self.kept_group)
+        if tries_shortcut:
             self._offer_again(ready)
         if not self._has_gathered:
             await self._gather()
             self._has_gathered = True
-        # A withdrawn public key is not offered again, because members may have masked with it.
-        if not is_offered and not self.is_over:
+        # Without the shortcut, give the values to the agreement and wait for its decision. After a
+        # failed shortcut, return None: its public key must not be offered again, because members
+        # may have masked with it.
+        if not tries_shortcut and not self.is_over:
             self.handle(events.Offered(Joint(), ready))
             await self.until(lambda: self.mask or self.given_up or self.is_over)
         if self.mask is None:
@@ -159,13 +173,22 @@ class Callers:
             return self.mask is not None or self.is_over
 
         def is_quorum() -> bool:
+            """Whether enough members call. A caller with another layout ends the wait too, because
+            the call then fails.
+            """
             return len(self.others()) + 1 >= request.min_peers or bool(self._differences)
 
         def is_closed() -> bool:
+            """Whether waiting for further callers is useless: another caller has already stopped
+            waiting (it has sent its public key), or no expected member is missing.
+            """
             standings = (member.standing for member in self._heard_callers().values())
             return any(standing and standing.ready for standing in standings) or not self._awaited()
 
         def is_settled() -> bool:
+            """Whether all callers hear each other, no link is still being opened, and no member
+            still tries the shortcut.
+            """
             callers = self._heard_callers()
             group = {self._me, *callers}
             is_linking = trio.current_time() < self._partners.linking_until(request.peers)
@@ -179,17 +202,21 @@ class Callers:
             now = trio.current_time()
             return trio.move_on_at(min(now + seconds, (now + self._deadline) / 2))
 
+        # Step 1: wait for `min_peers` callers, and then for the grace period. If callers leave
+        # meanwhile, so that too few remain, start again.
         while True:
             await self.until(lambda: has_ended() or is_quorum())
             with at_most(request.grace_s):
                 await self.until(lambda: has_ended() or is_closed() or not is_quorum())
             if has_ended() or is_quorum():
                 break
+        # Step 2: if the shortcut has succeeded, the group is chosen. Otherwise give it up.
         if self.mask is not None:
             return
         self._withdraw()
         if mismatch := self.mismatch():
             raise mismatch
+        # Step 3: give the callers time to link with each other, so that all get into the group.
         with at_most(LINKING_S):
             await self.until(lambda: self.is_over or is_settled())
 
@@ -214,17 +241,21 @@ class Callers:
         """Begin the sum if all members of the kept group have made the same offer as this peer.
         Withdraw the offer if any offer differs.
         """
-        own = self._offer
-        assert own is not None
+        own_offer = self._offer
+        assert own_offer is not None
         group = self.kept_group
         for offer in self._used.offers.values():
-            differs = offer.group != own.group or offer.layout != own.layout
-            if offer.number == own.number and differs:
+            differs = offer.group != own_offer.group or offer.layout != own_offer.layout
+            if offer.number == own_offer.number and differs:
                 self._withdraw()
                 return
         offers = self._offers()
+        # Wait until exactly the other members of the kept group have made their offers.
         if {self._me, *offers} != set(group):
             return
+        # All offers are here. Translate each into the two notes that its sender would have sent in
+        # the agreement: "I hear and approve the whole group, and no member sits out", and "I am
+        # ready, and propose this group". From these, the agreement decides at once to mask.
         self._approved = replace(self._approved, members=frozenset(group))
         new_events: list[events.Event] = [events.Approved(self._approved), events.TakesPart(True)]
         for peer, offer in offers.items():
@@ -235,7 +266,7 @@ class Callers:
             del self._used.offers[peer]
         self._offer = None
         self.kept_group = ()
-        self.handle(*new_events, events.Tick(), events.Offered(Joint(), own.ready))
+        self.handle(*new_events, events.Tick(), events.Offered(Joint(), own_offer.ready))
         self._unsent.clear()  # the offer has already said the same as these notes
         self._uninformed = set(offers)
 
@@ -332,6 +363,8 @@ class Callers:
 
     def _awaited(self) -> set[str]:
         """Return the absent members for which the grace period is worth waiting."""
+        # In a key's first mean, any admitted member may still call. Later, expect only the members
+        # of the last mean, and the members that have called since.
         if self._last_group is None:
             return self.absent()
         return self.absent() & (self._last_group | self._used.callers)
@@ -358,6 +391,7 @@ class Callers:
             self.given_up = None
         for effect in self.agreement.handle_all(steps, trio.current_time()):
             match effect:
+                # A note for all members. It replaces an unsent note of the same kind.
                 case events.Send(note, None) if self._is_open:
                     for peer in self._linked:
                         self._unsent.setdefault(peer, {})[type(note)] = note
@@ -377,10 +411,13 @@ class Callers:
         may have missed notes.
         """
         partners = self._partners
+        # Treat `relinked` as not linked before, so that it gets a `Linked` event and thus the
+        # notes.
         before = self._linked - {relinked}
         self._linked = self._reachable()
         new_events: list[events.Event] = [*map(events.Unlinked, sorted(before - self._linked))]
         new_events += map(events.Linked, sorted(self._linked - before))
+        # A member without a link may return. It is gone only if it is blocked or no longer alive.
         for peer in sorted(self.agreement.members.keys() - self._linked):
             if partners.local.trust.blocks(peer) or not partners.overlay.members.is_live(peer):
                 new_events.append(events.Gone(peer))
@@ -393,21 +430,28 @@ class Callers:
         """Take a member's note with this call's key."""
         if peer not in self._linked or peer not in self._partners.overlay.links:
             return
+        # The member says that this call's mean has been computed already.
         if isinstance(note, AverageOver):
             if note.number > self._number:
                 self.last_numbers[peer] = note.number
+        # The member calls for an earlier or a later mean of this key.
         elif note.number != self._number:
             self.other_numbers[peer] = note.number + 1
             if peer in self._used.callers and peer not in self.kept_group:
                 self._withdraw()  # that member will call again
+        # The member tries the shortcut. `UsedKey` has already stored its offer.
         elif isinstance(note, AverageAgain):
             self._on_offer(peer)
+        # The member runs the full agreement or has another layout, so the shortcut is over.
         else:
             self._withdraw()
             self._on_step(peer, note)
         self.wake()
 
     def _on_offer(self, peer: str) -> None:
+        """Handle a member's offer: compare it with this peer's open offer, or else answer with the
+        notes of the full agreement.
+        """
         if self._offer is not None and peer in self.kept_group:
             self._compare_offers()
         else:  # this peer's notes make the member withdraw its offer
@@ -415,16 +459,22 @@ class Callers:
             self.handle(events.Linked(peer))
 
     def _on_step(self, peer: str, note: AverageStep | AverageDiffers) -> None:
+        """Handle a member's note of the full agreement (`AverageStep`), or its description of a
+        different layout (`AverageDiffers`).
+        """
         if isinstance(note, AverageDiffers):
             if peer not in self._differences:
                 self._send_description(peer)
             name = self._partners.local.name_of(peer)
             self._differences[peer] = difference(self._description, note.description, name)
             return
+        # A step has only the digest of the layout. Send this peer's full description; the member
+        # answers with its own.
         if note.layout != self._layout:
             if note.is_calling:
                 self._send_description(peer)
             return
+        # The layouts are equal. Approve the member, and pass its note to the agreement.
         self._differences.pop(peer, None)
         new_events: list[events.Event] = []
         if peer not in self._approved.members:

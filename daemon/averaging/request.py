@@ -1,7 +1,8 @@
 """Defines what a caller of `average` asks for, what it gets, and how its call can fail.
 
 `average` computes a weighted mean of tensors over all members that call with the same *key*, like
-an all-reduce. A key can be used again and again; its means are numbered from 1.
+an all-reduce. The key is a name that the callers choose, not a cryptographic key. It can be used
+again and again; its means are numbered from 1.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ class Request:
     - `is_masked`: whether to hide each member's values by secure aggregation.
     - `timeout_s`: the time limit for the call.
     - `grace_s`: how long to wait for further callers once `min_peers` have called.
-    - `after`: the number of the mean that this call's mean has to follow; None accepts any number.
+    - `after`: the number of the key's previous mean, as the caller knows it. With `after=4`, the
+      call takes part only in mean 5. None accepts any number.
     - `keeps_mean`: whether this peer stores the mean, so that other members can fetch it later.
     """
 
@@ -57,7 +59,8 @@ class Mean:
     - `parts`: the mean's bytes, in consecutive pieces and without padding.
     - `weights`: the weight of each member in the mean, by id.
     - `number`: which mean of its key this is, from 1.
-    - `audience`: the members that may fetch it later; None means all members.
+    - `audience`: the ids of the members that may fetch the mean from this peer later. None allows
+      all members; the default, an empty set, allows no member.
     """
 
     parts: Sequence[Payload]
@@ -69,7 +72,9 @@ class Mean:
 class AverageFailed(Exception):
     """A call has ended without a mean.
 
-    `why` is a short code for the cause. `peers` are the ids of the members that the message names.
+    - `why`: a short code for the cause, which programs can test.
+    - `text`, `remedy`: what has happened, and what the user can do about it.
+    - `peers`: the ids of the members that `text` names.
     """
 
     def __init__(self, why: Why, text: str, remedy: str, peers: Iterable[str] = ()) -> None:

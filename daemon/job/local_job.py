@@ -128,6 +128,8 @@ class LocalJob:
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
         # Keeps a resubmitted copy of the job from overtaking a newer job.
         self._submitting = trio.Lock()
+        # How the job gets here: its attached column descriptions, the members' notices, who may
+        # submit jobs, their orders (such as pause and stop), and the gossip that spreads the job.
         self.attachments = Attachments(local, config.data_dir)
         self.notices = Notices(local)
         authors = Authors(config.learner.jobs_from, local.overlay, self.id)
@@ -154,9 +156,13 @@ class LocalJob:
             first,
         )
         self.board = self.spreader.board
+        # Decides which members are approved as partners in secure sums.
         self.approval_keeper = self.spreader.approval_keeper
+        # Chooses the settings that the job's author has left to gossipd.
         self.defaults = Defaults(local, self.notices, self.board, protocols)
         self.extension: Extension = make_extension(local, self.notices, self.board, config)
+        # What the members tell each other about a run: who has withdrawn, who does not train, who
+        # has contributed, which final model each has, who is ready, and whether to end early.
         self.withdrawals = Withdrawals(
             local, self.notices, self.board, config.data_dir, first or local
         )
@@ -168,6 +174,7 @@ class LocalJob:
         )
         self._readiness = Readiness(local, self.notices, self.board, first or local)
         self._early_end = EarlyEnd(local, self.notices)
+        # What a learner needs, and the `Supervisor`, which starts and restarts the learner.
         self.base = JobBase(local, self.board, config, bases)
         self.experiments = Experiments(local)
         self.templates = Templates(local, self.board, self.defaults, self.experiments)
@@ -183,6 +190,8 @@ class LocalJob:
             self.extension,
             self.experiments,
         )
+        # For training scripts: whether a script is expected, what it waits for, which run it
+        # belongs to, and the earlier runs that this peer has missed.
         self.expected_script = ExpectedScript(
             local,
             self.notices,
@@ -208,6 +217,7 @@ class LocalJob:
         self.missed_runs = MissedRuns(
             local, self.board, self.experiments, partial(checkpoint_dir, config.data_dir)
         )
+        # Passes the neighbours' messages to the parts above.
         self.dispatcher = Dispatcher(
             local, self.spreader, self.notices, self.orders, self._supervisor
         )
@@ -215,7 +225,7 @@ class LocalJob:
         local.sharing.limit(
             shares_metrics=config.share.metrics, min_records=config.share.least_records
         )
-        self._supervises_script = bool(config.learner.script)
+        self._supervises_script = bool(config.learner.script)  # the daemon starts the script itself
         if not self._has_learner:
             local.status.never_runs(Status(State.OFF))
 
@@ -319,10 +329,12 @@ class LocalJob:
           replaced that run.
         """
         async with self._submitting:
+            # Step 1: read the saved runs that the job might continue.
             related = self.experiments.related_versions(job)
             runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir, related)
             if copy_of and copy_of != self.run:
                 raise JobRejected("another job was submitted meanwhile, and that one stays")
+            # Step 2: complete the job with its plan, its wire format and its algorithm.
             is_by_script = script is not None or bool(copy_of)
             template = self.templates.after(job, is_by_script=is_by_script)
             if not is_by_script:
@@ -330,6 +342,8 @@ class LocalJob:
             job = with_wire(job, self.spreader.wire_for(job).wire)
             job, choice = self.defaults.choose(job, runs, script)
             current = self.posted
+            # Step 3: a script's plan starts no new run if the current run has the same settings, or
+            # if the plan comes too late. The exception is a run that is known to need replacing.
             if script is not None and current and current.run != self.run_finder.replaced_run:
                 if current.job == job:
                     length = (self.defaults.current() or choice).length
@@ -337,6 +351,7 @@ class LocalJob:
                     return current
                 if self.templates.is_late_plan(job, runs):
                     return current
+            # Step 4: refuse a job that cannot continue the saved run, and otherwise post it.
             if reason := why_not_continued(job, runs):
                 raise JobRejected(reason)
             choice = replace(choice, length=written_length(template))
@@ -357,12 +372,13 @@ class LocalJob:
         return posted
 
     async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
-        """Submit `job` as a new run, and order the merge at its end unless the job says
-        otherwise.
+        """Submit `job` as a new run, and announce the settings that were chosen for it. Order the
+        merge at the run's end where that is needed.
         """
         posted = await self.spreader.submit(job, is_repeat=is_repeat)
         self.defaults.announce(posted, choice)
         can_merge = job.trains and job.can_merge and not exchange_of(job).is_joint
+        # A sync job with `training.merge` needs no order: its own settings ask for the merge.
         if can_merge and (not job.training.merge or job.training.mode == "async"):
             self.orders.merge()
         return posted
@@ -497,6 +513,7 @@ class LocalJob:
     async def _provide(self, peer: str, want: Want) -> Blob:
         """Check that the neighbour may have the blob, get it from the part that has it, and record
         that it was sent."""
+        # First the checks. The *gate* knows which streams this run has, and who may fetch them.
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
         if not self.local.gate.may_fetch(peer, want.stream):
@@ -507,6 +524,8 @@ class LocalJob:
             if want.scope != self.run:
                 raise FetchFailed("another job is running here")
             raise FetchFailed(f"there is no stream {want.stream[:20]!r} in this job")
+        # Then find the part that has the blob. The first three need no learner: the study's
+        # statistics, the model of an earlier run of a script, and the columns' description.
         if want.stream in self.extension.streams:
             return await self.extension.provide(peer, want)
         if want.stream.partition(" ")[0] == EARLIER:
@@ -519,6 +538,8 @@ class LocalJob:
             blob = await self.attachments.provide(want)
             self.local.record_blob(peer, self.local.progress.run, want.stream, blob)
             return blob
+        # Everything else comes from the running training. Record what leaves this peer, so that the
+        # owner can see what was sent to whom.
         if (run := self._supervisor.current) is None:
             raise FetchFailed("no learner is running")
         blob = await run.provide(peer, want)
@@ -538,6 +559,8 @@ class LocalJob:
         if (posted := self.board.posted) is not None:
             local.added_name = posted.job.name if self.id else ""
             local.closed_group.begin_run(posted.job.study)
+            # List the kinds of message that neighbours may send in this run; the gate refuses all
+            # others.
             allowed_messages = (
                 exchange_of(posted.job).allowed_messages if posted.job.trains else AllowedMessages()
             )
@@ -547,8 +570,10 @@ class LocalJob:
             self.experiments.on_posted(posted)
             self.missed_runs.on_posted(posted)
             local.gate.begin_run(posted.run, allowed_messages + self.extension.begin_run())
+            # A topology may be the user's own code, which must not be called for a refused job.
             choice = topology_of(posted.job.gossip, may_call=not posted.refused)
             local.overlay.set_topology(choice)
+            # Reset the progress and the status. The author's name is '' if this peer is the author.
             author = posted.brief()["author"]
             name = local.name_of(author) if author and author != local.overlay.my_id else ""
             local.progress.begin_run(posted.run, name)

@@ -11,6 +11,13 @@ fetches that. Both continue to train. When each side has told the other that the
 (`Have`), each adds a *step*, which is the weighted difference, w (x_j − x_i) and w (x_i − x_j), to
 what it has learnt meanwhile. The two steps cancel, so the sum of the models does not change.
 
+One exchange, which A opens:
+1. A requests the stream ASK from B. B accepts, and sends x_B.
+2. B requests the stream ANSWER from A, and A sends x_A.
+3. Each side sends `Have` when its download is complete. The note has the weight that it proposes.
+4. A side that has both the other's message and the other's `Have` has *completed* the exchange. It
+   adds the step between two rounds (`take_completed`). "Step" never means a training step here.
+
 Rules kept here:
 - an edge is free again when this peer has a message that contains the last step over it. Otherwise
   the same difference would be added twice;
@@ -149,6 +156,8 @@ class Edges:
         self._share = share
         self._ratio = ratio
         self._at_once = at_once
+        # An exchange with a neighbour moves from `_open` to `_completed` to `_added`. After that
+        # the neighbour is free again.
         self._open: dict[str, Edge] = {}
         self._completed: dict[str, Exchanged] = {}
         # The neighbours whose step has been added, but is in no message of this peer yet.
@@ -201,15 +210,19 @@ class Edges:
         """
         self._added.clear()
         for edge in list(self._open.values()):
+            # The neighbour's message is here, but its `Have` is overdue.
             if edge.peer_message and self._has_stalled(edge):
                 self._give_up(edge)
+        # Ask first the neighbours with which this peer has not exchanged for the longest time.
         self._queue = sorted(
             filter(self._is_free, {*peers, *one_way}),
             key=lambda peer: (self._last_exchange.get(peer, 0), peer),
         )
-        asked = iter(list(self._queue))
+        # Start one task for each exchange that may still be opened. The tasks share one iterator,
+        # so no neighbour is asked twice.
+        peers_to_ask = iter(list(self._queue))
         for _ in range(min(len(self._queue), self._at_once() - len(self._open))):
-            self._nursery.start_soon(self._ask_in_order, asked, one_way)
+            self._nursery.start_soon(self._ask_in_order, peers_to_ask, one_way)
 
     def on_linked(self, peer: str) -> None:
         """Continue an exchange over a new link. Both sides request the other's message again, and
@@ -264,6 +277,9 @@ class Edges:
         return self.take_completed()
 
     def _has_stalled(self, edge: Edge) -> bool:
+        """Whether an exchange makes no progress: this peer's download has stalled, or it is
+        complete and the neighbour's `Have` is overdue.
+        """
         now = trio.current_time()
         if edge.peer_message is None:
             return now > edge.transfer.stalls_at()
@@ -285,8 +301,12 @@ class Edges:
         if asks and edge is not None and edge.is_requested and edge.data_link is data_link:
             self._end(edge)
             edge = None
+        # For fairness, a queued neighbour may open an exchange only if it is among the next that
+        # this peer would ask itself.
         next_in_queue = self._queue[: max(1, self._at_once() - len(self._open))]
         is_next = peer in next_in_queue or peer not in self._queue
+        # Accept a new exchange if there is room for it, the last exchange with this neighbour is
+        # over, and it is the neighbour's turn. Then fetch the neighbour's message in return.
         if asks and not self.is_busy and self._is_free(peer) and is_next and self._accepts(peer):
             edge = self._open_with(peer)
             if edge is not None:
@@ -307,6 +327,8 @@ class Edges:
         if note.over:
             self._end(edge)
         elif note.round == edge.own_message.version:
+            # Take the smaller of the two proposed weights. `_ratio` converts the neighbour's
+            # proposal to this peer's side; it is 1 unless peers are weighted by their records.
             edge.weight = min(edge.share, note.share * self._ratio(peer))
             self._complete(edge)
 
@@ -318,11 +340,14 @@ class Edges:
             if self.is_busy:
                 return
             if self._is_free(peer) and (edge := self._open_with(peer)):
+                # A one-way neighbour sends no `Have`, so its weight is set now, and its message is
+                # fetched from the normal stream. For all other neighbours the weight stays None.
                 edge.weight = one_way.get(peer)
                 await self._fetch(edge, ASK if edge.weight is None else STREAM)
         self._queue = []  # all queued neighbours were busy
 
     def _open_with(self, peer: str) -> Edge | None:
+        """Open an exchange with this peer's newest message; None if there is no message yet."""
         own_message = self._newest("")
         sent = self._newest(peer)
         if own_message is None or sent is None:
@@ -354,7 +379,7 @@ class Edges:
             edge.peer_message = peer_message
             self._local.bytes_received += len(peer_message)
             edge.transfer.ended_s = trio.current_time()
-            if stream != STREAM:
+            if stream != STREAM:  # a one-way neighbour expects no confirmation
                 self._confirm(edge, offer)
             self._complete(edge)
 
@@ -370,6 +395,8 @@ class Edges:
             return
         duration_s = edge.transfer.duration_s(trio.current_time())
         self._durations_s[peer] = duration_s
+        # The open exchanges have shared this peer's connection, so one alone would be that much
+        # faster.
         self._alone_s[peer] = duration_s / len(self._open)
         self._transfers[peer] = edge.transfer
         self._completed[peer] = Exchanged(
@@ -381,6 +408,7 @@ class Edges:
             offer,
             edge.own_message.version,
         )
+        # Mark this exchange as the most recent, which moves the neighbour to the end of the queue.
         self._last_exchange[peer] = 1 + max(self._last_exchange.values(), default=0)
         del self._open[peer]
         self._queue = sorted(self._queue, key=lambda peer: self._last_exchange.get(peer, 0))
@@ -388,6 +416,8 @@ class Edges:
 
     def _give_up(self, edge: Edge) -> None:
         """End an exchange, and tell the neighbour if it takes part."""
+        # The neighbour has this exchange open if it has requested this peer's message, or if it has
+        # begun to send its own message in a two-way exchange (whose weight is still None).
         if edge.is_requested or (edge.transfer.fraction and edge.weight is None):
             self._local.send(edge.peer, Have(self._run, 0, over=True))
         self._end(edge)

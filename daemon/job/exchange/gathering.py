@@ -126,6 +126,7 @@ class Gathering:
         waiting for.
         """
         began = trio.current_time()
+        # The time at which only as many messages were missing as there may be Byzantine partners.
         others_arrived_at = math.inf
         while True:
             now = trio.current_time()
@@ -134,6 +135,9 @@ class Gathering:
             missing = [peer for peer in partners if not self._inbox.got(peer, number)]
             if not missing:
                 break
+            # There are three reasons to stop waiting. First, the missing partners may all be
+            # Byzantine and delay on purpose. From that moment on they have a deadline; before it
+            # there is none.
             if self._max_byzantine and len(missing) <= self._max_byzantine:
                 others_arrived_at = min(others_arrived_at, now)
             deadline = straggler_deadline(began, others_arrived_at, local_s)
@@ -141,6 +145,8 @@ class Gathering:
             max_lost_s = LOST_SHARE * (now - began + local_s)
             if now >= deadline:
                 break
+            # Second, no missing message can still arrive in time. Third, the partners that could
+            # still send have been without a link for too long (see LOST_SHARE).
             may_any_arrive = any(
                 self._may_arrive(peer, number, durations_s, began, now)
                 and lost_s[peer] <= max_lost_s
@@ -148,6 +154,8 @@ class Gathering:
             )
             if not may_any_arrive:
                 break
+            # Record for whose training this peer waits. Then sleep until something changes, or
+            # until the next check; check sooner while a link is down.
             still_training = [
                 peer for peer in missing if self._local.view.may_announce(peer, self._run, number)
             ]
@@ -155,6 +163,8 @@ class Gathering:
             soon_s = max(MIN_CHECK_S, max_lost_s) if any(lost_s.values()) else CHECK_S
             with trio.move_on_at(min(deadline, now + min(CHECK_S, soon_s))):
                 await self._local.changed()
+        # A partner whose message has arrived drops out of the counter, so its count starts again at
+        # 0.
         self._late_rounds = Counter({peer: self._late_rounds[peer] + 1 for peer in missing})
         for peer in missing:
             self._local.view.on_missing(peer, number)
@@ -171,8 +181,11 @@ class Gathering:
             return False
         if self._is_of_another_epoch(peer, number):
             return False
+        # The partner is still training: wait as long as it is not silent.
         if view.may_announce(peer, self._run, number):
             return self.may_announce(peer, number, began)
+        # The partner has announced its message. Wait if it offers the message to this peer, and the
+        # download is running, has not stalled, and is fast enough.
         transfer = self._inbox.transfer(peer)
         return (
             view.offers(peer, number)
@@ -184,10 +197,14 @@ class Gathering:
         )
 
     def _is_early(self, transfer: Transfer) -> bool:
+        """In a job with a plan: whether it is too early to call a transfer stalled."""
         rule = self.waits_for_all
         return rule is not None and rule.is_early(transfer, trio.current_time())
 
     def _is_too_slow(self, transfer: Transfer, duration_s: float) -> bool:
+        """Whether a transfer that takes `duration_s` is too slow for a round. In a job with a plan,
+        a transfer above the minimum rate never is.
+        """
         rule = self.waits_for_all
         if rule is not None and rule.allows(transfer, duration_s, trio.current_time()):
             return False
@@ -195,11 +212,16 @@ class Gathering:
 
     def _continue_without(self, peer: str, number: int, durations_s: Mapping[str, float]) -> None:
         """Do not mix a partner's message in this round, and tell the partner."""
+        # The partner knows already: the connection counts as slow, or it has itself gone on without
+        # this peer.
         if self.is_slow(peer) or self._local.view.has_passed(peer, number):
             return
         transfer = self._inbox.transfer(peer)
         is_too_slow = False
         is_wanted = not self._is_of_another_epoch(peer, number)
+        # Decide whether the connection is to blame, which is possible only if the message was
+        # offered. It is to blame if the download runs but takes too long, or if it has stalled and
+        # the partner has been late for LATE_ROUNDS.
         if transfer is not None and is_wanted and self._local.view.offers(peer, number):
             is_often_late = self._late_rounds[peer] >= LATE_ROUNDS
             if trio.current_time() < transfer.stalls_at():

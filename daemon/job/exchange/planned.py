@@ -13,12 +13,17 @@ Terms:
 - a *note* is a small message to a neighbour, and a *line* is a peer's internet connection;
 - the *learner* is the child process that holds the model.
 
+A message has one of four forms (`group_plan`): GOSSIP (whole, mixed with the neighbours as without
+a plan), WHOLE (whole, sent to all members to make a new joint model), a base (changes to that joint
+model), or OF_COPY and a name (changes to a *copy* of the sender's model that the receiver keeps;
+for networks without a joint model).
+
 Theory of operation. Members with a joint model are all linked. Before each exchange, each tells the
 others its `Conditions`: its measured times, and the digest of its joint model. From these notes all
 find the same form of the messages, and the same next turn (`group_plan`). The messages then travel
 as in any sync round. A turn may span several rounds; its exchange has the number of the last of
-these rounds. In a large network, or one with a named topology, the same happens among neighbours in
-the graph.
+these rounds. For example, a turn with span 4 that begins with round 9 ends with exchange 12. In a
+large network, or one with a named topology, the same happens among neighbours in the graph.
 
 Rules kept here:
 - the plan costs no wait of its own, except for the partners' notes. A note is sent when a turn
@@ -97,7 +102,7 @@ class PlannedExchange(RoundExchange):
         self.turn: Turn | None = None
         """The turn that has begun; None without a plan."""
         self._learner = setup.learner
-        self._has_plan = setup.has_plan
+        self._has_plan = setup.has_plan  # a function: whether the run uses a plan now
         self._workload = Workload(
             setup.configured.fragment_values,
             size,
@@ -106,32 +111,40 @@ class PlannedExchange(RoundExchange):
             can_overlap=False,
             counts_steps=not (training.round_s or training.local_epochs),
         )
+        # Measures how fast each partner's messages arrive.
         self._rates = LineRates(setup.local.overlay, run=setup.run, message_bytes=size)
         self._number = 0  # the round number of the exchange at the end of the current turn
         # True if the exchange is among all members; false if only among the neighbours in the
         # graph.
         self._is_with_all = True
+        # The last decision: the form of its exchange's messages, and the turn that follows it.
         self._decision = Decision(next_turn=Turn(setup.configured.resumed_span))
         # The other members that have taken part in the decision.
         self._members: Collection[str] = ()
         self._is_behind = False  # True if a partner is heading for a later exchange than this peer
         self._theirs: dict[str, Conditions] = {}  # the newest conditions of each neighbour
         self._own: Conditions | None = None  # this peer's conditions, as they were sent last
-        # The values for this peer's next conditions. The base is None while only the learner knows
-        # it.
+        # The next six attributes are the values for this peer's next conditions.
+        #
+        # The digest of the joint model: '' if there is none, None while only the learner knows it.
         self._base: str | None = None
+        # By peer: the name of the copy of its model that the learner keeps.
         self._copy_names: Mapping[str, str] = {}
-        self._follows_plan = False
-        self._steps_s: deque[float] = deque(maxlen=KEPT)
+        self._follows_plan = False  # whether the learner can take turns with a span and an overlap
+        self._steps_s: deque[float] = deque(maxlen=KEPT)  # recent training times per round
         # The time for encoding and mixing, in exchanges with compressed changes.
         self._work = WorkTime()
-        self._whole_work = WorkTime()
+        self._whole_work = WorkTime()  # the same time in exchanges with whole messages
+        # How long the learner took to encode the last message.
         self._encode_s = 0.0
         # How long this peer has waited for the partners' conditions in the last exchange.
         self._barrier_s = 0.0
 
     @property
     def lead(self) -> int:
+        """How many rounds neighbours may be apart: at least the longest span of this peer or of a
+        neighbour, because a peer's round number jumps by a whole span.
+        """
         spans = [min(note.span, max_span(self._job)) for note in self._theirs.values()]
         return max(super().lead, self._decision.next_turn.span, self._span, *spans)
 
@@ -176,15 +189,19 @@ class PlannedExchange(RoundExchange):
 
     async def before_training(self, number: int) -> bool:
         """Begin the turn whose first round is `number`."""
+        # Step 1: decide whether this turn is planned, and open the links that it needs.
         has_plan = self._has_plan()
         self._is_with_all = has_joint_model(self._job, len(self._local.overlay.graph.learners()))
         # A tiny message is never compressed, but a round still waits for its sender's slow line.
         size = self._workload.whole_bytes
         is_planned = has_plan and (size >= MIN_MESSAGE_BYTES or self._job.plan.is_fixed)
         await self._link_with_all(is_planned and self._is_with_all)
+        # All links share this peer's line, so each transfer needs only its part of MIN_RATE.
         shared_rate = MIN_RATE / max(1, len(self._local.overlay.links))
         waits_for_all = has_plan and self._all_have_plans()
         self._gathering.waits_for_all = WaitsForAll(shared_rate) if waits_for_all else None
+        # Step 2: without a plan, run a normal round. `Turn()` is one round without overlap; any
+        # other turn was agreed in the last exchange, and is still taken.
         turn = self._decision.next_turn
         if not is_planned and turn == Turn():
             self.turn = None
@@ -193,6 +210,9 @@ class PlannedExchange(RoundExchange):
             self._number = number
             return await super().before_training(number)
 
+        # Step 3: begin the turn, but do not let it reach beyond the run's last round. Measure the
+        # lines, and send the conditions now if the base is known, so that they travel during
+        # training.
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
         self._number = number + self.turn.span - 1
         if not self._job.plan.is_fixed and self._all_have_plans():
@@ -208,16 +228,22 @@ class PlannedExchange(RoundExchange):
         assert self.turn is not None
         began = trio.current_time()
         self._follows_plan = done.follows_plan
+        # Step 1: record the training time per round. A script that has ended takes no time any
+        # more.
         if done.steps:
             self._steps_s.append((done.step_s * done.steps or done.seconds) / self.turn.span)
         elif done.ended:
             self._steps_s.clear()
+        # Step 2: send this peer's conditions if that has not happened yet, wait for the partners'
+        # conditions, and decide.
         if self._base is None:
             self._copy_names = done.copy_names
             self._tell_conditions(done.base)
         decision = self._decide(await self._hear_conditions())
         self._barrier_s = trio.current_time() - began
 
+        # Step 3: let the learner encode the message. `encoded.base` names the model to which the
+        # changes refer, and is '' for a whole message. The form must say what was really encoded.
         is_last = self._number == self._last_round
         command = Encode(self._number, decision.bits, is_last, copy_in(decision.form))
         encoded, message = await self._learner.call(command, Encoded)
@@ -227,14 +253,18 @@ class PlannedExchange(RoundExchange):
             decision = replace(decision, form=GOSSIP)
         self._decision = decision
         self._encode_s = encoded.seconds
-        self._base = None
+        self._base = None  # the mixing will change the joint model
         return message
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
+        """Exchange and mix the messages as in a normal round, and measure the times that the next
+        plan needs.
+        """
         if self.turn is None:
             return await super().average(trained, mix)
 
         async def mix_in_form(gathered: Gathered, *, counts: bool) -> Averaged:
+            """Record the speeds of the transfers, and call `mix` with the messages' forms added."""
             now = trio.current_time()
             for peer, message in gathered.received.items():
                 if (transfer := self._inbox.transfer(peer)) is not None:
@@ -245,6 +275,8 @@ class PlannedExchange(RoundExchange):
             return await mix(self._with_forms(gathered), counts=counts)
 
         averaged = await super().average(trained, mix_in_form)
+        # Whole and compressed messages take different times to encode and mix. The plan compares
+        # the two, so they are measured separately.
         work_s = self._encode_s + averaged.mixed.seconds
         if self._form in (GOSSIP, WHOLE):
             self._whole_work.add(work_s)
@@ -267,6 +299,7 @@ class PlannedExchange(RoundExchange):
     # The group.
 
     def _begin_anew(self) -> None:
+        """Forget the last decision and the base, because this peer's model or round has jumped."""
         self._decision = Decision()
         self._base = None
         self._number = 0
@@ -284,10 +317,12 @@ class PlannedExchange(RoundExchange):
         local = self._local
         overlay = local.overlay
         others = set(overlay.graph.learners()) - {overlay.my_id}
+        # No request is needed if the topology links this peer with all members anyway.
         is_wanted = is_wanted and not others <= overlay.graph.topology.links(overlay.my_id)
         if overlay.graph.choice.links_all == is_wanted:
             return
         overlay.set_topology(replace(overlay.graph.choice, links_all=is_wanted))
+        # Wait until each member has reported its state, which shows that its link is up.
         with trio.move_on_after(LINKS_S):
             while is_wanted and not all(map(local.view.state, others)):
                 await local.changed()
@@ -302,6 +337,7 @@ class PlannedExchange(RoundExchange):
         return [peer for peer in partners if not self._gathering.is_slow(peer)]
 
     def _all_have_plans(self) -> bool:
+        """Whether all partners run a release that knows plans."""
         overlay = self._local.overlay
         return all(overlay.version_of(peer) >= PLANS_SINCE for peer in self._partners())
 
@@ -336,17 +372,23 @@ class PlannedExchange(RoundExchange):
                 self._local.send(peer, self._own)
 
     async def _hear_conditions(self) -> dict[str, Conditions] | None:
-        """Wait for the partners' conditions of this exchange. None if a partner plans nothing."""
+        """Wait for the partners' conditions for this exchange, and return them by partner. Returns
+        None if a partner works without a plan. Partners that are at another exchange are left out.
+        """
         local = self._local
         began = trio.current_time()
         try:
             while True:
                 partners = self._partners()
+                # A partner with a plan sends conditions before it announces a message. So a partner
+                # that has announced without any conditions has no plan.
                 is_unplanned = any(
                     peer not in self._theirs and local.view.has_announced(peer) for peer in partners
                 )
                 if is_unplanned or not self._all_have_plans():
                     return None
+                # Wait for the partners whose newest conditions are for an earlier exchange, as long
+                # as they are still training.
                 awaited = [
                     peer
                     for peer in partners
@@ -378,6 +420,7 @@ class PlannedExchange(RoundExchange):
         self._members = tuple(conditions or ())
         is_any_ahead = any(self._number_at(peer) > self._number for peer in self._partners())
         self._is_behind = is_any_ahead and self._is_with_all
+        # No common plan is possible: send an uncompressed message, and take the shortest turn.
         if conditions is None or self._is_behind:
             turn = next_turn(self._job, Plan(), overlap=self._own.overlap, rounds_left=rounds_left)
             return Decision(next_turn=turn)
@@ -397,9 +440,12 @@ class PlannedExchange(RoundExchange):
 
     def _with_forms(self, gathered: Gathered) -> Gathered:
         """Add to `gathered` what the learner has to know about the messages' forms."""
+        # With a joint model, all members must add the messages in the same order (that of their
+        # ids) to get the same bits. `own_place` is this peer's position in that order.
         if self._decision.is_joint:
             me = self._local.overlay.my_id
             return replace(gathered, own_place=sum(peer < me for peer in gathered.received))
+        # Otherwise, name for each message the copy to which its changes refer; '' if it is whole.
         notes = [self._local.view.announced(peer, self._number) for peer in gathered.received]
         bases = tuple(copy_in(note.form) if note else "" for note in notes)
         keeps_copies = self._decision.keeps_copies or any(bases)
@@ -433,18 +479,23 @@ class PlannedExchange(RoundExchange):
         whole_bytes = self._workload.whole_bytes
         if offer.size_bytes > whole_bytes + MAX_EXTRA_BYTES:
             raise Unfit(SIZE, f"{offer.size_bytes} bytes offered instead of {whole_bytes}")
+        # As long as no conditions were sent or received, no message can be compressed, so the size
+        # must be exact. Later, any size up to the limit passes.
         size = whole_bytes if self._own is None and not self._theirs else offer.size_bytes
         check_fit(offer, self._configured.layout, size)
 
     def _is_of_another_epoch(self, peer: str, number: int) -> bool:
-        """Whether a partner's message must be ignored, because its exchange, form or size does not
-        fit.
+        """Whether a partner's message for exchange `number` must be ignored, because the partner is
+        at a later exchange, or the message's form or size does not fit. (The name comes from the
+        base class, which ignores messages for another reason.)
         """
         note = self._local.view.announced(peer, number)
+        # A partner that heads for a later exchange will never announce this one.
         if note is None:
             return self.turn is not None and self._number_at(peer) > number
         if note.form not in self._fitting_forms(peer):
             return True
+        # `_check_offer` could not check the size of a whole message, so do that here.
         message = self._inbox.got(peer, number)
         if message is None or note.form not in (GOSSIP, WHOLE):
             return False
@@ -455,14 +506,22 @@ class PlannedExchange(RoundExchange):
         always be mixed with each other, even if their senders disagree on whether the mean is a
         joint model.
         """
+        # This peer's message is whole, so it can be mixed only with whole messages.
         if self._form == WHOLE:
             return GOSSIP, WHOLE
+        # Changes to a joint model fit only changes to the same joint model.
         if self._decision.is_joint:
             return (self._form,)
-        name = "" if self.turn is None or self._own is None else copy_name(self._own, peer)
-        return (GOSSIP, WHOLE, OF_COPY + name) if name else (GOSSIP, WHOLE)
+        # Without a joint model, whole messages fit, and so do changes to this peer's copy of the
+        # partner's model.
+        kept_copy = "" if self.turn is None or self._own is None else copy_name(self._own, peer)
+        return (GOSSIP, WHOLE, OF_COPY + kept_copy) if kept_copy else (GOSSIP, WHOLE)
 
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
+        """Return the row of the mixing matrix, the senders and the receivers, as the base class
+        does. With a joint model, the graph does not count: the partners are the linked members that
+        took part in the decision, and those on slow lines. A peer that is behind has no partners.
+        """
         row, partners, receivers = super()._find_partners(number)
         if self.turn is None:
             return row, partners, receivers
@@ -496,16 +555,20 @@ class PlannedExchange(RoundExchange):
         local = self._local
         me = local.overlay.my_id
         notes = {peer: local.view.announced(peer, trained.round) for peer in gathered.received}
+        # `lag` is not 0 if the sender has added no training steps to its message.
         active = [peer for peer, note in notes.items() if note is None or not note.lag]
         if not trained.is_idle:
             active.append(me)
-        masses = dict.fromkeys([me, *notes], 0.0)
-        for peer in active or list(masses):
-            masses[peer] = local.sizes.of(peer) if weighs_records(self._job) else 1.0
-        total = math.fsum(masses.values())
-        weights = {peer: mass / total for peer, mass in masses.items()}
+        # Each active member counts by its number of records, or all count equally. If no member is
+        # active, all members count. Then scale the weights so that their sum is 1.
+        raw_weights = dict.fromkeys([me, *notes], 0.0)
+        for peer in active or list(raw_weights):
+            raw_weights[peer] = local.sizes.of(peer) if weighs_records(self._job) else 1.0
+        total = math.fsum(raw_weights.values())
+        weights = {peer: raw_weight / total for peer, raw_weight in raw_weights.items()}
         own_weight = weights.pop(me)
         return replace(gathered, weights=weights, own_weight=own_weight)
 
     def _newest(self, peer: str) -> Blob | None:
+        """Return this peer's last message for a background exchange; None if it has only changes."""
         return super()._newest(peer) if self._form in (GOSSIP, WHOLE) else None

@@ -8,7 +8,10 @@ Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
 - a peer's *message* is the model or update that it sends in a round;
-- a *note* is a small message to one neighbour;
+- a *note* is a small control message to one neighbour, such as an announcement. "Message" alone
+  never means a note here;
+- a *background exchange* swaps models with a neighbour whose connection is too slow for a round. It
+  lasts several rounds, and no round waits for it (`slow_exchanges`, `edges`);
 - a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
   *stream*;
 - a *line* is a peer's connection to the internet;
@@ -104,7 +107,7 @@ class RoundExchange:
         self._run = run
         self._job = job
         self._configured = configured
-        self._slow = SlowConnections()
+        self._slow = SlowConnections()  # the neighbours whose connections are too slow for a round
         # The peers whose background exchanges were added before this round.
         self._exchanged: tuple[str, ...] = ()
         self.epoch = 0  # a digest of the participating peers
@@ -114,10 +117,14 @@ class RoundExchange:
         # neighbours that have got any announcement of that round.
         self._announced: Announce | None = None
         self._announced_to: set[str] = set()
+        # For each recent round: the neighbours that are to fetch this peer's message.
         self._receivers = Receivers()
+        # Handles idle peers, whose messages have no new training steps, for example in the weights.
         self._lags = LockstepLags(local, job)
         # With gossip.wire topk, messages are changes of copies.
         self._copies = Copies(configured, take_model) if job.gossip.sends_changes else None
+        # `_inbox` downloads the partners' messages, `_gathering` decides how long to wait for them,
+        # and `_outbox` keeps this peer's messages for the partners to fetch.
         self._inbox = Inbox(
             local.overlay,
             nursery,
@@ -143,6 +150,7 @@ class RoundExchange:
             take_model=take_model,
             rounds=lambda: self.lead + 1,
         )
+        # Runs the background exchanges; `_edges` holds those that are open.
         self._background = SlowExchanges(
             setup,
             inbox=self._inbox,
@@ -176,6 +184,8 @@ class RoundExchange:
                 if note.round == self._next_number:
                     self._pull(peer, note)
             case Passed():  # the neighbour did not mix this peer's message
+                # Mixing must be mutual, so do not mix its message either. Ignore notes about rounds
+                # that are over, or further ahead than a neighbour can be.
                 if completed < note.round <= completed + self.lead + 1:
                     self._inbox.give_up(peer, note.round)
             case Receipt():
@@ -218,8 +228,11 @@ class RoundExchange:
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
+        # These two streams belong to background exchanges.
         if want.stream in (ASK, ANSWER):
             return await self._background.provide(peer, want.stream)
+        # The request was sent before the message existed. Hold it until this peer has announced
+        # that round.
         if want.ahead:
             await self._receivers.wait_for(peer, want.version)
         if want.stream.startswith(CHANGES) and self._copies is not None:
@@ -238,25 +251,32 @@ class RoundExchange:
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
         round. The messages of faster neighbours are fetched while this peer trains."""
+        # Step 1: add the completed background exchanges, and review which connections are slow.
         self._exchanged = await self.add_completed()
         self._slow.retry(number)
         self._background.judge_own_line(number)
+        # Step 2: forget the neighbours that are gone.
         view = self._local.view
         for peer in self._inbox.peers() - self._local.overlay.links.keys():
             if view.state(peer) is None:  # its link was lost and did not come back
                 self.on_lost(peer)
         # Delete the messages of rounds that were skipped.
         self._local.bytes_received += self._inbox.finish(number - 1)
+        # Step 3: fetch the messages that are announced already, and request the others ahead.
         for peer in self._local.overlay.links:
             if (note := view.announced(peer, number)) is not None:
                 self._pull(peer, note)
         self._ask(number)
-        oldest = number - self.lead - 1  # the kept round that this round's message will displace
+        # Step 4: this round's message will displace that of round `oldest` in the outbox. Free that
+        # memory now, if all its receivers have completed that round.
+        oldest = number - self.lead - 1
         if all(view.round_of(peer) >= oldest for peer in self._receivers.of(oldest)):
             self._outbox.release(oldest)
-        previous = self.epoch
+        # Step 5: compare the participating peers with those of the last round. The epoch is 0
+        # before the first round, which does not count as a change.
+        previous_epoch = self.epoch
         self.epoch = participants(self._local.overlay)
-        return previous not in (0, self.epoch)
+        return previous_epoch not in (0, self.epoch)
 
     def on_model_replaced(self) -> None:
         """Discard all earlier messages and open exchanges, because this peer's model was
@@ -281,6 +301,8 @@ class RoundExchange:
         copies = self._copies
         self._lags.on_trained(trained)
         self._background.is_idle = trained.is_idle
+        # Step 1: exchange the messages. A peer that is cut off from the others exchanges nothing,
+        # and its round does not count.
         if trained.is_cut_off:
             self._withdraw_messages()  # no neighbour gets the message of this round
             gathered = Gathered()
@@ -292,13 +314,17 @@ class RoundExchange:
             await self._lags.keep_pace(trained, self.lead)
             gathered = await self._exchange(number, trained.local_s)
             gathered = self._weigh(trained, gathered)
+        # Step 2: let the learner mix the messages into its model.
         held = () if copies is None else copies.held
         gathered = replace(gathered, copies=held, exchanged=self._exchanged)
         averaged = await mix(gathered, counts=not trained.is_cut_off)
         if copies is not None:  # record which copies the learner holds now
             copies.on_mixed(gathered.received, self._local.overlay.links)
+            # If the learner has rejected a neighbour's changes, its copy of that neighbour's model
+            # is outdated.
             for index in averaged.mixed.rejected:
                 copies.forget(tuple(gathered.received)[index])
+        # Step 3: free the received messages, unless the round will be repeated.
         if averaged.counts:
             self._local.bytes_received += self._inbox.finish(number)
         return averaged
@@ -340,12 +366,15 @@ class RoundExchange:
     async def _exchange(self, number: int, local_s: float) -> Gathered:
         """Announce this peer's message and gather the others'. `local_s` is the duration of the
         local training before."""
+        # Step 1: choose the partners, and announce the message.
         row, partners, receivers = self._find_partners(number)
         # Keep the numbers of records that are announced now, even if new numbers arrive meanwhile.
         sizes = self._local.sizes
-        weighs = weighs_records(self._job)
-        self._announce(number, receivers, sizes.around(partners, row) if weighs else 0.0)
+        weighs_by_records = weighs_records(self._job)
+        self._announce(number, receivers, sizes.around(partners, row) if weighs_by_records else 0.0)
         self._ask_early(number, partners)
+        # Step 2: wait for the partners' messages. `early_s` is how long most partners have already
+        # waited for this peer.
         began = trio.current_time()
         view = self._local.view
         early_s = view.early_s(partners, number, began)
@@ -355,6 +384,7 @@ class RoundExchange:
             )
         await self._background.begin(partners)
         received = await self._gathering.gather(number, partners, local_s)
+        # Step 3: confirm large messages, so that their senders can free them.
         if self._copies is None and self._configured.message_bytes >= RECEIPT_BYTES:
             for peer in received:
                 if self._local.overlay.version_of(peer) >= RECEIPTS_SINCE:
@@ -368,14 +398,18 @@ class RoundExchange:
         slow = tuple(
             peer for peer in partners if self._gathering.is_slow(peer) and peer not in received
         )
+        # Step 4: compute the mixing weights. They depend on what each partner has announced: the
+        # number of training records at it and its partners (`around`), or else its number of
+        # partners (`degree`).
         notes = {peer: view.announced(peer, number) for peer in received}
-        if weighs:
+        if weighs_by_records:
             around = {peer: note.around if note else 0.0 for peer, note in notes.items()}
             own_weight, weights = sizes.weights(partners, row, around)
         else:
             degrees = {peer: note.degree if note else len(partners) for peer, note in notes.items()}
-            own = len(receivers) if self._rule == "push" else len(partners)
-            own_weight, weights = mixing_row(self._rule, own, degrees, row)
+            # In push-sum, a sender divides its message among its receivers, so their number counts.
+            own_degree = len(receivers) if self._rule == "push" else len(partners)
+            own_weight, weights = mixing_row(self._rule, own_degree, degrees, row)
         return Gathered(
             received,
             weights,
@@ -412,6 +446,9 @@ class RoundExchange:
             check_fit(offer, self._configured.layout, self._configured.message_bytes)
 
     def _expected_senders(self, number: int) -> Collection[str]:
+        """Return this peer's neighbours in the mixing graph of round `number`. The graph counts
+        rounds from 0.
+        """
         graph = self._local.overlay.graph
         return graph.mixing(graph.me, number - 1).keys()
 
@@ -421,6 +458,7 @@ class RoundExchange:
             self._ask(number + 1, mixing=partners)
 
     def _weigh(self, trained: Trained, gathered: Gathered) -> Gathered:
+        """Adjust the mixing weights for idle peers."""
         return self._lags.weigh(trained, gathered)
 
     # The partners of a round.
@@ -439,6 +477,7 @@ class RoundExchange:
         own_state = self._local.train_state()
         row, receivers = row_and_receivers(overlay.graph, number)
         linked = overlay.links.keys()
+        # The neighbours that this peer did not choose as partners in its last announcement.
         left_out = [
             peer
             for peer, notes in self._last_notes.items()
@@ -451,8 +490,13 @@ class RoundExchange:
         )
 
     def _announce(self, number: int, receivers: tuple[str, ...], around: float) -> None:
-        """Announce a round to all neighbours. Neighbours that are not partners also need the
-        round's number.
+        """Announce round `number` to all neighbours.
+
+        The field `pair` tells each neighbour what to do: MIX (fetch and mix the message), SLOW (we
+        are partners, but do not wait for each other), or NOTHING (we are not partners in this
+        round). Neighbours that are not partners still need the round's number. `around` is the
+        number of training records of this peer and its partners; 0 if the job does not weigh by
+        records.
         """
         line_s = self._background.speeds.own_s
         lag = self._lags.own(number)
@@ -497,10 +541,13 @@ class RoundExchange:
         copies = self._copies
         for peer in self._expected_senders(number):
             stream: str | None = self._stream(peer)
+            # With copies, the stream depends on the copy that this peer will have after the open
+            # round.
             if copies is not None and peer in mixing:
                 stream = copies.stream_after(peer, number - 1)
             if stream is None or self._inbox.has_asked(peer, number, stream):
                 continue
+            # An older release cannot hold a request until its message exists.
             if overlay.version_of(peer) < AT_ONCE_SINCE or self._gathering.is_slow(peer):
                 continue
             if view.may_announce(peer, self._run, number) or view.offers(peer, number):

@@ -8,6 +8,10 @@ Terms:
 - a *step* of the merge is one exchange of models with the *partners* that a graph assigns for it;
 - a *digest* is a hash of a model's exact bits.
 
+A step between the partners A and B: each sends its *offer* (`MergeStep`: the step's number, and the
+sketch and digest of its model). If the models differ, each fetches the other's model, and confirms
+that with the note `Fetched`.
+
 Rules kept here:
 - a peer goes on to its next step when it is done with all partners of the current step: each
   partner has fetched this peer's model, or is ahead, or no longer takes part. So a model is needed
@@ -55,7 +59,7 @@ class Partner:
     is_absent: bool = False  # True if waiting for it has timed out
     # Its offer for this peer's current step; it may have gone on to a later step since.
     offered: MergeStep | None = None
-    model: Buffer = field(default_factory=bytearray)
+    model: Buffer = field(default_factory=bytearray)  # its fetched model, until the step ends
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,8 +107,9 @@ class MergeExchange:
         self._equal = equal
         self._size_bytes = size_bytes
         self._partners: defaultdict[str, Partner] = defaultdict(Partner)
-        self._own_offer: MergeStep | None = None
+        self._own_offer: MergeStep | None = None  # for the current or last step
         self._blob: Blob | None = None  # this peer's model, during a step
+        # For tests of robustness: the forged model that a neighbour gets in place of `_blob`.
         self._lies: dict[str, Blob] = {}
 
     @property
@@ -186,12 +191,16 @@ class MergeExchange:
         - `limit_s`: after this time, missing partners are left out.
         - `records`: this peer's weight, sent as `MergeStep.records`.
         """
+        # First, make this peer's model available, and send the offer to all neighbours.
         self._blob = Blob(step, self._layout, 0, outgoing.message)
         self._lies = {peer: Blob(step, self._layout, 0, lie) for peer, lie in outgoing.lies.items()}
         self._own_offer = MergeStep(self._run, step, model.sketch, records, model.digest)
         for peer in self._local.overlay.links:
             self._partners[peer].offered = self._local.view.merging(peer)
             self._send_note(peer, self._own_offer)
+        # Then wait until all partners are done. Fetch a partner's model once, as soon as it offers
+        # a different model for this step. `row` is called anew each time, because members come and
+        # go.
         began = trio.current_time()
         asked = set[str]()
         waits = self._local.progress.waits
@@ -207,10 +216,13 @@ class MergeExchange:
                         await self._local.changed()
                 nursery.cancel_scope.cancel()
         waits.wait_for((), trio.current_time())
+        # Later steps do not wait for a partner that has timed out, until it sends a new offer.
         for peer in row():
             self._partners[peer].is_absent |= not self._is_done(peer, began)
         self._blob = None
         self._lies = {}  # free the memory; models can be large
+        # Last, collect the result. A model counts only if the partner has also fetched this peer's
+        # model, so that both sides average the same pair.
         active = [peer for peer in row() if self._takes_part(peer)]
         models = {peer: self._take(peer) for peer in row() if self._is_exchanged(peer)}
         offers = {
@@ -235,6 +247,7 @@ class MergeExchange:
         )
 
     def _take(self, peer: str) -> Buffer:
+        """Return a partner's fetched model, and drop the reference to it here."""
         model = self._partners[peer].model
         self._partners[peer].model = bytearray()
         return model
@@ -255,21 +268,28 @@ class MergeExchange:
         view = self._local.view
         offered = view.merging(peer)
         assert own_offer is not None
+        # The partner has reached this step. It is done if it is further already, if the fetch has
+        # failed, if the models are equal, or if both sides have fetched.
         if offered is not None and offered.step >= own_offer.step:
             is_over = offered.step > own_offer.step or partner.failed == own_offer.step
             if is_over or self._is_equal(peer) or self._is_exchanged(peer):
                 return True
+        # The partner has no link, or has not reported its state yet. Give it LINK_S from the start
+        # of the step.
         if peer not in self._local.overlay.links or view.state(peer) is None:
             partner.is_absent |= trio.current_time() > began + LINK_S
             return partner.is_absent
+        # The partner is still training or fetching. Wait for it as long as it takes part.
         return not self._takes_part(peer)
 
     def _takes_part(self, peer: str) -> bool:
+        """Whether a neighbour works on this run, has not timed out, and has no final model yet."""
         state = self._local.view.state(peer)
         is_expected = state is not None and state.run == self._run and state.life.is_under_way
         return is_expected and not self._partners[peer].is_absent and not self._has_merged(peer)
 
     def _is_at(self, peer: str, step: int) -> bool:
+        """Whether a neighbour's last offer is for this step."""
         offered = self._local.view.merging(peer)
         return offered is not None and offered.step == step
 
@@ -280,6 +300,7 @@ class MergeExchange:
         offered = self._local.view.merging(peer)
         if own_offer is None or offered is None or not self._has_my_sketch(offered):
             return False
+        # The sketches are equal. If both offers have a digest, the bits must be equal too.
         return not (own_offer.digest and offered.digest) or own_offer.digest == offered.digest
 
     def _has_my_sketch(self, offered: MergeStep | None) -> bool:
@@ -287,6 +308,8 @@ class MergeExchange:
         own_offer = self._own_offer
         if offered is None or own_offer is None or len(offered.sketch) != len(own_offer.sketch):
             return False
+        # The steps go through the fragments in a cycle. So two steps have the same fragment only if
+        # their distance is a multiple of the number of fragments.
         if (offered.step - own_offer.step) % self._fragments:
             return False  # these are different parts of the models
         pairs = zip(offered.sketch, own_offer.sketch, strict=True)

@@ -11,7 +11,11 @@ Terms:
 - *held-out* records are used for evaluation, and not for training;
 - a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
 - a *score* is a metric for which larger values are better, such as the accuracy;
-- a metric's *level* is the median of its recent values.
+- a metric's *level* is the median of its recent values;
+- a drop's *limit* is the value that the metric must reach again to count as recovered.
+
+Example: the accuracy has a level of 0.90. A value below 0.60 (a third less) is a *suspected* drop.
+If no good value follows within MIN_ROUNDS, the drop is confirmed and reported. Its limit is 0.75.
 
 Rules kept here:
 - the losses of GANs and of reinforcement learning rise in healthy runs. So a training loss counts
@@ -76,16 +80,21 @@ LOSS_WORDS = {"cer", "error", "loss", "mae", "mse", "perplexity", "ppl", "rmse",
 
 
 class Series:
-    """The values of one metric. `suspected` is a drop that has not lasted long enough yet."""
+    """The values of one metric. Values that belong to a drop are not kept, so the level stays that
+    from before the drop.
+
+    `suspected` is the current drop, or None. `Collapse` decides when it has lasted long enough to
+    be reported.
+    """
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._recent: deque[float] = deque(maxlen=RECENT)
         self._rounds: deque[int] = deque(maxlen=RECENT)  # the rounds of these values
-        self._first = 0.0
-        self._first_round = 0
+        self._first = 0.0  # the first value, usually that of a nearly untrained model
+        self._first_round = 0  # the round of that value
         self._largest = 0.0  # the largest magnitude so far
-        self.newest: float | None = None
+        self.newest: float | None = None  # the last value, also if it belongs to a drop
         self.good_round = 0  # the round of the last value that was not a drop
         self.suspected: MetricDrop | None = None
 
@@ -96,9 +105,11 @@ class Series:
         the number of records behind an accuracy; 0 if that is unknown.
         """
         self.newest = value
+        # The metric has not recovered from the current drop yet.
         if self.suspected is not None and self.suspected.lasts_at(value):
             return
         self.suspected = self._drop(number, value, is_score, records) if self._recent else None
+        # A good value: add it to the recent values.
         if self.suspected is None:
             if not self.good_round:
                 self._first = value
@@ -120,10 +131,12 @@ class Series:
         """
         values = zip(self._rounds, self._recent, strict=True)
         before = [value for round, value in values if number / 2 <= round < number - 1]
+        # No answer without earlier values, during a drop, or without a good value since that round.
         if not before or self.suspected is not None or self.good_round < number:
             return False
         level = median(before)
         lost = level - self._recent[-1] if is_score else self._recent[-1] - level
+        # Tolerate half of the change that would count as a drop of a score.
         return lost <= LOST_SHARE / 2 * abs(level)
 
     def _drop(
@@ -131,6 +144,7 @@ class Series:
     ) -> MetricDrop | None:
         """Return a drop if `value` is a collapse compared with the recent values; otherwise
         None."""
+        # With few values, the level is the last value, and the noise is unknown.
         level = self._recent[-1]
         noise = 0.0
         if len(self._recent) >= MIN_VALUES:
@@ -138,6 +152,9 @@ class Series:
             noise = NOISE_FACTOR * median(abs(new - old) for old, new in pairwise(self._recent))
         if abs(value - level) <= noise:
             return None
+        # The metric's direction is unknown. Assume that training has improved it: if it has clearly
+        # risen since its first value, larger is better. If it has not clearly moved, do not judge
+        # it.
         if is_score is None:
             if len(self._recent) < MIN_VALUES or abs(level - self._first) <= noise:
                 return None
@@ -152,6 +169,7 @@ class Series:
         """Check whether a score's fall from `level` to `value` is a collapse. Returns the score at
         which that collapse would be over; None if it is not a collapse.
         """
+        # Each of the four checks below rules out a collapse. First: the fall is too small.
         if level - value <= LOST_SHARE * abs(level):
             return None
         if value >= min(self._recent) and level - self._first < LOST_SHARE * abs(level):
@@ -160,10 +178,13 @@ class Series:
         # A model that was wrong more often than right may only have guessed another class.
         if len(self._recent) < MIN_VALUES and level < 1 / 2:
             return None
+        # The fall may be chance. An accuracy p on n records has the standard error sqrt(p (1 - p) /
+        # n); p is taken halfway between the old and the new value.
         if records:
             midpoint = (level + value) / 2
             if level - value <= ERRORS * math.sqrt(max(0.0, midpoint * (1 - midpoint)) / records):
                 return None
+        # The score has recovered when it is at most half of that fraction below its old level.
         return level - LOST_SHARE / 2 * abs(level)
 
     def _loss_limit(self, value: float, level: float) -> float | None:
@@ -171,15 +192,23 @@ class Series:
         which that collapse would be over; None if it is not a collapse.
         """
         has_enough_values = len(self._recent) >= MIN_VALUES
+        # The loss has clearly fallen since its first value. Ratios mean nothing for negative
+        # losses.
         has_learnt = min(self._recent) >= 0 and self._first > LOSS_FACTOR * level
+        # To be a collapse, the loss must grow by LOSS_FACTOR, and lose half of its improvement so
+        # far.
         limit = max(LOSS_FACTOR * level, (self._first + level) / 2)
+        # A training loss that has never fallen may swing widely. Only an explosion counts for it
+        # (next check), and it has recovered when it is near its largest normal value again.
         if self._name == TRAINING_LOSS and not has_learnt:
             limit = LOSS_FACTOR * self._largest
+        # An explosion is a collapse in any case.
         if self._largest and value > max(MIN_EXPLODED, EXPLOSION * self._largest):
             return limit if level > 0 else self._largest
         # A late joiner's first loss is that of a trained model, so a return to it is no collapse.
         if self._name == TRAINING_LOSS and self._first_round > 1 and value < MIN_EXPLODED:
             return None
+        # A smaller rise counts only with enough values, and if there was progress to lose.
         return limit if has_enough_values and has_learnt and value > limit else None
 
 
@@ -192,10 +221,11 @@ class Collapse:
         """
         self._job = job
         self._data_since = data_since
+        # The confirmed drops, by the metric's name.
         self._drops = {drop.name: drop for drop in drops if drop.round > data_since}
         self._series: dict[str, Series] = {}
         self._evaluated = {ACCURACY, LOSS}  # the names of metrics on held-out records
-        self._records = 0.0
+        self._records = 0.0  # the number of held-out records; 0 while it is unknown
         # The number of partners in each of the last rounds.
         self._partners: deque[int] = deque(maxlen=RECENT // 2)
 
@@ -211,12 +241,17 @@ class Collapse:
         if result.round <= self._data_since:
             return Verdict()
         partners = result.neighbours or 0
+        # There are more partners than in any recent round. The new partner may bring other data, so
+        # start all comparisons anew.
         if partners > max(self._partners, default=partners):
             for series in self._series.values():
                 series.forget_recent()
         self._partners.append(partners)
+        # The held-out records have two halves: one for choosing the best model, and one for the
+        # reported figures. Keep the last known count if this round has no evaluation.
         halves = (result.choosing or {}, result.reporting or {})
         self._records = sum(half.get("groups") or 0 for half in halves) or self._records
+        # Figures that come without `scores` are those of a script's own evaluation. Watch them too.
         if result.evaluation is not None and result.scores is None:
             self._evaluated |= result.evaluation.figures.keys() & self._series.keys()
         metrics = metrics_of(result.to_json())
@@ -257,15 +292,20 @@ class Collapse:
                 continue
             # Rounds without steps have no training loss, so for that metric only the rounds since
             # its drop count.
-            since = series.suspected.round - 1 if name == TRAINING_LOSS else series.good_round
-            if number - since >= min_rounds:
+            last_good_round = (
+                series.suspected.round - 1 if name == TRAINING_LOSS else series.good_round
+            )
+            if number - last_good_round >= min_rounds:
                 self._drops.setdefault(name, series.suspected)
+        # A good evaluation overrules a drop of the training loss. That series then starts anew.
         if TRAINING_LOSS in self._drops and self._is_overruled(self._drops[TRAINING_LOSS]):
             del self._drops[TRAINING_LOSS]
             self._series.pop(TRAINING_LOSS, None)
 
     def _is_overruled(self, drop: MetricDrop) -> bool:
-        """Tell whether the model was as good on held-out records after a drop as before it."""
+        """Whether a drop of the training loss is harmless: no other metric has dropped, and some
+        metric on held-out records is about as good after the drop as before it.
+        """
         return len(self._drops) == 1 and any(
             series.has_held(drop.round, is_score=is_score)
             for name, series in self._series.items()
@@ -280,13 +320,16 @@ class Collapse:
         """
         if name == TRAINING_LOSS or name in self._evaluated:
             return True
+        # The other metrics of gossipd's own evaluation are not watched.
         if not self._job.trains_script or (self._records and name in METRICS):
             return False
+        # Of a script's reports, watch the metric that chooses the best model, and all scores.
         return name == self._job.training.best_by.removeprefix("-") or bool(self._is_score(name))
 
     def _is_score(self, name: str) -> bool | None:
         """Tell whether larger values of a metric are better, None if its name does not say."""
         best_by = self._job.training.best_by
+        # In `training.best_by`, a leading minus sign says that smaller values are better.
         if best_by == f"-{name}":
             return False
         if name == best_by or name in METRICS:

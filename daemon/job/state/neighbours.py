@@ -38,8 +38,9 @@ from daemon.job.state.messages import (
 from daemon.job.state.network_splits import leads
 from daemon.job.state.waiting import SILENT_S
 
-KEPT_ANNOUNCEMENTS = 4
-# A dial over a slow connection takes up to 3 s.
+KEPT_ANNOUNCEMENTS = 4  # for each neighbour, the announcements of this many rounds are kept
+# How long a neighbour's reports stay valid after its link is lost, so that it can connect again. A
+# dial over a slow connection takes up to 3 s.
 RETURN_S = 5.0
 # The maximum number of earlier rounds that a neighbour can claim. This peer adds its own to them
 # and sends the sum on.
@@ -56,8 +57,8 @@ class Neighbour:
     seconds.
     """
 
-    state: TrainState | None = None
-    heard_at: float = 0.0
+    state: TrainState | None = None  # None until it has reported a state
+    heard_at: float = 0.0  # when it last reported its state or announced a round
     # When it announced its last round; before its first round, when it was first heard.
     announced_at: float = 0.0
     work_s: float = 0.0  # the time between its last two announcements
@@ -80,11 +81,14 @@ class Neighbour:
         """
         if self.state is None or self.state.run != run:
             return -1
+        # A neighbour that announces round n has completed round n - 1. That can be newer than its
+        # last state.
         return max(self.state.round, max(self.announced, default=0) - 1)
 
     @property
     def earlier(self) -> int:
         """The number of rounds in which earlier runs trained its model."""
+        # `trained` counts the rounds of all runs, and `round` only those of this run.
         reported = 0 if self.state is None else self.state.trained - self.state.round
         return min(max(0, reported), MAX_EARLIER)
 
@@ -106,6 +110,7 @@ class View:
 
     @property
     def _neighbours(self) -> dict[str, Neighbour]:
+        """The reports that have not expired, of the neighbours that are not blocked."""
         return {
             peer: report
             for peer in self._reports
@@ -128,6 +133,7 @@ class View:
         earlier reports invalid.
         """
         neighbour = self._reports.setdefault(peer, Neighbour())
+        # If the neighbour was away for too long, its old reports say nothing any more.
         if not self._is_valid(neighbour):
             neighbour = Neighbour()
             self._reports[peer] = neighbour
@@ -148,6 +154,8 @@ class View:
         neighbour = self._reports.setdefault(peer, Neighbour())
         if neighbour.state is None or neighbour.state.run != note.run:
             return False
+        # A round may be announced only once. The exception is one identical repetition over a new
+        # link.
         if neighbour.may_repeat and note == neighbour.announced.get(note.round):
             neighbour.may_repeat = False
             return True
@@ -165,6 +173,7 @@ class View:
     def on_passed(self, peer: str, note: Passed) -> None:
         """Record that a neighbour continued without this peer's message of a round."""
         neighbour = self._reports.get(peer)
+        # `progress` is -1 if the neighbour is in another run; such a note is ignored.
         if neighbour is not None and neighbour.progress(note.run) >= 0:
             neighbour.passed.add(note.round)
             neighbour.passed = set(sorted(neighbour.passed)[-KEPT_ANNOUNCEMENTS:])
@@ -174,6 +183,8 @@ class View:
         """Record that this peer completes round `number` without a partner's message."""
         note = self.announced(peer, number)
         neighbour = self._valid_report(peer)
+        # The partner has not chosen this peer: it has not announced the round, or has announced it
+        # with NOTHING, which means "you are not my partner in this round".
         if neighbour is not None and (note is None or note.pair == NOTHING):
             neighbour.left_out = number
 
@@ -301,6 +312,8 @@ class View:
             if (neighbour := self._valid_report(peer)) is not None
             and max(neighbour.announced, default=0) == number
         ]
+        # With the longest time first, the middle entry is the time since a majority has announced.
+        # Example: of 3 partners, two announced 5 s and 2 s ago. The result is 2 s.
         half = len(partners) // 2
         return sorted(since_s, reverse=True)[half] if len(since_s) > half else 0.0
 
@@ -380,25 +393,36 @@ class View:
     def _takes_part(
         self, peer: str, own_state: TrainState, lead: float, *, was_left_out: bool
     ) -> bool:
-        """Whether a neighbour has announced this peer's next round, or is active and near enough to
-        it."""
+        """Whether a neighbour can be a partner in this peer's next round: it has announced that
+        round, or it is training and at most `lead` rounds away.
+        """
         neighbour = self._reports[peer]
         assert neighbour.state is not None
         if own_state.round + 1 in neighbour.announced:
             return True
         if not neighbour.state.life.is_active or neighbour.merging is not None:
             return False
-        behind = own_state.round - neighbour.progress(own_state.run)
-        last = neighbour.announced.get(max(neighbour.announced, default=0))
-        if was_left_out and behind == lead + 1 and last is not None and last.pair == MIX:
+        # This is negative if the neighbour is ahead of this peer.
+        rounds_behind = own_state.round - neighbour.progress(own_state.run)
+        last_announcement = neighbour.announced.get(max(neighbour.announced, default=0))
+        # One exception: the neighbour is just one round too far behind, and this peer has left it
+        # out, but its last announcement still chooses this peer (MIX).
+        if (
+            was_left_out
+            and rounds_behind == lead + 1
+            and last_announcement is not None
+            and last_announcement.pair == MIX
+        ):
             # The neighbour still chooses this peer, so it does not see that it is behind, and will
             # not jump. A common partner can keep the two at this distance for the rest of the run.
             return True
-        return abs(behind) <= lead
+        return abs(rounds_behind) <= lead
 
     def may_announce(self, peer: str, run: str, number: int) -> bool:
         """Whether a neighbour is still training in a round, and may yet announce it."""
         neighbour = self._valid_report(peer)
+        # No announcement will come if it is here already, or if the neighbour has gone on without
+        # this peer.
         if neighbour is None or number in neighbour.announced or number in neighbour.passed:
             return False
         state = neighbour.state
@@ -413,6 +437,7 @@ class View:
         for peer, neighbour in sorted(self._neighbours.items()):
             state = neighbour.state
             round = neighbour.progress(own_state.run)
+            # First skip the neighbours whose models this peer could not take.
             if state is None or state.run != own_state.run or not own_state.fits(state):
                 continue
             if not state.life.gives_model:
@@ -421,10 +446,13 @@ class View:
                 continue  # its link was lost, or it has no model
             if not state.company and state.life is State.FINISHED_ALONE:
                 continue  # a peer of protocol version 12 runs ahead when it is alone
-            # A neighbour that does not wait for this peer will complete its announced round. Count
-            # that round too, or an equally fast peer would never catch up with it.
+            # A neighbour that is ahead, and did not choose this peer in this peer's last round,
+            # does not wait for this peer. So it will complete its announced round. Count that round
+            # too, or an equally fast peer would never catch up with it.
             will_complete_round = neighbour.left_out == own_state.round < round
             expected_round = round + 1 if will_complete_round else round
+            # `company` is the number of peers that train together with a peer. After a network
+            # split, the sizes of the two groups help to decide which group follows the other.
             if leads(
                 expected_round,
                 state.company,

@@ -9,10 +9,12 @@ A round's time has four parts: training *steps*, waiting for other peers' traini
 transfers, and this peer's other work, such as averaging and evaluating.
 
 Rules kept here:
-- a wait counts only as far as no steps overlap with it;
-- a limit is named only if steps take less than LOW_SHARE of the time, and there is time to gain. A
-  small model on one machine spends most of its few milliseconds a round outside of steps;
-- a few slow rounds name no limit while the run goes on, because a plan needs a few rounds to adapt.
+- if training steps go on while a transfer is awaited, that time counts as steps, not as waiting;
+- a bottleneck is reported only if steps take less than the fraction LOW_SHARE of the time, and if
+  the time outside of steps (the *lost* time) is long enough to matter. A small model on one machine
+  spends most of each round outside of steps, but its rounds take only milliseconds;
+- while the run goes on, fewer than MIN_SLOW slow exchanges in a row are not reported, because a
+  plan needs a few rounds to adapt.
 """
 
 from __future__ import annotations
@@ -102,7 +104,7 @@ class TimeUse:
     """The times of one run at this peer, since its daemon has started."""
 
     def __init__(self) -> None:
-        self.whole = Times()
+        self.whole = Times()  # the sum over the whole run
         self.plan: ExchangePlan | None = None  # the plan of the last exchange
         self.slow_peers: tuple[str, ...] = ()  # whose connections were too slow for the last round
         self._recent: deque[Times] = deque(maxlen=KEPT)
@@ -110,8 +112,11 @@ class TimeUse:
 
     @property
     def usual_plan(self) -> ExchangePlan | None:
-        """The median of the last plans. The median ignores the unusual plans of a repair or of the
-        run's end.
+        """The typical plan: the median of the last KEPT plans; None if there was no plan.
+
+        The median ignores single exchanges with an unusual plan, such as the last exchange of a
+        run. Plans are ordered by their rounds per exchange, then by the steps that overlap with the
+        transfer, then by the bits per value.
         """
         plans = sorted(
             filter(None, self._plans),
@@ -131,9 +136,12 @@ class TimeUse:
             self.plan = result.plan
             self.slow_peers = result.slow_peers
         if result.merged is None and not is_idle:
+            # Split the wait in which no steps ran into two parts: the wait for the partners'
+            # training, and the rest, which is the wait for transfers.
             waited_s = result.lost_wait_s
             partners_s = min(waited_s, partners_s)
             total_s = result.round_s or 0.0
+            # In order: exchanges, rounds, total_s, steps_s, partners_s, transfers_s.
             times += Times(
                 1, result.span, total_s, result.busy_s, partners_s, waited_s - partners_s
             )
@@ -149,6 +157,8 @@ class TimeUse:
     def limit(self, *, is_over: bool) -> Limit | None:
         """Return what limits the `judged` rounds, if that is worth an owner's attention."""
         slow_count = sum(times.limit is not None for times in list(self._recent)[-MIN_SLOW:])
+        # Report nothing if little time was lost in all. During the run, also report nothing unless
+        # each of the last MIN_SLOW exchanges was slow.
         if self.whole.lost_s < MIN_LOST_S or not (is_over or slow_count == MIN_SLOW):
             return None
         return self.judged(is_over=is_over).limit

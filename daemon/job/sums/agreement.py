@@ -6,30 +6,40 @@ up their updates, which each has *masked* so that only the sum can be read (`exc
 
 Without I/O: `Agreement.handle` takes an event and the time in seconds, and returns effects.
 
-Each member tells all others whom it hears (`GroupTerms`). From these, each finds the best group
-(`choice`), and proposes it while it still trains. After training, it tells its new key (`Ready`).
-It masks when all members of its group are ready with the same joint model and propose the same
-group. So an undisturbed round needs one message from each member before the shares travel, and one
-message after the sum. A member announces that it has masked only if another member might not mask
-without that news.
+Members send each other two kinds of *note* (a small message). `GroupTerms`, called a member's
+*terms*, are its conditions for a group; above all, they list the members that it *hears* (whose
+notes keep arriving). `SumState`, called its *standing*, says how far it has got in the round.
 
-Terms:
+An undisturbed round of the members A, B and C:
+1. All three have sent the terms "I hear A, B and C". So each computes the same best group
+   (`choice`), and *proposes* it in its standing while it still trains.
+2. A finishes training, and sends a standing with its new public key (`Ready`). So do B and C.
+3. A sees that B and C are ready, have the same joint model and propose the same group. So A masks
+   its update (the effect `Mask`). B and C do the same by themselves, so A need not announce this.
+4. Each member cuts its masked update into *shares*, one for each member. A member adds up the
+   shares that it gets; the result is its *slice* of the sum. All members fetch all slices.
+5. Each member adds the sum to its model, and sends a standing with the new joint model.
+
+A group has two different digests. The *ids digest* covers only the members' ids; it is in the field
+`SumState.members`. The *sum digest* also covers the members' keys and the joint model, so it
+identifies one sum; it is in `Mask.group`, `SumState.group` and `SumState.summed`.
+
+Other words:
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- each member cuts its masked update into *shares*, one for each member of the group. A member adds
-  up the shares that it gets, and the result is its *slice* of the sum;
-- a *note* is a small message to another member. A member's *terms* are its last `GroupTerms`, and
-  its *standing* is its last `SumState`;
-- a member is *heard* while its notes keep arriving;
+- a sum is *open* from the moment when this peer masks until the sum is complete or has failed;
+- an *idle* member has no update in this round, for example because its training script has ended.
+  It adds zeros (`Ready.counts` is false), so that it still gets the sum and keeps the joint model;
 - a *donor* is a member that can give this peer a later joint model;
 - a member that *sits out* is left out of the sums for some rounds, because it has caused failures;
 - this peer's *approval* lists the members that its user accepts as partners in a sum.
 
 Rules kept here:
-- an update is masked once. `Mask` follows `Offered` at most once; then only a new update helps;
+- an update is masked at most once: after the event `Offered`, the effect `Mask` comes at most once.
+  If that sum fails, the learner has to train a new update;
 - a peer masks only for a group that its own approval admits, with keys that it got directly.
   Members that disagree lose a round, but reveal nothing, so they need no consensus;
-- members that work, catch up or have a slow line are waited for, silent members are not
-  (`members`);
+- this peer waits for members that train, fetch a later model or have a slow connection. It does not
+  wait for silent members (`daemon.job.sums.members`);
 - a sum has failed when a member whose slice is missing is no longer heard, or has given the sum up;
 - if members have different joint models, the model with more rounds wins. With equal rounds, the
   higher digest wins.
@@ -56,8 +66,10 @@ from daemon.job.sums.reasons import why_left_out, why_no_group
 from daemon.job.sums.sitting_out import SittingOut
 from learner.job.secure_sums import MAX_MEMBERS
 
-# A member masks as soon as it sees that another member has masked. If it has not done so after a
-# note's round trip, it must have other keys than this peer.
+# How long this peer waits, after it has masked, for another member to mask too. A member masks as
+# soon as it sees that this peer has masked. The note that says so and the answer may each take up
+# to SILENT_S. If the member has still not masked then, its list of the group's keys must differ
+# from this peer's.
 FOLLOW_S = 2 * SILENT_S
 
 
@@ -93,26 +105,39 @@ class Agreement:
         self._rounds = rounds
         self._session = session
         self._approved = approved
+        # Whether training again would give the same update as the offered one. If so, this peer
+        # sums only with exactly its approved members: two sums that differ by one member would
+        # reveal that member's update.
         self._repeats = False
+        # Whether the others are to wait for this peer; false before its first round, during a
+        # pause, and after its last round.
         self._takes_part = False
+        # False while this peer's learner or training script is stuck.
         self._works = True
         self._members: dict[str, Member] = {}
-        # By member: the time until which this peer waits for it to get into a group.
+        # For each member that trains this run: the time until which this peer waits for it to get
+        # into a group. A time in the past stays here, so that each member is waited for only once.
         self._expected: dict[str, float] = {}
         self._sitting_out = SittingOut()
+        # Identifies the joint model that this peer has.
         self.joint = Joint()
         # The group that this peer proposes; () if it finds no group.
         self.proposed: tuple[str, ...] = ()
+        # The key and weight of the update that the learner has offered; None while it trains.
         self._ready: Ready | None = None
-        # The groups that this peer has proposed for its current update, by their digests.
+        # The groups that this peer has proposed for its current update, by their ids digests.
         self._proposals: dict[str, tuple[str, ...]] = {}
-        self._sum: _Sum | None = None
+        self._sum: _Sum | None = None  # the open sum
         self._failed: _Sum | None = None  # the last failed sum, until the blame for it is assigned
-        self._summed = ""
-        self._terms = GroupTerms(run, session, (), (), (), 0)
+        self._summed = ""  # the sum digest of the last sum that this peer has completed
+        self._terms = GroupTerms(run, session, (), (), (), 0)  # this peer's own; empty at first
+        # The notes that were last sent to all members. (None, None) makes both be sent again.
         self._last_sent: tuple[GroupTerms | None, SumState | None] = None, None
-        self._chosen_from: object = None
-        self._now = 0.0
+        # The result of `_candidates` from which `proposed` was computed. The search for the best
+        # group is repeated only if that result changes.
+        self._last_candidates: object = None
+        self._now = 0.0  # the time of the events that are being handled
+        # When this peer next repeats its notes as a heartbeat, so that the others still hear it.
         self._report_at = -math.inf
 
     def handle(self, event: Event, now: float) -> list[Effect]:
@@ -123,20 +148,22 @@ class Agreement:
         """Handle several events that happen at once. No decision is made on the states between
         them.
         """
-        happened = [event for event in happened if not self._take_quietly(event, now)]
+        happened = [event for event in happened if not self._take_on_fast_path(event, now)]
         if not happened:
             return []
         self._now = now
+        # Apply all events first. Then decide, in this order: whether to give the update up, whom to
+        # blame for a failed sum, which group to propose, and whether to mask.
         effects = [effect for event in happened for effect in self._apply(event)]
-        effects += self._check_update()
-        self._note_culprits()
+        effects += self._give_up_if_hopeless()
+        self._blame_silent_members()
         self._propose()
-        mask = self._mask()
-        return [*effects, *self._changed_notes(), *mask]
+        mask_effects = self._mask()
+        return [*effects, *self._changed_notes(), *mask_effects]
 
     @property
     def wake_at(self) -> float:
-        """When the next `Tick` is due."""
+        """When the next `Tick` is due: at the next heartbeat, or when the next timeout ends."""
         times = [*self._expected.values()]
         times += [
             until
@@ -155,7 +182,7 @@ class Agreement:
 
     @property
     def donors(self) -> tuple[str, ...]:
-        """The members that have the best joint model, if it wins over this peer's."""
+        """The members that can give the latest joint model, if that model wins over this peer's."""
         later = {
             peer: joint
             for peer, member in self._members.items()
@@ -166,30 +193,36 @@ class Agreement:
 
     def waiting(self) -> Waiting:
         """Return for whom this peer waits, or would wait if it had finished training."""
+        # Case 1: a sum is open, and only slices are missing.
         if self._sum is not None:
             return Waiting(dict.fromkeys(sorted(self._sum.missing), Awaited.SENDS))
         awaited = dict.fromkeys(self._starting(), Awaited.STARTS)
-        terms, idle = self._candidates()
+        terms_by_member, idle = self._candidates()
+        # Case 2: no group is possible. If members are idle, that may change with their next update,
+        # so training is not in vain.
         if not self.proposed:
-            reason, missing = why_no_group(self._me, self._approved, terms, idle)
+            reason, missing = why_no_group(self._me, self._approved, terms_by_member, idle)
             return Waiting(awaited, reason, missing, is_in_vain=not idle)
-        members = _digest(self.proposed)
+        ids_digest = _digest(self.proposed)
         standings = self._standings(self.proposed)
-        # The members that propose another group, except those that only still count on a member
-        # that this peer has lost.
-        elsewhere = [
+        # Case 3: other members propose a different group, which may leave this peer out. A member
+        # that simply proposes all whom it hears does not count here: it has only not noticed yet
+        # that a member is lost.
+        in_other_groups = [
             peer
             for peer, standing in standings.items()
-            if standing.members not in ("", members, _digest(terms[peer].hears))
+            if standing.members not in ("", ids_digest, _digest(terms_by_member[peer].hears))
         ]
-        if left_out := why_left_out(self._me, terms, elsewhere):
+        if left_out := why_left_out(self._me, terms_by_member, in_other_groups):
             return Waiting(awaited, *left_out, is_in_vain=True)
+        # Case 4: there is a group. Say for each of its members what it still has to do.
         for peer, standing in standings.items():
             if not self._members[peer].is_linked:
                 awaited[peer] = Awaited.UNLINKED
+            # The member is still in an earlier sum, or has the model of an earlier round.
             elif standing.has_masked or standing.joint.round < self.joint.round:
                 awaited[peer] = Awaited.CATCHES_UP
-            elif standing.members != members:
+            elif standing.members != ids_digest:
                 awaited[peer] = Awaited.AGREES
             elif standing.ready is None:
                 awaited[peer] = Awaited.TRAINS
@@ -199,9 +232,11 @@ class Agreement:
 
     # Events.
 
-    def _take_quietly(self, event: Event, now: float) -> bool:
-        """Record an event that cannot have any effects. Returns whether `event` was such
-        an event.
+    def _take_on_fast_path(self, event: Event, now: float) -> bool:
+        """Handle an event on the fast path, if it needs no new decision. Returns whether it did.
+
+        There are two such events: a heartbeat (a note that only repeats the member's last note),
+        and the arrival of a member's slice.
         """
         match event:
             case events.Received(peer, note) if peer in self._members:
@@ -234,6 +269,7 @@ class Agreement:
                     self._summed = self._sum.mask.group
                     self._sitting_out.on_sum(self._sum.mask.members)
                 self._hold(joint)
+            # The transfers or the learner have found that the open sum cannot be completed.
             case events.Failed(peers):
                 if self._sum is not None:
                     self._sum.blamed.update(self._sum.sessions.keys() & peers)
@@ -243,7 +279,7 @@ class Agreement:
                 if now >= self._report_at:
                     self._report_at = now + REPORT_S
                     if works and self._takes_part:
-                        self._last_sent = None, None
+                        self._last_sent = None, None  # send both notes again, as a heartbeat
             case events.Expected(peers):
                 for peer in sorted(peers - {self._me}):
                     self._expected.setdefault(peer, now + SILENT_S)
@@ -254,7 +290,7 @@ class Agreement:
                     self._members[peer].on_unlinked(now)
             case events.Gone(peer):
                 self._members.pop(peer, None)
-                self._expected[peer] = now
+                self._expected[peer] = now  # do not wait for this member any longer
             case events.Arrived(peer):
                 if self._sum is not None:
                     self._sum.missing.discard(peer)
@@ -266,6 +302,7 @@ class Agreement:
         return []
 
     def _on_note(self, peer: str, note: GroupTerms | SumState) -> list[Effect]:
+        """Store a member's note. A standing is ignored until that member's terms have arrived."""
         member = self._members.get(peer)
         if isinstance(note, SumState):
             # A round beyond the job's last one would end the job at all members.
@@ -280,7 +317,8 @@ class Agreement:
         return self._repeat(peer)
 
     def _hold(self, joint: Joint) -> None:
-        self._judge_failure()
+        """Adopt `joint` as this peer's joint model, and forget the update of the previous model."""
+        self._count_failure()
         self.joint = joint
         self._ready = None
         self._sum = None
@@ -288,14 +326,17 @@ class Agreement:
 
     # Giving up.
 
-    def _check_update(self) -> list[Effect]:
+    def _give_up_if_hopeless(self) -> list[Effect]:
         """Give the update up if it can no longer be summed."""
         if self._ready is None:
             return []
         if not self._takes_part:
             return self._give_up(Cause.WITHDRAWN, ())
+        # Before masking: the update is outdated if another member has a later joint model.
         if self._sum is None:
             return self._give_up(Cause.BEHIND, donors) if (donors := self.donors) else []
+        # After masking: the sum has failed if one slice will never arrive. If there are several
+        # causes, report the most basic one: members often give up only because another one is gone.
         causes = {peer: self._why_failed(peer, self._sum) for peer in sorted(self._sum.missing)}
         for cause in (Cause.GONE, Cause.SILENT, Cause.GAVE_UP, Cause.DISAGREED):
             if peers := tuple(peer for peer in causes if causes[peer] is cause):
@@ -303,26 +344,41 @@ class Agreement:
         return []
 
     def _why_failed(self, peer: str, current: _Sum) -> Cause | None:
-        """Return why a member's slice will not arrive; None if it may still arrive."""
+        """Return why the slice of `peer` for the sum `current` will not arrive; None if it may
+        still arrive. The first case that applies decides.
+        """
         member = self._members.get(peer)
         mask = current.mask
+        # The member has left, or its learner has restarted (a new session) and so has lost its key.
         if member is None or member.standing is None:
             return Cause.GONE
         standing = member.standing
         if member.terms.session != current.sessions[peer]:
             return Cause.GONE
+        # The member has completed this sum, and has then finished or paused. It sends no heartbeats
+        # any more, but it still serves its slice.
         if standing.summed == mask.group and member.is_linked and not standing.takes_part:
-            return None  # the member has finished or paused, so its silence is normal
+            return None
+        # The member's heartbeats have stopped.
         if self._now >= member.heard_until:
             return Cause.SILENT if member.is_linked else Cause.GONE
+        # The member has completed this sum or has masked for it, so its slice is on the way.
         if standing.summed == mask.group or (standing.has_masked and standing.group == mask.group):
             return None
+        # The member no longer offers the key with which this peer has masked.
         if standing.ready != mask.members[peer]:
             return Cause.GAVE_UP
-        can_follow = not standing.has_masked and mask.members.keys() <= set(member.terms.hears)
-        return None if can_follow and self._now < current.began_s + FOLLOW_S else Cause.DISAGREED
+        # The member still has that key, but has not masked for this sum. It can still do so if it
+        # has not masked for another sum, and hears the whole group. It gets FOLLOW_S for that.
+        can_still_mask = not standing.has_masked and mask.members.keys() <= set(member.terms.hears)
+        return (
+            None if can_still_mask and self._now < current.began_s + FOLLOW_S else Cause.DISAGREED
+        )
 
     def _give_up(self, cause: Cause, peers: tuple[str, ...]) -> list[Effect]:
+        """Forget the offered update. If it was masked, keep its sum in `_failed`, so that the blame
+        can be assigned later.
+        """
         failed = self._sum
         self._sum = None
         self._ready = None
@@ -330,7 +386,7 @@ class Agreement:
         self._failed = failed or self._failed
         return [GiveUp(cause, peers, was_masked=failed is not None)]
 
-    def _note_culprits(self) -> None:
+    def _blame_silent_members(self) -> None:
         """Blame the members of the failed sum that have gone silent since.
 
         The first member that gives up makes all others give up, before they can see why. So each
@@ -342,11 +398,13 @@ class Agreement:
             if self._why_failed(peer, failed) in (Cause.GONE, Cause.SILENT):
                 failed.blamed.add(peer)
 
-    def _judge_failure(self, group: Iterable[str] | None = None) -> None:
-        """Count the last failure against the members that are to blame.
+    def _count_failure(self, group: Iterable[str] | None = None) -> None:
+        """Count the last failed sum against the members that are to blame, so that they sit out if
+        they cause failures repeatedly.
 
-        If the next `group` is known, a member is blamed too if that group leaves it out, and it has
-        not even noticed the failure.
+        `group` has the members of the next sum, if that sum begins now. A member that this group
+        leaves out is blamed too, if it has not even noticed the failure: its standing still has the
+        key of the failed sum.
         """
         if (failed := self._failed) is None:
             return
@@ -359,32 +417,43 @@ class Agreement:
     # The group.
 
     def _propose(self) -> None:
-        """Renew this peer's terms, and choose again if any member's terms have changed."""
+        """Recompute this peer's terms and the group that it proposes (`proposed`)."""
         if self.joint.round >= self._rounds and not self._takes_part:
             return  # the job has no rounds left
         approved = self._approved
         now = self._now
-        reachable = [
+        # Step 1: list the members that this peer hears. Leave out a member that has a later model
+        # but has recently failed to give it: this peer can neither sum with it nor catch up with
+        # it.
+        heard_peers = [
             peer
             for peer, member in self._members.items()
             if (member.is_heard(now) or self._has_completed(member))
             and not (now < member.avoided_until and member.later_model(self.joint))
         ]
-        if len(reachable) >= MAX_HEARD:
-            reachable.sort(key=lambda peer: (peer not in approved.members, peer))
-        hears = tuple(sorted([self._me, *reachable[: MAX_HEARD - 1]]))
-        counted = tuple(peer for peer in hears if peer in approved.members)
+        # A note has room for MAX_HEARD ids, including this peer's. Prefer approved members.
+        if len(heard_peers) >= MAX_HEARD:
+            heard_peers.sort(key=lambda peer: (peer not in approved.members, peer))
+        hears = tuple(sorted([self._me, *heard_peers[: MAX_HEARD - 1]]))
+        # Step 2: find which of these members are approved, and which should sit out.
+        heard_and_approved = tuple(peer for peer in hears if peer in approved.members)
         sitting_out = self._sitting_out.after(
             self.joint.round, self._failed.culprits if self._failed else ()
         )
         sit_out = tuple(peer for peer in hears if peer in sitting_out)
-        whole = len(approved.members) if self._repeats else 0
-        terms = hears, counted, sit_out, approved.smallest, whole
-        if terms != msgspec.structs.astuple(self._terms)[2:]:
-            self._terms = GroupTerms(self._run, self._session, *terms)
-        if (candidates := self._candidates()) != self._chosen_from:
-            self._chosen_from = candidates
+        # If this peer's update would repeat, it accepts only the group of all its approved members.
+        # 0 means that it has no such condition (`GroupTerms.whole`).
+        required_size = len(approved.members) if self._repeats else 0
+        # Step 3: renew the terms if they have changed. `[2:]` skips the fields `run` and `session`,
+        # which never change.
+        own_conditions = hears, heard_and_approved, sit_out, approved.smallest, required_size
+        if own_conditions != msgspec.structs.astuple(self._terms)[2:]:
+            self._terms = GroupTerms(self._run, self._session, *own_conditions)
+        # Step 4: search for the best group again, if any member's terms or idleness have changed.
+        if (candidates := self._candidates()) != self._last_candidates:
+            self._last_candidates = candidates
             self.proposed = best_group(self._me, *candidates)
+        # The members of the proposed group have arrived, so the wait for their start ends now.
         self._expected.update(dict.fromkeys(self.proposed, now))
 
     def _has_completed(self, member: Member) -> bool:
@@ -398,8 +467,8 @@ class Agreement:
         return member.standing.summed == self._sum.mask.group
 
     def _candidates(self) -> tuple[dict[str, GroupTerms], set[str]]:
-        """Return the terms of this peer and of the members that it hears, and which of these
-        members add only zeros.
+        """Return the arguments for `best_group`: the terms of this peer and of the members that it
+        hears, by id, and the ids of the idle members among them.
         """
         terms = {self._me: self._terms}
         idle = set()
@@ -407,6 +476,7 @@ class Agreement:
             idle.add(self._me)
         for peer, standing in self._standings(self._terms.hears).items():
             terms[peer] = self._members[peer].terms
+            # An offer of zeros that belongs to another joint model says nothing about this round.
             if standing.ready and not standing.ready.counts and standing.joint == self.joint:
                 idle.add(peer)
         return terms, idle
@@ -420,19 +490,22 @@ class Agreement:
         if self._ready is None or self._sum is not None:
             return []
         standings = self._standings(self._terms.hears)
+        # Case 1: join a member that has masked, if this peer has the same keys for that group.
         for standing in standings.values():
             if standing.has_masked and standing.members in self._proposals:
                 mask = self._admitted(self._proposals[standing.members])
                 if mask is not None and mask.group == standing.group:
                     return self._begin(mask)
-        members = _digest(self.proposed)
+        # Case 2: all members propose this peer's group, and no further member is about to start.
+        ids_digest = _digest(self.proposed)
         others = [standings[peer] for peer in self.proposed if peer != self._me]
-        do_all_agree = all(other.members == members and not other.has_masked for other in others)
+        do_all_agree = all(other.members == ids_digest and not other.has_masked for other in others)
         if self._starting() or not do_all_agree:
             return []
         mask = self._admitted(self.proposed)
-        # After a failure, a member's note may be older than the failed sum, and its key may have
-        # been deleted. So wait until all name the same keys.
+        # After a failure, a member's standing may be older than the failed sum, and the key in it
+        # may have been deleted. So wait until all members report the same sum digest, which shows
+        # that all have the same keys.
         if mask is None or (self._failed and any(other.group != mask.group for other in others)):
             return []
         return self._begin(mask)
@@ -443,7 +516,10 @@ class Agreement:
         """
         if self._ready is None or self._me not in group or len(group) > MAX_MEMBERS:
             return None
-        members = dict.fromkeys(group, self._ready)
+        # This fixes the order of the ids, on which the digest depends. The loop replaces the other
+        # members' values. Each member must be linked, heard, and ready with this peer's joint
+        # model.
+        ready_by_member = dict.fromkeys(group, self._ready)
         for peer in group:
             if peer == self._me:
                 continue
@@ -453,21 +529,25 @@ class Agreement:
             standing = member.standing
             if standing is None or standing.ready is None or standing.joint != self.joint:
                 return None
-            members[peer] = standing.ready
-        counting = [peer for peer, ready in members.items() if ready.counts]
-        if counting and not self._approved.admits(group, counting, repeats=self._repeats):
+            ready_by_member[peer] = standing.ready
+        not_idle = [peer for peer, ready in ready_by_member.items() if ready.counts]
+        # A sum of only zeros reveals nothing, so it needs no approval.
+        if not_idle and not self._approved.admits(group, not_idle, repeats=self._repeats):
             return None
-        return Mask(_digest((self._run, self.joint, members)), self.joint, members)
+        return Mask(_digest((self._run, self.joint, ready_by_member)), self.joint, ready_by_member)
 
     def _begin(self, mask: Mask) -> list[Effect]:
-        self._judge_failure(mask.members)
+        """Open the sum for `mask`. At first, the slices of all other members are missing."""
+        self._count_failure(mask.members)
         others = mask.members.keys() - {self._me}
         sessions = {peer: self._members[peer].terms.session for peer in others}
         self._sum = _Sum(mask, self._now, others, sessions)
         return [mask]
 
     def _starting(self) -> list[str]:
-        """The expected members that are still waited for."""
+        """Return the members that train this run but have not been in a proposed group yet, as long
+        as this peer still waits for them.
+        """
         return [peer for peer, until in self._expected.items() if self._now < until]
 
     def _standings(self, peers: Iterable[str]) -> Mapping[str, SumState]:
@@ -482,8 +562,12 @@ class Agreement:
     # Sending notes.
 
     def _changed_notes(self) -> list[Effect]:
-        """Return an effect for each of this peer's notes that has changed since it was last
-        sent."""
+        """Build this peer's standing. Return a `Send` effect for its terms and for its standing,
+        each only if it has changed since it was last sent.
+        """
+        # Step 1: find the group to report. It is that of the open sum, or else the proposed group.
+        # No group is reported while members are still starting. `mask` is None until all keys are
+        # known.
         mask: Mask | None
         if self._sum is not None:
             ids = tuple(self._sum.mask.members)
@@ -491,30 +575,39 @@ class Agreement:
         else:
             ids = () if self._starting() else self.proposed
             mask = self._admitted(ids)
-        members = _digest(ids) if ids else ""
+        ids_digest = _digest(ids) if ids else ""
+        # Remember the proposal: a member may mask for it after this peer has proposed another
+        # group, and `_mask` then has to look up its ids.
         if ids and self._ready is not None:
-            self._proposals[members] = ids
+            self._proposals[ids_digest] = ids
             if len(self._proposals) > MAX_HEARD:  # drop the oldest proposal
                 del self._proposals[next(iter(self._proposals))]
+        # Step 2: build the standing. A peer that is stuck reports that it takes no part, so that
+        # the others go on without it.
         standing = SumState(
             self._run,
             self.joint,
             self._takes_part and self._works,
             self._ready,
-            members,
+            ids_digest,
             group="" if mask is None else mask.group,
             has_masked=self._sum is not None,
             summed=self._summed,
         )
+        # Step 3: send what has changed. In an undisturbed round, the news that this peer has masked
+        # is left out, which saves one message to each member.
         sent_before = self._last_sent
         terms_before, standing_before = sent_before
         if terms_before == self._terms and self._is_announcement_unneeded(standing_before):
             return []
         self._last_sent = (self._terms, standing)
         notes = [note for note in self._last_sent if note is not None and note not in sent_before]
-        # Send the state before the terms in these cases. With the terms first, a member that has
-        # sat out would begin to train the old model, and a member in the open sum could conclude
-        # that this peer will not mask.
+        # Step 4: choose the order. Normally the terms go first. The standing goes first in two
+        # cases:
+        # - the joint model has changed. A member that has sat out would otherwise see from the
+        #   terms that it is back in the group, and begin to train the old model;
+        # - a sum is open. A member of that sum could otherwise conclude from the new terms that
+        #   this peer will not mask.
         if standing_before is not None and (standing_before.joint != self.joint or self._sum):
             notes.reverse()
         return [Send(note) for note in notes]
@@ -528,22 +621,25 @@ class Agreement:
         if self._sum is None or last_sent is None or not self._works:
             return False
         mask = self._sum.mask
-        members = _digest(tuple(mask.members))
-        if (last_sent.ready, last_sent.members) != (self._ready, members):
+        ids_digest = _digest(tuple(mask.members))
+        # The others can mask without news only if they already know this peer's key and group.
+        if (last_sent.ready, last_sent.members) != (self._ready, ids_digest):
             return False
 
         def follows(peer: str) -> bool:
+            """Whether `peer` has masked for this sum, or will do so without news from this peer."""
             standing = self._members[peer].standing if peer in self._members else None
             if standing is None:
                 return False
             if standing.summed == mask.group:
                 return True
-            # After a failure, a member waits until all name the same keys.
+            # A member that reports a sum digest and has not masked has all keys, but waits until
+            # all members report that digest, as it does after a failure (see `_mask`).
             waits_for_all = bool(standing.group) and not standing.has_masked
-            is_same = (standing.ready, standing.members) == (mask.members[peer], members)
+            is_same = (standing.ready, standing.members) == (mask.members[peer], ids_digest)
             return is_same and not waits_for_all
 
-        return all(map(follows, self._sum.sessions))
+        return all(map(follows, self._sum.sessions))  # its keys are the other members of the sum
 
     def _repeat(self, peer: str) -> list[Effect]:
         """Send this peer's last notes to one member again."""

@@ -44,12 +44,18 @@ def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tupl
     # First try to leave out the members that should sit out, and then try with them.
     should_any_sit_out = any(peer_terms.sit_out for peer_terms in terms.values())
     for sits_out in (True, False) if should_any_sit_out else (False,):
-        links = _links(terms, sits_out=sits_out)
-        cliques = islice(_cliques(frozenset({me}), links[me], frozenset(), links), MAX_CLIQUES)
+        # A clique is a set of members that all want to sum with each other. Each clique that
+        # contains `me` gives a few candidate groups.
+        wanted_neighbours = _links(terms, sits_out=sits_out)
+        cliques = islice(
+            _cliques(frozenset({me}), wanted_neighbours[me], frozenset(), wanted_neighbours),
+            MAX_CLIQUES,
+        )
         groups = [
             group for clique in cliques for group in _groups(clique, terms, idle) if me in group
         ]
         if groups:
+            # If ranks are equal, the sorted ids decide (rule 5).
             _, best = min((_rank(group, terms), tuple(sorted(group))) for group in groups)
             return best
     return ()
@@ -64,7 +70,9 @@ def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
     """
     if group <= idle:
         return len(group) >= terms.smallest
+    # Only approved members with a real update hide this member's update in the sum.
     counted = len((group - idle) & set(terms.approved))
+    # If `whole` is not 0, the group must be exactly the `whole` approved members, none idle.
     if terms.whole and not counted == len(group) == terms.whole:
         return False
     return counted >= terms.smallest
@@ -99,6 +107,8 @@ def _cliques(
     if not left and not tried:
         yield chosen
         return
+    # Each maximal clique contains the pivot or a member that is not the pivot's neighbour. So only
+    # those members need to be tried, and the pivot with the most neighbours leaves the fewest.
     pivot = max(sorted(left | tried), key=lambda peer: len(left & links[peer]))
     for peer in sorted(left - links[pivot]):
         yield from _cliques(chosen | {peer}, left & links[peer], tried & links[peer], links)
@@ -117,6 +127,7 @@ def _groups(
         if len(group) > MAX_MEMBERS:
             group = _best_known(group, terms, idle)
         is_idle = group <= idle
+        # Removing a member can make the group too small for another member, so repeat.
         while refusing := {peer for peer in group if not accepts(terms[peer], group, idle)}:
             group -= refusing
         # Skip a group that has shrunk to only idle members. Otherwise they would use up the job's
@@ -142,6 +153,9 @@ def _best_known(
 def _rank(group: frozenset[str], terms: Mapping[str, GroupTerms]) -> tuple[int, int, int]:
     """Return the key by which groups are ordered, by rules 2 to 4 of this module. Lower is
     better."""
-    known_to_all = group.intersection(*(terms[peer].approved for peer in group))
+    # Rule 2: the members of the group that all its members have approved.
+    approved_by_all = group.intersection(*(terms[peer].approved for peer in group))
+    # Rule 4: the fewer members the group's members want in total, the more they have excluded. If A
+    # no longer hears B, but B still hears A, then A wants fewer, and the group with A wins.
     wanted_count = sum(len(terms[peer].hears) - len(terms[peer].sit_out) for peer in group)
-    return -len(known_to_all), -len(group), wanted_count
+    return -len(approved_by_all), -len(group), wanted_count

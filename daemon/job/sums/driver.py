@@ -48,6 +48,7 @@ class Driver:
         self._job = job
         self._local = local
         self._run = run
+        # The members that this peer's user accepts in a sum, as last told to the agreement.
         self._approved = local.approvals.current
         self.agreement = Agreement(
             local.overlay.my_id,
@@ -59,16 +60,20 @@ class Driver:
         self.mask: Mask | None = None
         self.given_up: GiveUp | None = None
         self.has_rounds = False  # whether this peer has a model, and will train it
-        self._takes_part = False
-        self._is_summing = False
-        self._terms: dict[str, GroupTerms] = {}
+        self._takes_part = False  # the value of the last `TakesPart` event
+        self._is_summing = False  # true from masking until the sum is complete or given up
+        self._terms: dict[str, GroupTerms] = {}  # each member's last conditions for a group
         # Each member's last standing, and when it arrived.
         self._standings: dict[str, tuple[SumState, float]] = {}
         self._ready_at: dict[str, float] = {}  # when each member's newest key arrived
         self._fitting: set[str] = set()  # the members whose notes the agreement gets
         self._listeners: set[str] = set()  # the members that get this peer's notes
+        # The members that train this run, as last told to the agreement with an `Expected` event.
         self._expected = frozenset[str]()
+        # Whether another member has a later joint model that this peer should fetch.
         self._has_donors = False
+        # Ends the wait in `run` when the agreement's next `Tick` is due. `handle` moves its
+        # deadline.
         self._timer = trio.CancelScope()
 
     async def run(self) -> None:
@@ -94,11 +99,13 @@ class Driver:
         local = self._local
         agreement = self.agreement
         now = trio.current_time()
+        # Each of these events ends the previous update, so the decision about that update is void.
         if isinstance(event, (events.Offered, events.Summed, events.Holds)):
             self.mask = None
             self.given_up = None
             self._is_summing = False
         for effect in agreement.handle(event, now):
+            # A note without a receiver goes to all listeners; otherwise only to that one listener.
             if isinstance(effect, Send):
                 for peer in self._listeners if effect.to is None else {effect.to} & self._listeners:
                     local.send(peer, effect.note)
@@ -109,6 +116,7 @@ class Driver:
             else:
                 self.given_up = effect
                 self._is_summing = False
+            # Wake the task that runs the round: it waits for `mask` or `given_up`.
             local.touch_round()
         self._timer.deadline = agreement.wake_at
         # During a sum, the members that complete it first are ahead for a moment. That is no reason
@@ -122,17 +130,21 @@ class Driver:
         """Tell the agreement what has changed at this peer, and in the others' states."""
         local = self._local
         state = self._local.progress.state
+        # Step 1: report lost and new links. While this peer is starting, no link counts.
         linked = {peer for peer in local.overlay.links if not local.trust.blocks(peer)}
-        before = self._listeners
+        listeners_before = self._listeners
         self._listeners = set() if state is State.STARTING else linked
-        for peer in sorted(before - self._listeners):
+        for peer in sorted(listeners_before - self._listeners):
             self.handle(events.Unlinked(peer))
-        for peer in sorted(self._listeners - before):
+        for peer in sorted(self._listeners - listeners_before):
             self.handle(events.Linked(peer))
+        # Step 2: report changes in the other members' states, and in the approved members.
         self._follow_states(linked)
         if (approved := local.approvals.current) != self._approved:
             self._approved = approved
             self.handle(events.Approved(approved))
+        # Step 3: report whether the others are to wait for this peer. During a sum it takes part
+        # even if it is paused or stalled, because the sum would fail without it.
         is_active = state.takes_part and not local.pause
         takes_part = self.has_rounds and ((is_active and self._works()) or self._is_summing)
         if takes_part != self._takes_part:
@@ -155,9 +167,12 @@ class Driver:
             self._local.trust.refuse(peer, SIZE, "its weight or its exponents are out of range")
             return
         else:
+            # Heartbeats repeat the same key. Only a new key means that training has just ended.
             if peer not in self._standings or self._standings[peer][0].ready != note.ready:
                 self._ready_at[peer] = now
             self._standings[peer] = note, now
+        # If the member's model is not known to fit yet, the note stays stored. `follow` checks the
+        # model, and passes the stored notes on if it fits.
         if peer in self._fitting:
             self.handle(events.Received(peer, note))
         else:
@@ -165,7 +180,7 @@ class Driver:
 
     def on_linked(self, peer: str) -> None:
         """Send this peer's notes again over a new link, because the member may have missed them."""
-        self._listeners.discard(peer)
+        self._listeners.discard(peer)  # so that `follow` sees the link as new
         self.follow()
 
     def forget(self, peer: str) -> None:
@@ -180,6 +195,7 @@ class Driver:
         """Return how long before `now` more than half of these members had finished training; 0 if
         they had not.
         """
+        # With the longest time first, the middle entry is the time since a majority has been ready.
         since_s = sorted((now - self._ready_at.get(peer, now) for peer in peers), reverse=True)
         return max(0.0, since_s[len(peers) // 2])
 
@@ -213,6 +229,7 @@ class Driver:
                 continue
             if state.life.is_active:
                 expected.add(peer)
+            # The model has just turned out to fit: pass on the stored notes, the terms first.
             if peer not in self._fitting and peer in self._terms:
                 self._fitting.add(peer)
                 self.handle(events.Received(peer, self._terms[peer]))
@@ -223,6 +240,7 @@ class Driver:
             self.handle(events.Expected(self._expected))
 
     def _leave_out(self, peer: str) -> None:
+        """Make the agreement forget a member, if it knows or expects that member."""
         if peer in self._fitting or peer in self._expected:
             self._fitting.discard(peer)
             self._expected -= {peer}

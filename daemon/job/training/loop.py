@@ -134,15 +134,20 @@ class Loop:
         self._ledger = ledger
         self._optimizers = optimizers
         self._round_lock = round_lock
+        # Shows in the status what the loop is doing or waiting for.
         self._stage = start.stage
+        # Waits until a training script connects, after the previous script was lost.
         self._await_script = start.await_script
+        # The time until which the loop waits for the first links (see FIRST_LINK_S).
         has_partners = start.was_joint or job.experiment.number > 0
         self._links_until = trio.current_time() + FIRST_LINK_S if has_partners else -math.inf
         history = start.history
+        # The result of the last round. The merge records it again with new metrics.
         self._last = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, start.folder, job.training.best_by)
         self._owners = owners
         self._last_complete = LastComplete(local, learner, job=job, folder=start.folder)
+        # Watches the rounds' metrics, and raises the warnings.
         self._monitors = Monitors(
             local,
             job=job,
@@ -150,6 +155,8 @@ class Loop:
             history=history,
             privacy_warning=lambda: ledger.warning,
         )
+        # The parts of a round: `Work` has the learner train, `Ending` decides when the run is over,
+        # and `Rounds` runs one whole round.
         work = Work(
             local, learner, checkpoints, self._monitors, job=job, samples=configured.samples
         )
@@ -161,9 +168,12 @@ class Loop:
         self._rounds = Rounds(
             setup, exchange, work=work, counter=counter, ledger=ledger, paces=paces, lies=start.lies
         )
+        # The parts that get this peer a model: `FirstWeights` for the initial weights,
+        # `Bootstrapper` for fetching the neighbours' models, and `_catch_up` for following the
+        # leaders.
         founder = start.posted.brief()["author"]
-        first = FirstWeights(local, learner, run=setup.run, job=job, founder=founder)
-        self._first = first
+        first_weights = FirstWeights(local, learner, run=setup.run, job=job, founder=founder)
+        self._first = first_weights
         self._bootstrapper = Bootstrapper(
             local,
             learner,
@@ -171,15 +181,17 @@ class Loop:
             job=job,
             configured=configured,
             tensors=start.tensors,
-            goes_first=first.goes_first,
+            goes_first=first_weights.goes_first,
             counter=counter,
             stage=start.stage,
         )
         self._catch_up: CatchUp | JointModel = (
-            JointModel(setup, exchange, counter, self._bootstrapper.start_from, first)
+            JointModel(setup, exchange, counter, self._bootstrapper.start_from, first_weights)
             if exchange.is_joint
-            else CatchUp(setup, exchange, counter, self._bootstrapper, first)
+            else CatchUp(setup, exchange, counter, self._bootstrapper, first_weights)
         )
+        # The parts for the end of the run, which see to it that all peers have the same final
+        # model.
         self._final_models = final_models
         self._one_model = OneModel(setup, exchange, final_models, self._bootstrapper.take_final)
         self._conclusion = Conclusion(
@@ -198,7 +210,9 @@ class Loop:
             stage=start.stage,
             folder=start.folder,
         )
+        # The exchange, if it can train only in a group (secure aggregation); otherwise None.
         self._needs_group = exchange if isinstance(exchange, NeedsGroup) else None
+        # Says for which members the first round has to wait.
         self._first_round = FirstRound(
             local, setup.run, job, after=configured.round if configured.continues else 0
         )
@@ -208,12 +222,16 @@ class Loop:
         if the run has to restart from its checkpoint.
         """
         progress = self._local.progress
+        # This peer trains again, so a final model that it has announced earlier is no longer valid.
         self._final_models.withdraw()
         await self._begin()
-        reason = self._why_already_finished()
+        end_reason = self._why_already_finished()
         while not self._ending.is_due():
+            # Step 1: wait until a round may begin, and check that the neighbours' models fit.
             await self._wait_until_ready()
             await self._check_layout()
+            # Step 2: catch up. After a network split, the leaders can be in an earlier round than
+            # this peer; then the run restarts. If their models do not arrive, train a round anyway.
             if leaders := self._catch_up.leaders():
                 if self._catch_up.goes_back(leaders):
                     await self._checkpoints.save()
@@ -222,23 +240,33 @@ class Loop:
                     continue
             if self._has_no_next_round:
                 continue
+            # This peer had fallen behind, and now takes part again. Tell the neighbours.
             if progress.position.has_dropped_out:
                 progress.position.rejoin()
                 self._local.send_state()
-            before = progress.position.round
-            if (result := await self._round(before + 1)) is not None:
-                completed = progress.position.round if progress.position.round > before else None
+            # Step 3: train one round. With a plan for slow connections, it can cover several
+            # rounds.
+            round_before = progress.position.round
+            if (result := await self._round(round_before + 1)) is not None:
+                # Step 4: keep the best model, and save a checkpoint if one is due. A round that did
+                # not count, for lack of partners, has not advanced the round number.
+                completed_round = (
+                    progress.position.round if progress.position.round > round_before else None
+                )
                 await self._best.see(result)
                 are_all_training = self._owners.see_round(result)
                 await self._last_complete.after_round(
                     result.round, are_all_training=are_all_training
                 )
-                await self._checkpoints.end_round(completed, span=result.round - before)
+                await self._checkpoints.end_round(completed_round, span=result.round - round_before)
+        # The rounds are over: merge the models, and report the result.
         progress.position.rejoin()
         self._ledger.release()
-        await self._end(reason)
+        await self._end(end_reason)
+        # Stay available afterwards. Other peers may still have a later model, or may return so that
+        # a peer that has finished alone can go on.
         if self._exchange.is_joint:
-            await self._follow_after_end(reason)
+            await self._follow_after_end(end_reason)
         elif self._conclusion.may_resume:
             await self._conclusion.until_others_return()
         else:
@@ -274,6 +302,8 @@ class Loop:
             await self._compare_optimizers()
             privacy_problem = await self._ledger.unsure()
             ready_count = local.trainers.count_ready() if peers_needed > 1 else 1
+            # A wait for a pause, for sites or for more peers can be long. Evaluate the model once
+            # before it, so that the status has metrics meanwhile.
             if not is_evaluated and (
                 local.pause or self._first_round.sites() or ready_count < peers_needed
             ):
@@ -283,6 +313,7 @@ class Loop:
                 await local.wait_while_paused(self._stage)
             elif self._has_no_next_round:
                 return
+            # It is unknown how much of the privacy budget is spent; the owner has to declare that.
             elif privacy_problem:
                 await self._wait(_Wait(privacy_problem, State.FAILED))
             # The user's own code for the mixing graph has failed.
@@ -302,16 +333,20 @@ class Loop:
         """
         local = self._local
         present = local.trainers.count()
-        if sites := self._first_round.sites():
-            return _Wait(sites)
+        if sites_reason := self._first_round.sites():
+            return _Wait(sites_reason)
         if present == 1 and (conflict := local.trainers.version_conflict()):
             # Wait for the upgrade. A model that this peer trained alone would replace the others'
             # model afterwards.
             return _Wait(conflict)
-        if awaited := self._first_round.waits():
-            return _Wait(awaited, until=self._first_round.until)
-        if training := self._ending.awaited_by_idle_peer():
-            return self._wait_for_training("the script has ended here, but not at", training)
+        # The first round waits a limited time for members that are about to be ready.
+        if start_reason := self._first_round.waits():
+            return _Wait(start_reason, until=self._first_round.until)
+        # This peer's script has ended, so its rounds take no time. It must not run ahead of the
+        # peers that still train.
+        if still_training := self._ending.awaited_by_idle_peer():
+            return self._wait_for_training("the script has ended here, but not at", still_training)
+        # With secure aggregation: there is no group with which this peer could sum its update.
         if self._needs_group and (wait_reason := self._needs_group.why_wait()):
             return _Wait(wait_reason)
         if ready < self._job.peers_needed:
@@ -363,6 +398,8 @@ class Loop:
         if local.progress.position.round == 0:
             async with self._layout_errors():
                 await self._bootstrapper.check_layout(local.train_state())
+        # `repeats` counts how often this round was repeated without a partner. The cause may be
+        # that the partners' models no longer have this peer's layout.
         elif self._job.trains_script and self._counter.repeats >= MISSED_ROUNDS:
             own_state = local.train_state()
             if (
@@ -420,6 +457,8 @@ class Loop:
         except LearnerFailed as error:
             if error.kind != "script":
                 raise
+            # The script was lost. Wait for the next script, and forget what was known about the old
+            # one.
             await self._work.await_script(self._await_script)
             self._optimizers.on_new_script()
             self._monitors.end_warning(OPTIMIZERS)  # so that the new script gets the warning too
@@ -455,6 +494,7 @@ class Loop:
             return samples if samples > 1 else 0
         if training.local_epochs:
             return samples
+        # With `round_s`, a round lasts a fixed time, so only its result tells the number of steps.
         steps = (result.steps or 0) if training.round_s else training.local_steps
         return min(samples, training.batch_size * steps)
 
@@ -462,32 +502,39 @@ class Loop:
 
     def _why_already_finished(self) -> str:
         """Why a new job has no rounds left to train, '' if it has some."""
-        earlier = self._configured.continues
+        earlier_run = self._configured.continues
         rounds = self._job.training.rounds
-        if not earlier or self._local.progress.position.round < rounds:
+        if not earlier_run or self._local.progress.position.round < rounds:
             return ""
         if self._job.experiment.number:  # an interrupted run, which this peer had already finished
             return ""
         return (
-            f"run {earlier} has trained the {rounds} rounds of this job already; to continue,"
+            f"run {earlier_run} has trained the {rounds} rounds of this job already; to continue,"
             " submit it with more training.rounds, or again with gossipctl job submit FILE --fresh"
         )
 
     async def _end(self, reason: str) -> None:
         """After the last round: complete the open exchanges, finish, merge, save, and report."""
         is_joint = self._exchange.is_joint
+        # Step 1: take the latest joint model, if another member has completed more rounds.
         while is_joint and (leaders := self._catch_up.leaders()):
             await self._catch_up.follow(leaders)
         reason = self._ending.reason or reason
         self._one_model.repeats = self._counter.repeats
+        # If the peers have agreed to end, the last rounds without partners are no cause for a
+        # warning.
         if self._ending.is_agreed:
             self._counter.repeats = 0
             self._monitors.forget_rounds_alone()
+        # Step 2: complete the exchanges that still run in the background. If one adds a neighbour's
+        # model, this peer has not ended alone.
         if await self._rounds.finish():
             self._local.contribution.on_round(0.0, has_mixed=True)
             self._monitors.forget_rounds_alone()
+        # Step 3: let the learner finish its training, which may change the model once more.
         async with self._round_lock:
             has_finished = await self._work.finish(self._stage)
+        # Step 4: merge (a joint model is equal at all peers already), then save and report.
         if not is_joint and self._local.ends_with_merge(self._job):
             await self._merge()
         await self._conclusion.conclude(reason, is_new_model=is_joint or has_finished)
@@ -521,6 +568,7 @@ class Loop:
             await self._best.see(merged)
 
     async def _before_merge_step(self) -> None:
+        """Wait while training is paused. Evaluate first, so that the status has metrics meanwhile."""
         if self._local.pause:
             await evaluate_last(self._local, self._learner)
         await self._local.wait_while_paused(self._stage)

@@ -108,14 +108,15 @@ class Supervisor:
         self._configuration = Configuration(local, board, config, attachments)
         self._start_learner = start_learner
         self._places = places
+        # Knows whether the job waits for a person, such as an owner who has to start a script.
         self.people = PeopleWait(local, notices, starts_script=bool(config.learner.script))
         # The job, if it needs nothing at this peer except a place; otherwise None.
         self._runnable: Job | None = None
-        self._base = base
+        self._base = base  # gets the job's pretrained model to this peer
         # The status of a finished run whose learner was ended to make room for another job, by run.
         self._resting: dict[str, Status] = {}
         self.script = ScriptProcess(local, board, config, may_run=self.may_run)
-        self._stopped = False
+        self._stopped = False  # whether this peer's owner has stopped training
         self._interruption = ("", "")  # the last run whose script was told to finish, and why
         self._extension = extension
         self._failures = Failures(local, config.data_dir / "learner.log")
@@ -131,6 +132,7 @@ class Supervisor:
             experiments=experiments,
         )
         self.open_table = self._launcher.open_table
+        # Cancelling this scope ends the current learner, or the delay before its restart.
         self._job_scope: trio.CancelScope | None = None
         # Set when the last learner that was started has ended.
         self._learner_ended: trio.Event | None = None
@@ -163,6 +165,8 @@ class Supervisor:
                 # Set this before the script is told to finish, and asks for its next run.
                 self._stopped = True
                 await self.finish_script("this peer's owner has stopped training")
+            # A start also retries the study's failed statistics. These need the learner, so a
+            # finished run must not rest any longer.
             elif self._extension.try_again():
                 self._resting = {}
             self._stopped = stopped
@@ -184,22 +188,31 @@ class Supervisor:
         """End the learner when the job is stopped at all peers or another job has its turn, and
         start it again when the job continues. Runs until cancelled."""
         local = self._local
+        # The last value of `stopped_for_all`: by whom the job is stopped at all peers, or ''.
         was_stopped = ""
         while True:
             self._follow_people()
+            # A finished job gives up its place, so that another job can run.
             is_done = local.progress.state.is_finished and not self._extension.needs_learner
             if is_done:
                 self._places.want(self._config.job, None)
+            # The job has lost its place while its learner computes features with the base, before
+            # the run is loaded. There is no checkpoint to save yet.
             if local.progress.start.features is not None and not self._places.has(self._config.job):
                 self._end_run()  # the learner goes on computing features in the job's next turn
+            # The job has lost its place during the run: save, and end the learner. A finished run
+            # keeps its status, and is not loaded again.
             if self.current is not None and not self._places.has(self._config.job):
                 self._resting = {self.current.run: local.progress.status} if is_done else {}
                 await self.save(evaluates=True)
                 await self.finish_script("another job has its turn")
                 self._end_run()
+            # This peer's site in the study has changed, so the learner must be configured anew.
             if self._configuration.has_site_changed():
                 await self.save()
                 self.restart()
+            # The job has just been stopped at all peers: save first. Both a stop and its end
+            # restart the loop in `_supervise`, which then finds out whether a learner may run.
             if local.stopped_for_all and not was_stopped:
                 await self.save(evaluates=True)
                 await self.finish_script(f"the job was stopped {local.stopped_for_all}")
@@ -220,6 +233,7 @@ class Supervisor:
         self._end_run()
 
     def _end_run(self) -> None:
+        """End the current learner without saving. `_supervise` then goes on with the next run."""
         self.script.retry()
         if self._job_scope is not None:
             self._job_scope.cancel()
@@ -231,6 +245,7 @@ class Supervisor:
         """
         run = self.current
         progress = self._local.progress
+        # While a run is starting or fetching its first model, there is nothing to save.
         if run is None or progress.state in (State.STARTING, State.BOOTSTRAPPING):
             return
         # If a signal to the process group ended the learner too, it has already saved.
@@ -238,6 +253,8 @@ class Supervisor:
             with contextlib.suppress(LearnerDied):
                 # Save without evaluating first, so that a slow evaluation loses no work.
                 await run.checkpoints.save()
+                # Save again with an evaluation, unless the checkpoint has metrics already, or
+                # saving has just failed.
                 if evaluates and run.checkpoints.metrics is None and not progress.checkpoint.error:
                     await run.checkpoints.save(evaluates=True)
         if scope.cancelled_caught:
@@ -257,6 +274,7 @@ class Supervisor:
                 trio.move_on_after(SAVE_S) as scope,
             ):
                 await self.current.ask(TellScript("finish", reason), ScriptTold)
+            # A script whose learner has not even answered gets no further time to save.
             save_s = 0.0 if scope.cancelled_caught else SAVE_S
         await self.script.end(save_s=save_s)
 
@@ -281,6 +299,7 @@ class Supervisor:
             await self._supervise(LearnerKeeper(self._start_learner, nursery, self._board))
 
     async def _supervise(self, learners: LearnerKeeper) -> None:
+        """Wait for a job, run its learner until it fails, wait for the delay, and repeat."""
         wait_s = FIRST_RESTART_S
         while True:
             posted = await self._next_job(learners)
@@ -290,18 +309,20 @@ class Supervisor:
                     continue
                 if (lived_s := trio.current_time() - began) > STABLE_S:
                     wait_s = FIRST_RESTART_S
-                # Not counted as repeated failures: a job that cannot be loaded and a missing
-                # script, because the state shows both until they are solved.
-                is_failing = isinstance(error, LearnerFailed) and not self._launcher.is_configured
-                is_script = isinstance(error, LearnerFailed) and error.kind == "script"
-                if is_script or (is_failing and not self._failures.have_begun):
+                # `may_recur` starts as true if the learner failed before it had loaded the job. Two
+                # errors are not counted as repeated failures, because the state shows them until
+                # they are solved: a missing script, and a job that cannot be loaded (unless
+                # counting has begun already).
+                may_recur = isinstance(error, LearnerFailed) and not self._launcher.is_configured
+                is_script_error = isinstance(error, LearnerFailed) and error.kind == "script"
+                if is_script_error or (may_recur and not self._failures.have_begun):
                     self._failures.forget()
                 else:
                     self._failures.add(posted.run, error, lived_s=lived_s)
-                    is_failing = is_failing or bool(self._local.progress.health.failing)
+                    may_recur = may_recur or bool(self._local.progress.health.failing)
                 status = self._report_retry(error, wait_s)
                 if self._local.progress.run == posted.run:  # else a new run has begun meanwhile
-                    self._local.status.on_failure(Failure(status, may_recur=is_failing))
+                    self._local.status.on_failure(Failure(status, may_recur=may_recur))
                 await trio.sleep(wait_s)
                 wait_s = min(2 * wait_s, MAX_RESTART_S)
 
@@ -327,12 +348,15 @@ class Supervisor:
         places = self._places
         job = self._config.job
         while True:
+            # Step 1: check whether anything but the lack of a place keeps the job from running.
             posted = self._board.posted
             obstacle = self._obstacle(posted) or self._base.obstacle()
             self._runnable = posted.job if posted is not None and obstacle is None else None
             self._follow_people()
+            # Step 2: a finished run that has given up its place does not ask for it again.
             if obstacle is None and posted is not None and not places.has(job):
                 obstacle = self._resting.get(posted.run)
+            # Step 3: ask for a place, or withdraw the request (None) if there is an obstacle.
             places.want(job, self._config.priority if obstacle is None else None)
             if obstacle is None and not places.has(job):
                 obstacle = self.people.status or IN_TURN
@@ -340,6 +364,7 @@ class Supervisor:
             if obstacle is None and posted is not None:
                 self._resting = {}
                 return posted
+            # Step 4: the job cannot run. End a learner process that was kept for reuse, and wait.
             if learners.has_learner:
                 await learners.release()  # that takes time, so the loop checks everything again
             else:
@@ -388,8 +413,10 @@ class Supervisor:
             error = _first(group)
         finally:
             self._learner_ended.set()
+        # The kind 'anew' is no error: the run only asks for a new learner.
         if isinstance(error, LearnerFailed) and error.kind == "anew":
             return None
+        # This wait ends only when `_job_scope` is cancelled.
         if self._is_permanent(error):
             await self._wait_for_user(error)
         return error
