@@ -141,12 +141,15 @@ class Catalogue:
         self._application = application
         self._start_learner = start_learner
         self._added: dict[str, _Added] = {}
+        # Decides which jobs may run a learner now, if not all may run at the same time.
         self._places = Places(
             config.learner.jobs_at_once,
             clock,
             order=lambda: ["", *sorted(self._added)],
             touch=self._touch,
         )
+        # All jobs share the log of sent data, and the check for a restore from a snapshot. Jobs
+        # reach that check through `timeline`.
         self.sent = SentLog(store, self.report)
         self.snapshots = Snapshots(
             store, config.data_dir, self.jobs, on_token_revoked=application.on_token_revoked
@@ -154,6 +157,7 @@ class Catalogue:
         timeline = Timeline(
             self.snapshots.mark, self.snapshots.on_unknown_word, self.snapshots.on_unknown_notice
         )
+        # This peer's state in the first job.
         self._local = LocalPeer(overlay, store, events, self.sent, PlannedSteps(), timeline)
         self.bases = BaseDirectory(config.bases_dir)
         self.first = LocalJob(
@@ -172,8 +176,9 @@ class Catalogue:
         self.news = self._local.news
         partners = Partners(overlay, self._local, self.notices)
         self.averages = Averages(partners, start_learner(config), self._average_policy)
+        # Knows which members train which added job.
         self._participation = Participation(self.notices, overlay.members)
-        self._nursery: trio.Nursery | None = None
+        self._nursery: trio.Nursery | None = None  # runs the jobs; None until `run`
         self._lock = trio.Lock()  # one change of terms at a time
 
     def member_names(self, *, with_relays: bool = False, ids: Iterable[str] = ()) -> MemberNames:
@@ -216,8 +221,8 @@ class Catalogue:
         """Restore the jobs that were known before a restart."""
         await self.first.restore()
         stored = json.loads(await self._store.in_thread(self._store.get, STORED, "{}"))
-        for job, terms in stored.items():
-            added = self._added[job] = self._open(job, Terms(**terms))
+        for job_id, terms in stored.items():
+            added = self._added[job_id] = self._open(job_id, Terms(**terms))
             await added.job.restore()
             added.job.spreader.check_author()
 
@@ -225,10 +230,10 @@ class Catalogue:
         """Run the jobs, until cancelled."""
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._work, self.first)
-            for job, added in self._added.items():
+            for job_id, added in self._added.items():
                 if added.job.config.learner.enabled and not added.job.is_trained:
                     # This peer trained the job under another key, so announce it again.
-                    self._participation.announce(job, Part())
+                    self._participation.announce(job_id, Part())
                 self._nursery.start_soon(self._run, added)
             for task in (
                 self.sent.run,
@@ -249,6 +254,7 @@ class Catalogue:
                 nursery.start_soon(job.save)
 
     async def _run(self, added: _Added) -> None:
+        """Run an added job until its scope is cancelled, and then signal that it has ended."""
         try:
             with added.scope:
                 await self._work(added.job)
@@ -256,6 +262,7 @@ class Catalogue:
             added.ended.set()
 
     async def _work(self, job: LocalJob) -> None:
+        """Run the tasks of a job, which may be the first job or an added job."""
         await adopt_earlier_runs(job)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(job.work)
@@ -263,7 +270,7 @@ class Catalogue:
             nursery.start_soon(self._application.follow, job)
 
     def _open(self, job: str, terms: Terms) -> _Added:
-        """Build an added job, without running it yet."""
+        """Build the added job with the id `job`, without running it yet."""
         group = AddedGroup(self._overlay, job, self._participation)
         peer = AddedPeer(group, self._store, self._local)
         config = _config_of(self._config, job, terms)
@@ -291,37 +298,39 @@ class Catalogue:
         }
 
     def _touch(self) -> None:
+        """Wake the waiting tasks of all jobs, so that they check their conditions again."""
         for job in self.jobs():
             job.local.touch()
 
     def _follow(self) -> None:
         """Request links to the partners in each added job, and tell the job of new partners."""
-        for job, added in self._added.items():
+        for job_id, added in self._added.items():
+            # Tell the members that this peer no longer trains a job that was removed.
             if added.job.is_removed:
-                self._participation.announce(job, None)
+                self._participation.announce(job_id, None)
             group = added.peer.group
             group.follow()
-            now = set(filter(group.is_trained_with, group.links))
-            for peer in now - added.met:
+            linked_partners = set(filter(group.is_trained_with, group.links))
+            for peer in linked_partners - added.met:
                 added.job.dispatcher.linked(peer)
-            added.met = now
+            added.met = linked_partners
 
     # The owner's commands.
 
     async def add(self, job: Job, terms: Terms) -> LocalJob:
         """Put a job beside the others, and train it. Raises as `LocalJob.submit`."""
-        shown = [
+        names_in_use = [
             added_job.name
             for added_job in self.shown()
             if added_job.id and not has_revoked_author(added_job)
         ]
-        if job.name in shown:
+        if job.name in names_in_use:
             raise JobRejected(
                 f"there is a job {job.name!r} already: give this one another name, or replace that"
                 " one: gossipctl --job NAME job submit FILE"
             )
-        if len(shown) >= MAX_JOBS or len(self._added) >= MAX_KNOWN:
-            raise JobRejected(f"the network has {len(shown)} added jobs, and takes no more")
+        if len(names_in_use) >= MAX_JOBS or len(self._added) >= MAX_KNOWN:
+            raise JobRejected(f"the network has {len(names_in_use)} added jobs, and takes no more")
         async with self._lock:
             added = self._open(secrets.token_hex(8), replace(terms, joined=True))
             await added.job.restore()  # load the owner's decisions that hold for all jobs
@@ -361,6 +370,8 @@ class Catalogue:
             await job.stop(not terms.joined)
             return job
         async with self._lock:
+            # Build the job anew with the new terms. Then save and end the old `LocalJob`, and only
+            # then start the new one, so that they never run at the same time.
             before = self._added[job.id]
             added = self._open(job.id, terms)
             await added.job.restore()
@@ -370,6 +381,7 @@ class Catalogue:
             await before.ended.wait()
             self._places.want(job.id, None)
             await self._begin(added)
+        # Mark that the owner has left, so that a restore from an older snapshot is detected.
         if not terms.joined:
             self.snapshots.mark()
         return added.job
@@ -382,11 +394,15 @@ class Catalogue:
         await job.stop(False)
 
     async def _take_part_in_first(self, joined: bool) -> None:
+        """Join or leave the first job. Store the choice, and put it into the member record."""
         if self._overlay.members.me.learner != joined:
             await self._store.in_thread(self._store.put, {LEFT: "" if joined else "yes"})
             self._overlay.describe_me(learner=joined)
 
     async def _begin(self, added: _Added) -> None:
+        """Register an added job, tell the members whether this peer trains it, start it, and store
+        its terms.
+        """
         job = added.job
         self._added[job.id] = added
         self._participation.announce(job.id, Part() if job.config.learner.enabled else None)
@@ -396,15 +412,15 @@ class Catalogue:
         await self._store.in_thread(self._store.put, self._terms_to_store())
 
     def _terms_to_store(self) -> dict[str, str]:
-        terms = {job: asdict(added.terms) for job, added in self._added.items()}
+        terms = {job_id: asdict(added.terms) for job_id, added in self._added.items()}
         return {STORED: json.dumps(terms)}
 
     def reconfigure(self, config: Config) -> None:
         """Apply the settings that can change while running."""
         self._config = config
         self.first.reconfigure(config)
-        for job, added in self._added.items():
-            added.job.reconfigure(_config_of(config, job, added.terms))
+        for job_id, added in self._added.items():
+            added.job.reconfigure(_config_of(config, job_id, added.terms))
 
     # The overlay's Listener.
 
@@ -428,6 +444,7 @@ class Catalogue:
         if isinstance(note, AverageNote):
             self.averages.on_note(peer, note)
             return
+        # A note without the envelope `InJob` belongs to the first job.
         if not isinstance(note, InJob):
             self.first.dispatcher.on_note(peer, note)
             return
@@ -440,6 +457,8 @@ class Catalogue:
                 # The neighbour ignored the job's notices while it lacked the job, so send them
                 # again.
                 added.job.notices.on_linked(peer)
+        # The job is not known here. If the neighbour only names it, ask for it. If the neighbour
+        # sends it, check it and keep it.
         elif isinstance(inner, JobState):
             self._ask_for(peer, note.job)
         elif isinstance(inner, JobOffer):
@@ -453,6 +472,7 @@ class Catalogue:
         if len(self._added) >= MAX_KNOWN:
             return
         added = self._open(job, Terms())
+        # The job's own code checks the offer, and posts the job only if it is valid and authorised.
         added.job.dispatcher.on_note(peer, offer)
         if added.job.posted is None:
             return
@@ -486,6 +506,8 @@ class Catalogue:
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """The blob that a neighbour requests. Raises FetchFailed."""
+        # `want.scope` says what the blob belongs to: a mean, a file of a pretrained model (which is
+        # fetched in pieces), or a run. The first job answers for unknown runs, with an error.
         if want.scope.startswith(f"{SCOPE}#"):
             return await self.averages.provide(peer, want)
         jobs = self.jobs()
@@ -527,14 +549,18 @@ def _config_of(config: Config, job: str, terms: Terms) -> Config:
     folder = config.data_dir / "jobs" / job
     if terms.joined:
         folder.mkdir(parents=True, exist_ok=True)
-    other = DataSettings(source=terms.data, matchings=config.data.matchings)
-    data = other if terms.data else config.data
+    # The data come from the terms, or else from the first job's settings. Settings that were chosen
+    # on the web page replace them, unless the terms name another source.
+    data_of_terms = DataSettings(source=terms.data, matchings=config.data.matchings)
+    data = data_of_terms if terms.data else config.data
     chosen = read_chosen_data(folder)
     if chosen is not None and (terms.data in ("", chosen.source) or not chosen.source):
         data = chosen
     learner = replace(
         config.learner, enabled=terms.joined and config.learner.enabled, script=terms.script
     )
+    # These paths are by default inside the data directory, which changes below. Fix them now, so
+    # that all jobs have the same control socket and tokens.
     control = replace(
         config.control,
         socket=str(config.control_socket),

@@ -167,6 +167,7 @@ def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
         shown = [f"  {line}" for line in code_lines]
     else:
         before = brought["before"].splitlines()
+        # With this much context, the diff shows the whole file, and not only the changed places.
         diff = unified_diff(before, code_lines, n=len(before) + len(code_lines), lineterm="")
         # Skip the three header lines of the diff. The diff is empty if nothing has changed.
         marked = list(diff)[3:] or [f" {line}" for line in code_lines]
@@ -181,8 +182,10 @@ def _sandbox_lines(brought: BroughtCode) -> list[str]:
     """Lines that say what the code can do on this machine, and what it cannot."""
     not_prevented = brought["not_prevented"]
     gaps_sentence = f"This machine cannot keep it from {' and '.join(not_prevented)}."
+    # There is no sandbox at all.
     if NOT_CONFINED in not_prevented:
         return [f"{gaps_sentence} It can do all that you can."]
+    # A daemon of an earlier release does not say what the code can read.
     if not has_key(brought, "reads"):
         return [gaps_sentence if not_prevented else CLOSED, OLD_LIMITS]
     places = [f"  {printable(place)}" for place in brought["reads"]]
@@ -203,18 +206,24 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     job = answer["job"]
     training = job["training"]
     privacy = job["privacy"]
+    # How long a round trains: a fixed time, some passes over the data, or some steps.
     if training.get("round_s"):
-        work = f"{training['round_s']:g} s"
+        work_per_round = f"{training['round_s']:g} s"
     elif training["local_epochs"]:
-        work = f"{training['local_epochs']} passes"
+        work_per_round = f"{training['local_epochs']} passes"
     else:
-        work = counted(training["local_steps"], "step")
+        work_per_round = counted(training["local_steps"], "step")
         if training.get("passes"):
-            work += " or more"
+            work_per_round += " or more"
     author = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
-    limit = f"ε = {privacy['epsilon']:g}, δ = {privacy['delta']:g} for each record"
+    # What differential privacy guarantees. It protects single records, so it protects a patient
+    # with several records less.
+    privacy_guarantee = f"ε = {privacy['epsilon']:g}, δ = {privacy['delta']:g} for each record"
     if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
-        limit += ", not for each patient or group: with n records, one has up to n times that"
+        privacy_guarantee += (
+            ", not for each patient or group: with n records, one has up to n times that"
+        )
+    # What leaves this machine. Each later case replaces the earlier text.
     sends = f"the model after each round, to neighbours (now {neighbours})"
     is_closed = job.get("study", {}).get("closed")
     if is_closed:
@@ -224,16 +233,18 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     if sums := answer.get("sums"):
         whom = "the study's sites" if is_closed else "all members"
         sends = f"your update after each round, masked, in slices to {whom}"
+    # What is trained. A study that computes only statistics has no model.
     model = "a model for tables" if job["model"]["name"] == "table" else job["model"]["name"]
-    trains = f"{model}, {training['rounds']} rounds of {work}"
+    trains = f"{model}, {training['rounds']} rounds of {work_per_round}"
     if has_no_model := job.get("statistics", {}).get("only"):
         trains = "no model"
         sends = "your part of the totals, to the study's sites"
+    # What the owner is told if the job has no differential privacy.
     no_privacy_text = OPEN if on_page else f"{OPEN} (gossipd manual privacy)"
     if sums or has_no_model:
         no_privacy_text = SUM_ONLY
-    most_columns = sys.maxsize if on_page else MAX_COLUMNS
-    totals = enumerate(answer.get("totals", ()))
+    max_columns = sys.maxsize if on_page else MAX_COLUMNS
+    numbered_totals = enumerate(answer.get("totals", ()))
     return {
         "Who asks, and why": [
             ("job", job["name"]),
@@ -247,7 +258,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
             *_base_lines(answer.get("base")),
             ("on", answer["private_data"] or job["data"]["source"]),
             *_column_lines(
-                job["data"].get("columns") or {}, most_columns, answer.get("unmeasured", [])
+                job["data"].get("columns") or {}, max_columns, answer.get("unmeasured", [])
             ),
             ("without", lacking(answer)),
         ],
@@ -259,11 +270,13 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
         ],
         "How your records are protected": [
-            ("privacy", limit if privacy["mechanism"] != "none" else no_privacy_text),
+            ("privacy", privacy_guarantee if privacy["mechanism"] != "none" else no_privacy_text),
             ("budget", answer.get("budget")),
         ],
         "What the totals over all sites reveal": [
-            ("" if number else "totals", line) for number, line in totals
+            # Only the first of these lines has a label.
+            ("" if number else "totals", line)
+            for number, line in numbered_totals
         ],
     }
 
@@ -274,6 +287,7 @@ def sends_gradients(job: dict[str, Any]) -> bool:
 
 
 def _starting_weights(answer: ShownJob) -> str | None:
+    """Say which weights the job starts from; None for a network's first version of the job."""
     if answer.get("version", 1) == 1:
         return None
     if answer["job"]["training"].get("start") == "fresh":
@@ -329,13 +343,20 @@ def lacking(answer: ShownJob) -> str | None:
         for name, column in columns.items()
         if not column.get("predict")
     }
-    terms = statistics.get("terms") or [name for name, kind in inputs.items() if kind in KINDS]
-    if not (names := [n for n in answer.get("unmeasured", ()) if n in inputs or n in terms]):
+    # The regression's explanatory variables: those that the job names, or else all suitable inputs.
+    regression_terms = statistics.get("terms") or [
+        name for name, kind in inputs.items() if kind in KINDS
+    ]
+    if not (
+        missing_names := [
+            n for n in answer.get("unmeasured", ()) if n in inputs or n in regression_terms
+        ]
+    ):
         return None
     lacks_regression_term = statistics.get("regression", "none") != "none" and not {
-        *names
-    }.isdisjoint(terms)
-    text = f"{', '.join(names)}: not measured here"
+        *missing_names
+    }.isdisjoint(regression_terms)
+    text = f"{', '.join(missing_names)}: not measured here"
     if lacks_regression_term:
         text += f", so {without_complete_rows(is_secure=bool(answer.get('sums')))}"
     return text
@@ -348,9 +369,11 @@ def _changes_since_approval(answer: ShownJob) -> str | None:
     if amendments := answer.get("amendments"):
         return " ".join(amendments)
     changes = answer.get("changes")
+    # Say nothing without an earlier approval, or if only the data have changed.
     if changes is None or (not changes and answer.get("data_change")):
         return None
     if answer["job"].get("study", {}).get("sites"):
+        # In a study, leave out the settings that change whenever the job is repeated.
         keys = answer.get("changed_keys") or changes
         changes = [text for key, text in zip(keys, changes, strict=True) if key not in REPEAT_KEYS]
     more = len(changes) - MAX_CHANGES

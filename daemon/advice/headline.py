@@ -174,7 +174,7 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
 
 
 def _job_headline(job: LocalJob) -> Headline:
-    """Say what the job waits for, or else in which state it is. The first case that applies wins."""
+    """Say what the job waits for, or else in which state it is. The first fitting case wins."""
     progress = job.local.progress
     # This peer could train, but its member record says that it does not: the owner has left the
     # network's first job. (`job.id` is '' for the first job.)

@@ -85,9 +85,10 @@ class Call:
         after = used.number if request.after is None else request.after
         self._number = after + 1  # the number of this call's mean
         self.last_number = used.number
+        # The name under which the blobs of this mean are fetched; it is equal at all callers.
         self.scope = f"{SCOPE}#{digest((request.key, after))}"
         self.callers = Callers(partners, request, layout, used, after=after)
-        self._served = Served()
+        self._served = Served()  # the shares and slices that this peer gives to the others
         # The groups of this call's attempts, by their digests.
         self._attempts: dict[str, Mask] = {}
         self._summed = ""  # the digest of the mean's group
@@ -106,6 +107,8 @@ class Call:
             with trio.move_on_at(deadline):
                 async with open_unwrapping_nursery() as nursery:
                     nursery.start_soon(callers.run)
+                    # Try until there is a mean. If another member has it already, fetch it from
+                    # there.
                     while self.mean is None:
                         if callers.is_over:
                             await self._fetch_mean()
@@ -113,6 +116,8 @@ class Call:
                             await self._attempt(nursery)
                     with trio.CancelScope(shield=True):  # shielded; it only copies the mean
                         await on_mean(self.mean)
+                    # Tell the others that this peer has the mean, and go on serving blobs until
+                    # they have it too. If the deadline ends that wait, the call still succeeds.
                     callers.leave(summed=self._summed)
                     await callers.until(lambda: not self._still_summing())
                     nursery.cancel_scope.cancel()
@@ -134,9 +139,10 @@ class Call:
             raise FetchFailed("you are in no mean of this peer with that key")
         if self._local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
-        share = "masked tensor" if self.request.is_masked else "tensor"
-        what = share if kind == SHARE else WHOLE
-        self._local.sent.add(peer, "", what, round=0, size=len(blob.data))
+        # Enter the blob into the user's log of sent data, under one of three names.
+        share_label = "masked tensor" if self.request.is_masked else "tensor"
+        label = share_label if kind == SHARE else WHOLE
+        self._local.sent.add(peer, "", label, round=0, size=len(blob.data))
         return blob
 
     # The steps.
@@ -146,13 +152,13 @@ class Call:
         callers = self.callers
         # Without masks, the public key is used only to name the transfers.
         secret = X25519PrivateKey.generate()
-        key = secret.public_key().public_bytes_raw()
+        public_key = secret.public_key().public_bytes_raw()
         incoming = Incoming(
             self._local,
             nursery,
             run=self.scope,
             number=1,
-            key=key,
+            key=public_key,
             sizes={count: self._slice_bytes(count) for count in range(1, MAX_MEMBERS + 1)},
             on_event=callers.handle,
             wake=callers.wake,
@@ -160,7 +166,7 @@ class Call:
         try:
             # Request the data of the last mean's group in advance, which saves a round trip.
             incoming.ask(callers.kept_group)
-            mask = await callers.agree(Ready(key, self.request.weight, self._exponents))
+            mask = await callers.agree(Ready(public_key, self.request.weight, self._exponents))
             if mask is None:
                 return
             self._attempts[mask.group] = mask
@@ -175,6 +181,8 @@ class Call:
             incoming.close()
             self._served.end_sum()
 
+        # The sum has failed. A masked sum is not repeated, so the call fails, unless another member
+        # has the mean. Otherwise report the cause, and `run` tries again.
         given_up = callers.given_up
         assert given_up is not None
         if given_up.cause is events.Cause.GAVE_UP and (lost := callers.lost(mask.members)):
@@ -192,32 +200,39 @@ class Call:
         self, mask: Mask, secret: X25519PrivateKey, incoming: Incoming
     ) -> Sequence[Payload] | None:
         """Return the parts of a group's mean, or None if the agreement has given up."""
+        # `runs` has the number of values of each dtype; it has nothing to do with a run of
+        # training.
         runs = self._layout.runs
         is_masked = self.request.is_masked
         group = _terms(mask, is_masked=is_masked)
-        place = list(mask.members).index(self._local.overlay.my_id)
-        own: Buffer = self._values
+        own_index = list(mask.members).index(self._local.overlay.my_id)
+        own_values: Buffer = self._values
         if is_masked:
             masking = means.MaskValues(runs, group, secret.private_bytes_raw(), mask.group.encode())
-            own = await self._compute(mask, masking, own)
+            own_values = await self._compute(mask, masking, own_values)
 
         async def add(shares: list[Payload]) -> Buffer:
-            command = means.ReduceShares(runs, group, is_masked, place)
-            return await self._compute(mask, command, own, *shares)
+            command = means.ReduceShares(runs, group, is_masked, own_index)
+            return await self._compute(mask, command, own_values, *shares)
 
-        shares = memoryview(own)[: len(group) * self._slice_bytes(len(group))]
+        # Exchange the shares, add them up to this peer's slice, and exchange the slices.
+        shares = memoryview(own_values)[: len(group) * self._slice_bytes(len(group))]
         own_slice = await all_reduce(mask, shares, self._served, incoming, add=add, wait=self._wait)
         if own_slice is None:
             return None
+        # Put all slices into the group's order. Masked slices have to be decoded into the mean.
+        # Unmasked slices already hold the mean, so `OpenMean` only checks them.
         slices = incoming.take(SLICE)
-        slices.insert(place, own_slice)
+        slices.insert(own_index, own_slice)
         mean = await self._compute(mask, means.OpenMean(runs, group, is_masked), *slices)
         if is_masked:
             return [mean]
         size = self._slice_bytes(len(group))
         # Cut off the padding at the end of the last slices.
-        left = (max(0, self._layout.size_bytes - at * size) for at in range(len(slices)))
-        return [memoryview(data)[:count] for data, count in zip(slices, left, strict=True)]
+        used_sizes = (
+            max(0, self._layout.size_bytes - index * size) for index in range(len(slices))
+        )
+        return [memoryview(data)[:count] for data, count in zip(slices, used_sizes, strict=True)]
 
     async def _fetch_mean(self) -> None:
         """Fetch the mean from a member that has completed a sum in which this peer took part.
@@ -225,6 +240,8 @@ class Call:
         """
         callers = self.callers
         donors = callers.agreement.donors
+        # A *donor* is a member that has the mean. Its `joint.digest` names the group of that mean.
+        # If none of this call's attempts had that group, this peer is not in the mean.
         standing = callers.agreement.members[donors[0]].standing if donors else None
         mask = self._attempts.get(standing.joint.digest) if standing else None
         if mask is None:
@@ -248,12 +265,14 @@ class Call:
         self._keep_mean(mask, [mean])
 
     def _keep_mean(self, mask: Mask, parts: Sequence[Payload]) -> None:
+        """Store the mean of the group `mask` as this call's result."""
         weights = {peer: ready.weight for peer, ready in mask.members.items()}
         self.mean = Mean(parts, weights, self._number, self.callers.audience(weights))
         self.last_number = self._number
         self._summed = mask.group
 
     def _still_summing(self) -> set[str]:
+        """Return the other members of the mean that do not have it yet, and are still calling."""
         assert self.mean is not None
         return self.callers.others() & self.mean.weights.keys()
 
@@ -263,6 +282,9 @@ class Call:
         return self.callers.given_up is None
 
     async def _compute(self, mask: Mask, command: means.MeanCommand, *payload: Payload) -> Buffer:
+        """Run a command in the process that does the arithmetic, and return its bytes. Raises
+        AverageFailed if a member has sent a bad number, or if the values cannot be summed.
+        """
         reply, data = await self._arithmetic.compute(command, *payload)
         if reply.invalid is not None:
             raise self._bad_number_from(list(mask.members)[reply.invalid])
@@ -281,6 +303,8 @@ class Call:
         return AverageFailed("values", text, "leave it out with peers=, or block it", [peer])
 
     def _late(self, peers: set[str]) -> AverageFailed:
+        """Return the error for a mean that `peers` have completed without this peer."""
+        # None of these members took part in this call, so the caller's `after` is simply outdated.
         if self.request.after is not None and not peers & self.callers.ever_called:
             return outdated(self.request, self.last_number, peers)
         text = (
@@ -296,28 +320,32 @@ class Call:
         return AverageFailed("late", text, remedy, peers)
 
     def _timed_out(self) -> AverageFailed:
+        """Return the error for a timeout. It says at which stage the call was stuck."""
         request = self.request
         callers = self.callers
         others = callers.others()
         remedy = "raise the timeout"
+        # Stage 3: a group was agreed, but its transfers were not complete.
         if callers.mask is not None and callers.given_up is None and self._awaited:
             peers = set(self._awaited)
             reason = f"the data of {self._names(peers)} have not arrived"
+        # Stage 1: too few members have called.
         elif len(others) + 1 < request.min_peers:
-            left = callers.ever_called - others
-            peers = callers.absent() | left
+            gave_up = callers.ever_called - others
+            peers = callers.absent() | gave_up
             reason = f"it needs {request.min_peers} members, and has {len(others) + 1}"
-            if peers - left:
-                reason += f"; no call came from {self._names(peers - left)}"
-            if left:
-                reason += f"; {self._names(left)} called, but gave up or lost the connection"
+            if peers - gave_up:
+                reason += f"; no call came from {self._names(peers - gave_up)}"
+            if gave_up:
+                reason += f"; {self._names(gave_up)} called, but gave up or lost the connection"
             remedy = f"check the others' key and peers=, and gossipctl members, or {remedy}"
-            if elsewhere := {p: n for p, n in callers.other_numbers.items() if p in peers}:
-                peer, number = max(elsewhere.items(), key=lambda entry: entry[1])
+            if other_means := {p: n for p, n in callers.other_numbers.items() if p in peers}:
+                peer, number = max(other_means.items(), key=lambda entry: entry[1])
                 reason += f"; {self._names([peer])} called for mean {number}, not {self._number}"
                 remedy = "all must give the same after=; see: gossipd manual average"
             if too_old := [*filter(self._partners.is_too_old, peers)]:
                 remedy = f"gossipd must be upgraded at {self._names(too_old)}"
+        # Stage 2: enough members have called, but they have not agreed on a group.
         else:
             peers = set(others)
             reason = f"no group was agreed with {self._names(peers) or 'other members'}"
@@ -362,7 +390,8 @@ def _terms(mask: Mask, *, is_masked: bool) -> tuple[Term, ...]:
     if the weights give no mean.
     """
     weights = [ready.weight for ready in mask.members.values()]
-    # In a masked sum, the smallest weight must be 1.
+    # Only the ratios of the weights matter. In a masked sum, scale them so that the smallest is 1,
+    # as the masking requires. Otherwise scale them so that the largest is 1.
     unit = min(weights) if is_masked else max(weights)
     if not unit:
         text = "a weight of a masked average is 0" if is_masked else "all weights are 0"

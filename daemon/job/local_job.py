@@ -372,13 +372,14 @@ class LocalJob:
         return posted
 
     async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
-        """Submit `job` as a new run, and announce the settings that were chosen for it. Order the
-        merge at the run's end where that is needed.
+        """Submit `job` as a new run, and announce the settings that were chosen for it. Also order
+        the merge at the run's end, unless the job says otherwise.
         """
         posted = await self.spreader.submit(job, is_repeat=is_repeat)
         self.defaults.announce(posted, choice)
         can_merge = job.trains and job.can_merge and not exchange_of(job).is_joint
-        # A sync job with `training.merge` needs no order: its own settings ask for the merge.
+        # A sync job that sets `training.merge` needs no order, because that setting decides. An
+        # async job always needs the order (`LocalPeer.ends_with_merge`).
         if can_merge and (not job.training.merge or job.training.mode == "async"):
             self.orders.merge()
         return posted

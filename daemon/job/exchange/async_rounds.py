@@ -91,6 +91,8 @@ class AsyncExchange:
             ratio=lambda peer: local.sizes.ratio(peer) if weighs_records(setup.job) else 1.0,
             at_once=self._at_once,
         )
+        # `_older_pairs` averages in pairs with neighbours of an earlier protocol version. `_lags`
+        # tracks idle peers; `_lags.own` is not 0 while this peer is idle.
         self._older_pairs = OlderPairs(local, nursery, run=run, configured=configured)
         self._lags = AsyncLags(local, setup.job)
         # This peer's row of the mixing matrix, in the round of its newest message.
@@ -99,8 +101,8 @@ class AsyncExchange:
         # The partners that have done their rounds, and only give their last message.
         self._finished: tuple[str, ...] = ()
         self._receivers: Collection[str] = ()  # the neighbours that mix this peer's message
-        self._round_s = 0.0
-        self._is_ending = False
+        self._round_s = 0.0  # the duration of the last round's training, or of its idle wait
+        self._is_ending = False  # true from the last round on: no new exchange begins
         self.epoch = 0  # a digest of the participating peers
 
     @property
@@ -192,6 +194,7 @@ class AsyncExchange:
     async def _gather(self, trained: Trained) -> Gathered:
         """Collect the exchanges that have completed since the last round, with their weights."""
         number = trained.round
+        # Step 1: find the partners, and which of them still train.
         self._row, self._receivers = row_and_receivers(self._local.overlay.graph, number)
         linked = self._row.keys() & self._local.overlay.links.keys()
         own_state = self._local.train_state()
@@ -202,12 +205,14 @@ class AsyncExchange:
         training = [peer for peer in active if view.round_of(peer) < self._job.training.rounds]
         self._finished = (*finished, *(peer for peer in active if peer not in training))
         self._partners = (*training, *self._finished)
+        # Step 2: an idle peer's rounds take no time, so it waits here to keep pace with the others.
         began = trio.current_time()
         self._round_s = trained.local_s
         self._lags.on_trained(trained, self._partners, self._finished)
         if self._lags.own:
             await self._lags.keep_pace(trained)
             self._round_s += trio.current_time() - began
+        # Step 3: take the completed exchanges. Only the last round waits for the open exchanges.
         self._is_ending = number >= self._job.training.rounds
         completed = await self._edges.finish() if self._is_ending else self._edges.take_completed()
         received = {
@@ -215,6 +220,8 @@ class AsyncExchange:
             for edge in completed
         }
         weights = {exchanged.peer: exchanged.weight for exchanged in completed}
+        # This peer's own weight is the remainder to 1. `earlier` has the own message that was
+        # swapped in each exchange, and `ages` says how many rounds old that message is.
         return Gathered(
             received,
             weights,
@@ -251,7 +258,9 @@ class AsyncExchange:
             self._local.send(peer, announced)
         if self._is_ending:
             return
-        # These partners only give their message, and do not mix this peer's message in return.
+        # Three kinds of partner only give their message, and do not mix this peer's message in
+        # return: partners on a one-way edge of the graph, partners that have finished, and partners
+        # of an earlier protocol version (unless the algorithm averages in pairs).
         one_way = {
             peer: 0.0 if peer in self._lags.ignored else self._weight(peer)
             for peer in self._partners
@@ -287,10 +296,14 @@ class AsyncExchange:
 
     def _weight(self, peer: str) -> float:
         """Return a neighbour's mixing weight, by the rules of this module."""
+        # This is None unless the mixing graph itself prescribes the edge's weight.
         graph_weight = self._row.get(peer)
         sizes = self._local.sizes
         partners = {*self._partners}.difference(self._lags.ignored)
         if weighs_records(self._job):
+            # The weight is the neighbour's fraction of the records in a group. Besides this peer
+            # and the neighbour, the group has the largest partners that could have an exchange open
+            # at the same time. If the graph prescribes weights, it has all partners.
             others = sorted(partners - {peer}, key=sizes.of, reverse=True)
             weighted_group = [
                 peer,
@@ -298,6 +311,7 @@ class AsyncExchange:
             ]
             _, weights = sizes.weights(weighted_group, self._row, {peer: 0.0})
             return min(1.0, weights[peer])
+        # With k exchanges open at a time, each gets 1 / (1 + k), which leaves this peer as much.
         return (
             1 / (1 + min(len(partners), self._at_once())) if graph_weight is None else graph_weight
         )

@@ -44,9 +44,10 @@ from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
 
+# The names of two streams: that of a round's message, and that of the model for a joining peer.
 STREAM = "round"
 MODEL = "model"
-NEWEST = -1
+NEWEST = -1  # in place of a round's number: requests the newest round that the neighbour has
 BYTES_PER_VALUE = 4  # float32
 
 
@@ -87,11 +88,11 @@ class Request:
 
     version: int
     stream: str
-    is_announced: bool = False
+    is_announced: bool = False  # false while the request is only made ahead
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    transfer: Transfer | None = None
+    transfer: Transfer | None = None  # the download's timing; None until it begins
     received: Received | None = None
-    arrived_bytes: int = 0
+    arrived_bytes: int = 0  # how much of the message has arrived so far
 
 
 @dataclass(slots=True)
@@ -137,7 +138,7 @@ class Gathered:
     own_weight: float = 1.0
     partners: tuple[str, ...] = ()
     missing: int = 0  # how many partners' messages this peer continues without
-    waited_s: float = 0.0
+    waited_s: float = 0.0  # how long the round has waited for its partners
     slow: tuple[str, ...] = ()  # partners whose connections are too slow for a round
     # How much earlier than this peer half of the partners finished their training.
     early_s: float = 0.0
@@ -197,10 +198,10 @@ class Inbox:
         self._overlay = overlay
         self._nursery = nursery
         self._run = run
-        self._changed = changed
+        self._changed = changed  # wakes the round when a message has arrived or failed
         self._refuse = refuse
         self._check = check or (lambda stream, offer: check_fit(offer, layout, size_bytes))
-        self._from: defaultdict[str, Incoming] = defaultdict(Incoming)
+        self._from: defaultdict[str, Incoming] = defaultdict(Incoming)  # by neighbour
 
     def ask(self, peer: str, version: int, stream: str = STREAM) -> None:
         """Request a neighbour's message of round `version` ahead, so that it is sent as soon as it
@@ -218,6 +219,7 @@ class Inbox:
         longer needed.
         """
         request = self._request(peer, version, stream)
+        # This is the first announcement of that round. Older messages are no longer needed.
         if request is not None and not request.is_announced:
             request.is_announced = True
             incoming = self._from[peer]
@@ -290,6 +292,7 @@ class Inbox:
         if version in incoming.failed:
             return None
         request = incoming.requests.get(version)
+        # A request that was made ahead may have guessed the wrong stream. Then replace it.
         if request is None or (request.stream != stream and not request.is_announced):
             incoming.cancel(version)
             request = Request(version, stream)
@@ -304,6 +307,9 @@ class Inbox:
         stream = request.stream
 
         def fits(offer: Offer) -> None:
+            """Raise Unfit if the offered message cannot be used. Otherwise start timing its
+            transfer.
+            """
             self._check(stream, offer)
             if offer.version != version:
                 raise Unfit(WRONG_ROUND, f"round {offer.version} offered for round {version}")
@@ -323,6 +329,10 @@ class Inbox:
                 except FetchFailed as error:
                     if incoming.requests.get(version) is not request:  # cancelled just now
                         return
+                    # Three cases. An unfit message, or a failure of a request that was made after
+                    # the announcement, is final. A failed request ahead is dropped if the message
+                    # is still not announced; `pull` makes a new one later. If it was announced
+                    # meanwhile, the loop tries again.
                     if isinstance(error, Unfit) or not ahead:
                         self._on_failed(peer, version, error)
                     elif not request.is_announced:
@@ -334,6 +344,7 @@ class Inbox:
                         self._changed()
 
     def _on_failed(self, peer: str, version: int, error: FetchFailed) -> None:
+        """Give a message up, count it against its sender if it was unfit, and wake the round."""
         log.info("round %d of %s not received: %s", version, short(peer), error)
         self.give_up(peer, version)
         if isinstance(error, Unfit):

@@ -570,5 +570,5 @@ class PlannedExchange(RoundExchange):
         return replace(gathered, weights=weights, own_weight=own_weight)
 
     def _newest(self, peer: str) -> Blob | None:
-        """Return this peer's last message for a background exchange; None if it has only changes."""
+        """Return this peer's last message for a background exchange; None if it is compressed."""
         return super()._newest(peer) if self._form in (GOSSIP, WHOLE) else None

@@ -15,6 +15,9 @@ If the job weights peers by their numbers of training records, each model travel
 *mass*, and the result is the weighted average (`learner.job.sizes`). With a Byzantine-robust rule,
 the average is not *exact*: the peers only mix for a fixed number of steps.
 
+Example with the peers A, B, C and D, and a period of two steps. Step 1 averages the pairs A-B and
+C-D. Step 2 averages the pairs A-C and B-D. Now each model is (A + B + C + D) / 4.
+
 Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
@@ -77,7 +80,7 @@ class MergeAtEnd:
         self._counter = counter
         self._lies = lies
         self._is_exact = not job.robust.active
-        self._left_out = frozenset[str]()
+        self._left_out = frozenset[str]()  # the members that the current graph was built without
         self._fragments = job.gossip.fragments
         # This peer's mass for each fragment; used only if peers are weighted by records.
         self._masses: list[float] = []
@@ -112,40 +115,53 @@ class MergeAtEnd:
         await self._wait_for_links()
         self._masses = [float(local.sizes.own)] * self._fragments
         period = self._graph.period * self._fragments
+        # Steps are numbered from 1, and `first_step` is the number before this peer's first step.
+        # It is 0, unless this peer comes late. Then it joins the others at the start of their
+        # graph.
         first_step = self._graph_index(self.exchange.first_step(period)) * self._fragments
         step = first_step
-        model_count = 0
-        distance = None
-        equal_steps = 0
-        agrees = False
+        steps_with_models = 0
+        last_distance = None
+        equal_steps_in_a_row = 0
+        has_equal_partner = False
         merged: MergeState = {"models": 0, "equal": False}
         local.progress.results.merged = merged
         while True:
-            is_confirmed = agrees or self.exchange.is_alone
-            if self._is_over(step - first_step, equal_steps if is_confirmed else 0):
+            # Steps without a difference count only if some partner really had the same model, or if
+            # no partner is left. A step without any partner proves nothing.
+            is_confirmed = has_equal_partner or self.exchange.is_alone
+            if self._is_over(step - first_step, equal_steps_in_a_row if is_confirmed else 0):
                 break
             await before_step()
             step += 1
             outcome, digest = await self._step(step)
+            # There are three cases. 1: all fetched models differ from this peer's only by rounding.
+            # Averaging would round again, so take the model with the lowest digest.
             if outcome.models and outcome.models.keys() == outcome.digests.keys():
                 await self._keep_lowest(step, outcome, digest)
                 outcome.models.clear()  # free the memory for the next step's models
-                equal_steps = 0
-                agrees = False
+                equal_steps_in_a_row = 0
+                has_equal_partner = False
                 continue
+            # 2: models have arrived that really differ, so average them, and count equal steps
+            # anew. 3: no model has arrived. The step counts as equal unless a partner is known to
+            # differ.
             step_distance = await self._average(step, outcome)
             if outcome.models:
                 outcome.models.clear()
-                distance = step_distance
-                model_count += 1
-                equal_steps = 0
-                agrees = False
-                merged["models"] = model_count
+                last_distance = step_distance
+                steps_with_models += 1
+                equal_steps_in_a_row = 0
+                has_equal_partner = False
+                merged["models"] = steps_with_models
             elif not outcome.differs:
-                equal_steps += 1
-                agrees = agrees or outcome.agrees
-        agrees = agrees or await self._take_result(start_from, one_model)
+                equal_steps_in_a_row += 1
+                has_equal_partner = has_equal_partner or outcome.agrees
+        # The steps are over. If no partner has confirmed this peer's model, compare it with the
+        # models of the peers that have finished.
+        has_equal_partner = has_equal_partner or await self._take_result(start_from, one_model)
         await one_model.settle()
+        # No neighbour has offered any step, so there was no merge.
         if not self.exchange.others_step:
             local.progress.results.merged = None
             return None
@@ -156,12 +172,12 @@ class MergeAtEnd:
             accuracy_after=evaluation.accuracy,
             test_loss=evaluation.test_loss,
             reported=evaluation.figures or None,
-            consensus_distance=0.0 if agrees or merged["equal"] else distance,
+            consensus_distance=0.0 if has_equal_partner or merged["equal"] else last_distance,
             round_s=trio.current_time() - began,
             bytes_sent=local.overlay.traffic().data_sent - traffic_before.data_sent,
             bytes_received=local.overlay.traffic().data_received - traffic_before.data_received,
             missing=0,
-            merged=model_count,
+            merged=steps_with_models,
             evaluation=evaluation,
         ).with_halves(self._job.training.best_by)
 
@@ -170,6 +186,8 @@ class MergeAtEnd:
         """The graph of the merge, without the members that say that they do not take part."""
         local = self._local
         overlay = self._local.overlay
+        # Build the graph for exact averaging at the first use, and again when the set of members
+        # that do not take part changes. A robust merge uses the job's normal graph.
         if self._is_exact and (
             overlay.graph.exact is None or self._left_out != local.members.left_out
         ):
@@ -185,6 +203,8 @@ class MergeAtEnd:
             members = len(self._local.overlay.graph.learners())
             return steps >= robust_exchanges(members) * self._fragments
         period = self._graph.period * self._fragments
+        # After a whole period without a difference, all peers have the same model. Otherwise give
+        # up after MAX_PASSES periods.
         return equal_steps >= period or steps >= MAX_PASSES * period
 
     def _graph_index(self, step: int) -> int:
@@ -208,6 +228,8 @@ class MergeAtEnd:
         learner = self._learner
         lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         offered, message = await learner.call(OfferMerge(step, lie_to), MergeOffered)
+        # The learner returns the true model, followed by one forged model for each peer in
+        # `lie_to`.
         size = memoryview(message).nbytes // (1 + len(lie_to))
         limit_s = merge_patience_s(local.progress)
         outcome = await self.exchange.exchange(
@@ -230,6 +252,7 @@ class MergeAtEnd:
         return self._local.sizes.around(self._row(step), self._row(step))
 
     def _row(self, step: int) -> Row:
+        """Return this peer's partners in a step, as its row of the mixing matrix."""
         return self._graph.row(self._local.overlay.my_id, self._graph_index(step))
 
     async def _average(self, step: int, outcome: Step) -> float | None:
@@ -251,6 +274,8 @@ class MergeAtEnd:
         # Called only to average the masses, which must happen in every step.
         self._weights(step, outcome)
         peer = min(outcome.digests, key=outcome.digests.__getitem__)
+        # If this peer's digest is the lowest, keep its model (own weight 1, no other models).
+        # Otherwise take the partner's model (own weight 0, and weight 1 for that model).
         if outcome.digests[peer] > own_digest:
             await self._learner.call(Merge(step, 1.0, (), ()), Merged)
             return
@@ -264,17 +289,24 @@ class MergeAtEnd:
         the models are equal.
         """
         row = self._row(step)
-        weighs = weighs_records(self._job)
-        partners = {*outcome.models, *outcome.records} if weighs else outcome.models.keys()
+        weighs_by_records = weighs_records(self._job)
+        # A partner with an equal model has sent no model, but its mass must still be averaged.
+        partners = (
+            {*outcome.models, *outcome.records} if weighs_by_records else outcome.models.keys()
+        )
         records = {peer: max(1.0, outcome.records.get(peer, 0.0)) for peer in sorted(partners)}
-        if weighs and not self._is_exact:
+        # A robust merge weighs by records as a normal round does, without masses.
+        if weighs_by_records and not self._is_exact:
             _, weights = self._local.sizes.weights(row.keys() | partners, row, records)
             return weights
+        # Start with the graph's own weights. With masses, scale them by the partners' masses.
         degrees = {peer: len(self._graph.row(peer, self._graph_index(step))) for peer in records}
         _, weights = mixing_row(self._job.gossip.mixing, len(row), degrees, row)
-        if weighs:
-            part = step % self._fragments
-            weights, self._masses[part] = weights_by_masses(self._masses[part], records, weights)
+        if weighs_by_records:
+            fragment = step % self._fragments
+            weights, self._masses[fragment] = weights_by_masses(
+                self._masses[fragment], records, weights
+            )
         return weights
 
     async def _take_result(self, start_from: StartFrom, one_model: OneModel) -> bool:

@@ -63,13 +63,13 @@ class FinalFigures:
         self._local = local
         self._job = job
         self._run = local.progress.run
-        self._round = 0
+        self._round = 0  # the last round that was added
         self._newest: dict[str, float] = {}  # the last value of each metric in any round
         # The round in which each of these values was measured.
         self._measured_in: dict[str, int] = {}
-        self._was_evaluated = False
+        self._was_evaluated = False  # whether any round had an evaluation
         self._has_trained = False  # whether a round was trained since the training process started
-        self._row: Row | None = None
+        self._row: Row | None = None  # the run's row in the table; None until it is entered
 
     def add(self, result: RoundResult) -> Verdict:
         """Remember a round's metrics. The first newly trained round enters the run into
@@ -99,16 +99,19 @@ class FinalFigures:
         row = self._row or self._enter()
         if read_outcome(table, row) is not None:
             return
-        last = evaluation.last if evaluation is not None else {}
+        # The metrics of the final model's evaluation; empty if it has none.
+        final_evaluation = evaluation.last if evaluation is not None else {}
         last_round = evaluation.round if evaluation is not None else self._round
-        final_names = {*last.get("figures", ()), TRAIN_LOSS}
+        # These figures count as belonging to the final model. For each other figure that was last
+        # measured before the last round, `earlier_metrics` stores that round.
+        final_names = {*final_evaluation.get("figures", ()), TRAIN_LOSS}
         outcome = Outcome(
             at=time.time(),
             round=last_round,
             is_alone=is_alone,
-            metrics=final_metrics(self._newest, last),
-            last=last,
-            is_of_earlier_model=self._was_evaluated and not last,
+            metrics=final_metrics(self._newest, final_evaluation),
+            last=final_evaluation,
+            is_of_earlier_model=self._was_evaluated and not final_evaluation,
             counts=_counts_of(evaluation),
             earlier_metrics={
                 name: number
@@ -125,12 +128,17 @@ class FinalFigures:
         local = self._local
         if self._row is None or (outcome := local.run_table.outcome_of(self._run)) is None:
             return
+        # `model_sha256` is the model on which the figures were measured, and is set only once. If
+        # the model differs now, the figures are of an earlier model. If it is the same, as after a
+        # restart, show the stored figures again.
         if not outcome.model_sha256:
             outcome.model_sha256 = hashed.sha256
         elif outcome.model_sha256 != hashed.sha256:
             outcome.is_of_earlier_model = True
         elif local.progress.run == self._run:
             show_final(local.progress.results, outcome.last)
+        # The other hashes follow the run's current final model, unless the owner has replaced that
+        # by an imported model.
         tally = local.contribution.tally
         if tally is None or not tally.is_replaced:
             is_saved_before = outcome.is_saved and outcome.final_sha256 == hashed.sha256
@@ -145,6 +153,7 @@ class FinalFigures:
         store = self._local.run_table
         rows = read_rows(store)
         row = row_of(rows, self._run)
+        # This version has no row yet. It joins the last row of the same run, if there is one.
         if row is None:
             row = last_row_like(rows, self._job)
             # A finished run that is trained again, as by `gossipctl job repeat`, is another run.
@@ -153,6 +162,7 @@ class FinalFigures:
                 rows.append(row)
             row.versions.append(self._run)
         values = {TABLE: encoded(rows), job_key(self._run): self._job.to_json()}
+        # Further training makes a stored outcome invalid, so delete it.
         if self._has_trained:
             values[outcome_key(row.versions[0])] = ""
         store.put(values)
@@ -166,6 +176,7 @@ def add_reported(table: RunTable, run: str, metrics: Mapping[str, float]) -> lis
     """
     if (outcome := table.outcome_of(run)) is None:
         return []
+    # A figure that already belongs to the final model is not overwritten.
     final_names = {*outcome.last.get("figures", ()), *outcome.reported, TRAIN_LOSS}
     names = [name for name in metrics if name not in final_names]
     names = names[: MAX_METRICS - len(outcome.reported)]
@@ -187,5 +198,7 @@ def _counts_of(evaluation: Evaluated | None) -> tuple[int, ...]:
         return ()
     if evaluation.scores is None:
         return (evaluation.counted,)
+    # If one half of the held-out records was used to choose the model, the figures come from the
+    # other half.
     is_half = evaluation.last.get("chosen_on") == OTHER
     return tuple(evaluation.scores.counts["reporting" if is_half else "all"])

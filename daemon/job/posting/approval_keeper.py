@@ -140,6 +140,7 @@ class ApprovalKeeper:
     def entries_for_submission(self, posted: PostedJob) -> dict[str, str]:
         """Return the entries to write to the store when the owner submits a job."""
         job = posted.job
+        # Store nothing if the job has no secure sums, or if it keeps the members of the run before.
         if not job.privacy.secure_aggregation or self._replaced_run(job, is_own=True):
             return {}
         members = self._approvable_members(job)
@@ -149,7 +150,12 @@ class ApprovalKeeper:
         return self._member_entries(posted, None if stays_open else members)
 
     def _replaced_run(self, job: Job, *, is_own: bool) -> str:
-        """Return the run before if `job` keeps its members; otherwise ''."""
+        """Return the name of the previous run if `job` inherits that run's approved members;
+        otherwise ''. `is_own` is true if this peer has submitted `job`.
+
+        A job inherits them in two cases: this peer's script has submitted it as a run of an
+        experiment, or it differs from the previous job only by having dpsgd in place of scaffold.
+        """
         before = self._loaded
         if before is None:
             return ""
@@ -192,6 +198,8 @@ class ApprovalKeeper:
         board.smallest_before = int(self._local.store.get(SMALLEST_GROUP_KEY, "0"))
 
         board.recipients_before = tuple(json.loads(self._local.store.get(RECIPIENTS_KEY, "[]")))
+        # A run without an approval of its own may inherit one: from the run that it replaces, or
+        # else from the owner's last approval, if that covers this version of the job too.
         inherited = None
         is_later_version = posted.run != board.approval.run
         if posted.job.privacy.secure_aggregation:
@@ -201,6 +209,7 @@ class ApprovalKeeper:
                 inherited = approvals.stored(LAST_APPROVAL)
         self._loaded = posted
         approvals.begin_run(posted.run, posted.job.peers_needed, otherwise=inherited)
+        # Store an inherited approval under this run's name, so that it survives a restart.
         if inherited is not None and approvals.stored(posted.run) is None:
             members, origin = inherited  # `origin` says whether the owner was asked
             self._local.remember(record_of(posted.run, members, origin))
@@ -215,6 +224,7 @@ class ApprovalKeeper:
             if self._board.posted is not None:
                 self._update_approval(self._board.posted)
             needed = self.needed()
+            # Report only if a member is needed that the last check did not have.
             if needed - reported:
                 names = ", ".join(sorted(map(self._local.name_of, needed)))
                 reason = (
@@ -245,6 +255,8 @@ class ApprovalKeeper:
 
         # Gives a member's id after any change of its key, and '' if the member is revoked.
         current_id_of = local.overlay.members.revocations.successor
+        # Update the ids in the group of the last sum. A revoked member stays under its old id,
+        # because the group must not change without the owner.
         last_group = frozenset(current_id_of(peer) or peer for peer in approvals.summed)
         if last_group != approvals.summed:
             approvals.summed = last_group
@@ -253,6 +265,8 @@ class ApprovalKeeper:
         if approvals.named is None:  # the approval is open
             approvals.aside = self._outside_study(posted.job, local.able_to_sum())
             return
+        # The approval is closed. Update its ids, drop the revoked members, and set aside the
+        # members that cannot take part now.
         approved = frozenset(current_id_of(peer) for peer in approvals.named if current_id_of(peer))
         aside = self._ineligible(posted.job, approved)
         if approved != approvals.named:  # revocations expire, so the new ids must be stored
@@ -272,6 +286,8 @@ class ApprovalKeeper:
             return frozenset()
         progress = self._local.progress
         starts_fresh = posted.job.training.start == "fresh" and not progress.position.round
+        # Sums from new initial weights reveal nothing about earlier sums, and a finished run has no
+        # further sums.
         if starts_fresh or progress.state.is_finished:
             return frozenset()
         return self._local.approvals.summed

@@ -99,7 +99,7 @@ class JobBoard:
         # The minimum size of a secure sum in the last job that could run here.
         self.smallest_before = 0
         self.recipients_before: tuple[str, ...] = ()  # that job's `Study.recipients`
-        self.approval = Approval()
+        self.approval = Approval()  # the owner's last approval; empty if there is none
         # By run: why this peer's changed data need a new approval
         # (`gossipd_study.totals.approved_records`).
         self.changed_records: dict[str, str] = {}
@@ -129,6 +129,8 @@ class JobBoard:
         if reason := self.limits.privacy_refusal(job):
             raise JobRejected(reason)
         version = self.posted.version + 1 if self.posted is not None else 1
+        # A malicious author could take the highest version, and so block all later jobs. Once that
+        # author is revoked, the versions begin again at 1.
         if version > MAX_VERSION:
             if not self.is_void:
                 raise JobRejected("the current job has the last version: revoke its author first")
@@ -186,6 +188,7 @@ class JobBoard:
     def restore(self, offer: JobOffer, *, own: bool) -> None:
         """Restore the job after a restart; `own` if this peer's owner submitted it."""
         job = job_from_json(offer.text, source="the remembered job")
+        # The owner's own job may use any code and files. Only the privacy limits apply to it.
         refused = self.limits.privacy_refusal(job) if own else self.refusal(job)
         self.posted = PostedJob(offer.version, job, offer.text, offer.proof, refused)
         self.own_run = self.posted.run if own else ""
@@ -199,6 +202,7 @@ class JobBoard:
 
     def is_approved(self, posted: PostedJob) -> bool:
         """Whether this peer's owner has submitted or approved this job, or all jobs of its kind."""
+        # `moved_to` is a resubmission of the approved job that has inherited its approval.
         if posted.run in (self.approval.run, self.approval.moved_to):
             return True
         return not self.changes_group(posted.job) and self.approval.extends_to(posted)
@@ -250,6 +254,9 @@ class JobBoard:
 
     def _why_job_waits(self, posted: PostedJob) -> str:
         """Return why a job needs the owner's approval, or '' if it does not."""
+        # The order matters. After a restore, no stored approval counts. An approval of exactly this
+        # run covers everything else. An approval of later versions does not cover a job that
+        # protects less.
         if self.is_restored:
             return f"{RESTORED}, so {posted.job.name} needs your approval"
         if posted.run == self.approval.run:
@@ -259,6 +266,7 @@ class JobBoard:
         if self.is_approved(posted):
             return ""
         reason = self.asks(posted.job)
+        # If the last approved job was private too, point out that the two budgets add up.
         if reason and posted.job.privacy.active:
             approved = self.approval.job
             if approved is not None and approved.privacy.active:

@@ -65,6 +65,7 @@ FlagsByPeer = dict[str, ReadyFlags]  # the flags of each member's notice, by pee
 
 
 def _waits_for_members(job: Job) -> bool:
+    """Whether a job's first round may have to wait for other members."""
     return bool(job.study.sites) or job.peers_needed > 1 or job.trains_script
 
 
@@ -83,7 +84,7 @@ class Readiness:
         self._notices = notices
         self._board = board
         self._first_job = first
-        self._begun_run = local.store.get(BEGUN_RUN_KEY)
+        self._begun_run = local.store.get(BEGUN_RUN_KEY)  # the last run whose study has begun
 
     async def keep(self) -> None:
         """Tell whether this peer is ready, and follow the others, until cancelled."""
@@ -110,6 +111,7 @@ class Readiness:
         start = local.progress.start
         job = posted.job
         local.sites.listed.update(site.casefold() for site in job.study.sites)
+        # Describe each site from its member's flags, and from its reason for not training.
         flags = self._notices.read(READY, posted.run)
         flags[local.overlay.my_id] = own_flags
         reason_codes = self._notices.read(REASON, posted.run)
@@ -118,6 +120,7 @@ class Readiness:
         )
         start.others = self._outside_roster(posted, flags, reason_codes)
 
+        # A study begins only once. Store that, so that it does not wait again after a restart.
         if self._begun_run != posted.run and self._may_begin(job, roster, flags):
             self._begun_run = posted.run
             local.remember({BEGUN_RUN_KEY: posted.run})
@@ -141,6 +144,8 @@ class Readiness:
         is_ready = state.is_ready if job.study.sites else state.can_mix
         if not is_ready_for_run or not is_ready or self._board.unapproved:
             return ReadyFlags()
+        # `approvals.named` has the members that the owner has approved for secure sums; None admits
+        # all. If a site's member is not among them, this peer says so with `lacks_members`.
         if job.privacy.secure_aggregation and local.approvals.named is not None:
             unapproved = local.sites.members_of_all(job.study.expected) - local.approvals.named
             if unapproved:
@@ -177,6 +182,7 @@ class Readiness:
         """Describe where the site `name` stands."""
         members = self._local.sites.members_of(name)
         peer = None
+        # A site must have exactly one member. Several members with its name are an error (TWICE).
         if len(members) == 1:
             peer = members[0]
             standing, detail = self._standing_of_member(
@@ -201,6 +207,7 @@ class Readiness:
         """
         local = self._local
         study = posted.job.study
+        # A member that has trained has sent a signed *statement* about its part.
         trained = {notice.peer for notice in self._notices.of_all(STATEMENT.name, posted.run)}
         live = local.closed_group.whole.members.live()
         peers = {record.peer_id for record in live if record.learner}
@@ -211,6 +218,8 @@ class Readiness:
         # trained the model come first.
         for peer in [*sorted(peers & trained), *sorted(peers - trained)][:MAX_SIGNED_SITES]:
             site = local.sites.ever_of(peer)
+            # Skip a former member of a listed site, and in a closed study a member that was never
+            # invited as a site.
             if site in study.sites or (study.closed and not site):
                 continue
             reason = reason_codes.get(peer, "")
@@ -247,10 +256,13 @@ class Readiness:
         overlay = self._local.overlay
         member_flags = flags.get(peer, ReadyFlags())
         record = overlay.members.get(peer)
+        # The first case that applies decides. First come the reasons why the site cannot take part
+        # at all.
         if kind := local.progress.withdrawals.get(peer):
             return Standing.DECLINED if kind == reasons.DECLINED else Standing.WITHDRAWN, ""
         if record is None or not overlay.members.is_live(peer):
             return Standing.AWAY, ""
+        # The member's release is too old for studies, and it has sent no notice about this run.
         if peer in local.members.older and peer not in flags and not reason:
             return Standing.TOO_OLD, Message(
                 "its gossipd cannot read a job with a roster",
@@ -281,7 +293,9 @@ class Readiness:
         ):
             return Standing.NOT_APPROVED, "its owner has yet to approve sites that joined later"
         if member_flags.is_ready:
-            # A round that begins before its links are up goes on without these partners.
+            # The site says that it is ready. Before the study begins, a site that will be this
+            # peer's neighbour must also have said so over a link. Otherwise the first round would
+            # go on without that partner.
             needs_link = overlay.members.me.learner and peer in overlay.graph.wanted
             if (
                 needs_link
@@ -293,6 +307,7 @@ class Readiness:
                     page="it is ready, but not connected to your site yet",
                 )
             return Standing.READY, ""
+        # The site is not ready. Explain that by its own reason, if it has given one.
         if reason == reasons.APPROVAL:
             return Standing.NOT_APPROVED, ""
         if not reason and (local.paused_for_all or local.stopped_for_all):

@@ -69,7 +69,7 @@ class RecordKeeper:
         self._local = local
         self._notices = notices
         self._board = board
-        self._posted: PostedJob | None = None
+        self._posted: PostedJob | None = None  # the job of the run that `_record` belongs to
         self._record = Kept()
         self._stored: dict[str, str] = {}  # the entries last written to the store
         self._adopted_contributors = frozenset[str]()  # empty unless the final model was adopted
@@ -136,11 +136,14 @@ class RecordKeeper:
         ):
             local.contribution.add_gaps(MANY)
 
+        # Go through the others' statements only if something has changed that affects which of them
+        # belong in the record.
         versions = (self._notices.version(STATEMENT.name), local.overlay.members.version)
         inputs = (versions, tally.has_received, tally.is_taken, tally.model_sha256)
         if inputs != self._last_inputs:
             self._last_inputs = inputs
             self._collect_statements(tally)
+        # Outside of training, statements change seldom, so publish each change at once.
         is_training = local.progress.state is State.TRAINING
         self._renew_own_statement(tally, posted, at_once=at_once or not is_training)
         self._store_changed({tally_key(posted.run): tally, kept_key(posted.run): self._record})
@@ -169,6 +172,7 @@ class RecordKeeper:
 
         Right after the run's end, this waits briefly for the final statements of the other
         sites."""
+        # No learner has loaded this run here, so this peer has no record of its own.
         if self._local.contribution.tally is None and run == self._current_run:
             return self.of_others()
         record = self.current()
@@ -176,6 +180,7 @@ class RecordKeeper:
             while record.run == run and self._awaits_final_statements(record):
                 await self._local.news()
                 record = self.current()
+        # If `run` is not (or no longer) the current run, its record is in the store.
         if record.run == run:
             return record
         return read_kept(self._local.store, run).record(run)
@@ -259,6 +264,9 @@ class RecordKeeper:
         if previous is not None:
             # A frozen record replaces a final statement only by one about the record's own model.
             return not is_frozen or has_same_model or not _is_final(previous.read())
+        # The site is new. If there is room, accept it for one of three reasons: it has ended with
+        # this peer's model; its training may be mixed into this peer's model, which is not final
+        # yet; or it has contributed to the model that this peer has adopted.
         if len(record.signed) >= MAX_SIGNED_SITES:
             return False
         may_be_mixed_in = not is_frozen and tally.has_received and statement.is_shared
@@ -272,12 +280,15 @@ class RecordKeeper:
         if not (tally.is_taken and tally.model_sha256):
             return frozenset()
         my_id = self._local.overlay.my_id
+        # Search the received statements, and the stored ones, whose notices may be gone.
         others = self._received_statements()
         for signed in self._record.signed.values():
             if signed.peer != my_id:
                 others.append((signed, signed.read()))
         short_ids = makers((statement for _, statement in others), tally.model_sha256)
 
+        # Statements list contributors by short ids. Add the full ids, by which callers look them
+        # up.
         contributors = set(short_ids)
         known_peers = [my_id] + [signed.peer for signed, _ in others]
         for peer in known_peers:
@@ -296,6 +307,7 @@ class RecordKeeper:
         """Sign this peer's statement if it has changed enough, and send it if others need it."""
         my_id = self._local.overlay.my_id
         statement = self._build_statement(tally, posted)
+        # This peer has contributed nothing to its model, so it does not belong in the record.
         if statement.is_empty or tally.is_left_out:
             self._record.signed.pop(my_id, None)
             return
@@ -310,6 +322,8 @@ class RecordKeeper:
         text = STATEMENT.text_of(statement)
         notice = self._notices.signed(STATEMENT.name, text, run=posted.run)
         self._record.signed[my_id] = _as_signed(notice)
+        # Send the statement only if it can matter to others: they have got this peer's model, or
+        # the run has ended. A first statement is not sent if the others' records are full.
         has_sent_before = self._notices.own(STATEMENT.name) is not None
         has_room = has_sent_before or len(self._received_statements()) < MAX_SIGNED_SITES
         if has_room and (statement.is_shared or _is_final(statement)):
@@ -380,10 +394,13 @@ def _is_renewal_due(previous: Statement, current: Statement, *, at_once: bool) -
     """Whether this peer's statement has changed enough to be signed again."""
     if current == previous:
         return False
+    # A final statement is renewed only for another model, or when the model is first shared.
     if _is_final(current):
         return (
             current.model_sha256 != previous.model_sha256 or current.is_shared != previous.is_shared
         )
+    # Renewing after 1, 2, 4, 8, ... rounds needs few notices, and the published number is never
+    # less than half of the true number.
     have_rounds_doubled = previous.rounds > 0 and current.rounds >= 2 * previous.rounds
     return at_once or have_rounds_doubled or current.gaps != previous.gaps
 

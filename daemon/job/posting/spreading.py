@@ -89,7 +89,7 @@ class JobSpreader:
         self._local = local
         self._store = local.store
         self._on_posted = on_posted
-        self._deferred: Job | None = None
+        self._deferred: Job | None = None  # the command line's job, until it can be posted
         # The local code and files that jobs may use: from the settings, and from `permit`.
         self._allowed_by_settings = allowed
         self._allowed_by_command: set[str] = set()
@@ -195,6 +195,8 @@ class JobSpreader:
           open, so that members are added as they arrive.
         - `lowers`: also approve the job's request to share statistics of fewer records.
         """
+        # An approval that also covers later jobs is *standing*. It is stored as the job's `kind`:
+        # its model, data and privacy settings.
         covers_growth = later or (stays_standing and self.board.approval.covers_growth)
         later = later or stays_standing
         approval = Approval(
@@ -207,6 +209,8 @@ class JobSpreader:
         entries = _approval_entries(approval) | {WITHDRAWAL_UNKNOWN: ""}
         entries |= self.approval_keeper.entries_for_approval(posted, members)
         await self._store.in_thread(self._store.put, entries)
+        # The owner has ended a standing approval. Mark that, so that a restore from an older
+        # snapshot, which would bring the approval back, is detected (`daemon.snapshots`).
         if self.board.approval.kind and not later:
             self._local.timeline.mark()
         self.board.approval = approval
@@ -250,6 +254,7 @@ class JobSpreader:
         )
         await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(new_permitted))})
         self._allowed_by_command = new_permitted
+        # Mark a withdrawn permission, so that a restore from an older snapshot is detected.
         if not allowed:
             self._local.timeline.mark()
         self._apply_allowed_names()
@@ -303,6 +308,7 @@ class JobSpreader:
             return
         self.board.restore(read_offer(offer), own=own == "yes")
         posted = self.board.posted
+        # This peer has changed its key since it submitted the job.
         if own and posted is not None and self._authors.is_signed_with_old_key(posted.proof):
             await self._sign_again(posted)
         self._on_posted()
@@ -379,11 +385,14 @@ class JobSpreader:
         except JobRejected as error:
             self._local.report("job.unreadable", {"from": short(peer), "reason": str(error)[:500]})
             return
+        # The job does not rank higher than the current job.
         if posted is None:
             return
         if objection := self._authors.objection(offer):
             self._local.report("job.unauthorised", {"from": short(peer), "reason": objection})
             return
+        # This peer has signed that job and does not remember it, so it may have been restored from
+        # a snapshot.
         if self._is_lost(posted):
             self._local.timeline.on_unknown_word(posted.proof.at)
         previous = self.board.posted
@@ -394,6 +403,7 @@ class JobSpreader:
             self._local.remember({"job_offer": _encode_offer(posted.offer)})
             self._send_on(posted, but=peer)
             return
+        # The usual case: the job starts a new run. Store it, restart the training, and pass it on.
         data = {"from": short(peer), "run": posted.run, "refused": str(posted.refused)}
         self._local.report("job.received", data)
         self._local.remember(_job_entries(posted, own=False) | self._move_approval(posted))
@@ -410,6 +420,7 @@ class JobSpreader:
         if posted.brief()["author"] != self._local.overlay.my_id or self.board.is_void:
             return False
         last_signed: list[int] = json.loads(self._store.get(LAST_SIGNED, "[]"))
+        # The lists are compared by time first, and then by version. Any job is newer than `[]`.
         return [posted.proof.at, posted.version] > last_signed
 
     def _move_approval(self, posted: PostedJob) -> dict[str, str]:
@@ -421,6 +432,8 @@ class JobSpreader:
         approval = board.approval
         if not (posted.job.privacy.active and board.approval.is_for_same_job(posted)):
             return {}
+        # Check both the run that the owner approved, and the run to which the approval has moved
+        # since.
         approved_runs = (approval.run, approval.moved_to or approval.run)
         if has_spent(self._store, approved_runs):
             return {}

@@ -76,18 +76,18 @@ class Ledger:
         self._learner = learner
         self._run = run
         self._job = job
-        self._owner = owner
-        self._plan: PrivacyPlanned | None = None
+        self._owner = owner  # the owner's limit for ε over all jobs; 0 for no limit
+        self._plan: PrivacyPlanned | None = None  # None until the next round makes a plan
         self._rounds_left = 0  # how many more rounds the limits allow
         self._is_counted = True  # False if this round's steps should be counted but cannot be
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
-        self._replans = 0
-        self._next_mark_at = -math.inf
+        self._replans = 0  # counts the calls of `replan`, to detect one during planning
+        self._next_mark_at = -math.inf  # see MARK_S
         # The round whose steps were counted before that round began; 0 for none.
         self._counted_ahead = 0
         self.is_declared = False
         """Whether a training script has taken steps whose privacy is not checked."""
-        self.warning = NO_MESSAGE
+        self.warning = NO_MESSAGE  # why the last round could not train; empty if it could
 
     @property
     def is_spent(self) -> bool:
@@ -147,9 +147,10 @@ class Ledger:
         """
         if not self._job.privacy.active:
             return False
-        counted = self._counted_ahead
+        # If `count_ahead` has written this round's steps already, do not write them twice.
+        counted_round = self._counted_ahead
         self._counted_ahead = 0
-        if counted == number:
+        if counted_round == number:
             return False
         if has_ended or self._job.rests(number):
             return True
@@ -172,11 +173,14 @@ class Ledger:
         empty message if it may.
         """
         store = self._store
+        # Step 1: make a plan if there is none. The lock keeps two jobs from planning with the same
+        # unused budget.
         while self._plan is None:
             async with self._local.planned_steps.lock:
                 replans = self._replans
                 new_plan = await self._make_plan(number)
-                # Otherwise the owner has changed the ledger meanwhile, so plan again.
+                # If the owner has changed the ledger meanwhile, the new plan is outdated; the loop
+                # then plans again.
                 if replans == self._replans:
                     self._plan = new_plan
                     self._rounds_left = new_plan.rounds
@@ -186,6 +190,7 @@ class Ledger:
         self._is_counted = bool(plan.rate)
         if not self._is_counted:
             return NO_MESSAGE
+        # Step 2: check that the budget allows another round, and write the round's steps to disk.
         if not self._rounds_left:
             return plan.reason or self._why_spent()
         taken = PrivateSteps(self._run, plan.noise, plan.rate, plan.steps)
@@ -195,6 +200,8 @@ class Ledger:
             return Message(
                 f"the ledger of private training cannot be written, so nothing is trained: {error}"
             )
+        # Step 3: a restore from a snapshot would make the ledger forget these steps, so leave a
+        # mark by which a restore is noticed. Then reserve only the remaining rounds.
         if trio.current_time() >= self._next_mark_at:
             self._next_mark_at = trio.current_time() + MARK_S
             self._local.timeline.mark()
@@ -216,10 +223,14 @@ class Ledger:
         others = self._local.planned_steps.values()
         planned = [entry for entry in others if entry.steps and entry.run != self._run]
         taken = [*await store.in_thread(store.private_steps), *planned]
+        # For each entry: whether it belongs to this run, the noise multiplier, the sampling rate,
+        # and the number of steps.
         steps = tuple(
             (entry.run == self._run, entry.noise, entry.rate, entry.steps) for entry in taken
         )
         declared_by_run = await store.in_thread(declared, store)
+        # *Declared* ε is what the owner has stated as spent, apart from the counted steps. Subtract
+        # it from the owner's limit. The result must stay above 0, because 0 means no limit.
         limit = max(1e-6, owner.epsilon - sum(declared_by_run.values())) if owner.epsilon else 0.0
         command = PlanPrivacy(
             number, steps, limit, owner.delta, declared_by_run.get(self._run, 0.0)
@@ -244,6 +255,8 @@ class Ledger:
         declared_by_run = await store.in_thread(declared, store)
         spending_runs = {*declared_by_run, *(entry.run for entry in taken)}
         has_ancestor_spent = any(run != self._run and run in runs for run in spending_runs)
+        # If only this run has spent anything, the job's own ε is the bound. Otherwise compose the
+        # steps of all these runs, including the steps that this run still plans.
         if not has_ancestor_spent:
             return self._job.privacy.epsilon
         steps = [(entry.noise, entry.rate, entry.steps) for entry in taken]

@@ -7,6 +7,8 @@ unmixed model is evaluated meanwhile, so the neighbours do not wait for that. Wi
 `training.delay`, the first steps of the next round follow, and the mixing waits for them.
 
 Terms:
+- a *message* is the model or update that a peer sends in a round. The learner returns it as bytes,
+  which the code calls `vectors`;
 - a round *counts* if it advances the round's number. A peer that is *cut off* from its partners
   repeats the round instead (`RoundCounter.counts` has the exceptions);
 - an exchange is *joint* if all members have one model, as with secure aggregation. There, a round
@@ -84,16 +86,18 @@ class Rounds:
         self._exchange = exchange
         self._work = work
         self._counter = counter
+        # The same exchange again if it has an extra ability, and otherwise None: `_spanning` runs
+        # exchanges in the background over several rounds, and `_planner` plans turns.
         self._spanning = exchange if isinstance(exchange, SpansRounds) else None
         self._planner = exchange if isinstance(exchange, PlansTurns) else None
         self._ledger = ledger
-        self._paces = paces
+        self._paces = paces  # how many steps each site takes in rounds of a fixed duration
         self._lies = lies
         self._lie_to: tuple[str, ...] = ()  # the neighbours that get a forged model in this round
         self._leaks = LeakMeter(local, learner, run=setup.run, job=job, configured=configured)
         self._evaluator = Evaluator(local, learner, job.training, configured)
         self._spectral_gap = SpectralGap(setup.nursery)
-        self._twins = Twins()
+        self._twins = Twins()  # detects a neighbour whose messages equal this peer's
         self._sizes = KnownSizes(local, job)
         # The counters of sent and received bytes at the start of a discarded round. The next result
         # counts from there, so it includes that round's traffic.
@@ -112,6 +116,8 @@ class Rounds:
         local = self._local
         work = self._work
         counter = self._counter
+        # Step 1: begin the exchange. If it plans a turn of several rounds, `number` becomes the
+        # last of these rounds.
         await self._sizes.before_round(work)
         started = trio.current_time()
         local.progress.waits.begin_round()
@@ -121,6 +127,7 @@ class Rounds:
         turn = (planner and planner.turn) or Turn()
         number += turn.span - 1
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
+        # Step 2: train, unless the privacy budget does not allow it.
         rests = await self._ledger.rests(number, has_ended=bool(work.ended))
         total_records = local.sizes.total
         site_count = len(local.sizes.counted)
@@ -145,6 +152,7 @@ class Rounds:
         if done.steps:
             local.contribution.on_steps(number, local.progress.data.samples, span=turn.span)
             await self._ledger.on_steps()
+        # Step 3: prepare the message. With a plan, the partners first agree on its compression.
         if planner is not None:
             vectors = await planner.encode(done)
         # A cut-off peer repeats the same round number. Add the repeats, so that evaluations still
@@ -160,6 +168,7 @@ class Rounds:
             is_run_over,
             is_idle=not done.steps,
         )
+        # Step 4: exchange and mix the messages.
         measures_leaks = not rests and self._leaks.is_due(number)
         # Two scripts may by mistake train on the same data. Keep the message to compare them.
         own_message = vectors if self._job.trains_script and done.steps else None
@@ -170,10 +179,12 @@ class Rounds:
         del vectors, trained, own_message  # a large message needs no memory during the evaluation
         if measures_leaks:
             await self._leaks.end(number)
+        # Step 5: evaluate, and collect the result. A discarded round has no result.
         if self._exchange.is_joint and not averaged.counts:
             self._unreported = bytes_before
             return None
         self._unreported = None
+        # With secure aggregation, the partners are the members of the sum.
         partners = averaged.gathered.summed or partners
         counter.update_group_size(partners, trio.current_time() - started)
         averaged = await self._with_completed(averaged)
@@ -212,30 +223,35 @@ class Rounds:
         - `measures_leaks`: whether to measure what the message reveals about the training data.
         - `runs_ahead`: whether to take the first steps of the next round meanwhile.
         """
-        measured = trio.Event()
-        arrived = trio.Event()
-        is_busy = measures_leaks or runs_ahead or self._evaluator.is_due
-        failed_ahead: LearnerFailed | LearnerDied | None = None
+        # Two tasks run side by side: `exchange`, which calls `mix` when the partners' messages are
+        # here, and `measure`. Mixing changes the model, so `mix` first waits until `measure` is
+        # done. If the owner pauses during the next round's steps, the neighbours are told only
+        # after `have_messages_arrived` (`Work.run_ahead`).
+        is_measured = trio.Event()
+        have_messages_arrived = trio.Event()
+        has_side_work = measures_leaks or runs_ahead or self._evaluator.is_due
+        # An error in the next round's steps. `mix` raises it.
+        error_ahead: LearnerFailed | LearnerDied | None = None
 
         async def measure() -> None:
-            nonlocal failed_ahead
+            nonlocal error_ahead
             async with trio.open_nursery() as nursery:
                 if measures_leaks:
                     nursery.start_soon(self._leaks.begin)
                 nursery.start_soon(self._evaluator.before_mixing)
             try:
                 if runs_ahead:
-                    await self._run_ahead(trained.round + 1, arrived)
+                    await self._run_ahead(trained.round + 1, have_messages_arrived)
             except (LearnerFailed, LearnerDied) as error:
-                failed_ahead = error
-            measured.set()
+                error_ahead = error
+            is_measured.set()
 
         async def mix(gathered: Gathered, *, counts: bool) -> Averaged:
-            arrived.set()
-            if is_busy:
-                await measured.wait()
-            if failed_ahead is not None:
-                raise failed_ahead
+            have_messages_arrived.set()
+            if has_side_work:
+                await is_measured.wait()
+            if error_ahead is not None:
+                raise error_ahead
             if own is not None:
                 await self._look_for_twins(own, gathered)
             return await self._mix(trained.round, gathered, counts=counts)
@@ -246,19 +262,22 @@ class Rounds:
             self._counter.end_round(trained.round, counts=averaged.counts)
             return averaged
 
-        if not is_busy:
+        if not has_side_work:
             return await exchange()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(measure)
             try:
                 return await exchange()
             except (LearnerFailed, LearnerDied) as error:
+                # Let `measure` end by itself: cancelling a command would kill the learner.
                 failure = error
-                arrived.set()
+                have_messages_arrived.set()
         raise failure  # outside the nursery, which would wrap it in an ExceptionGroup
 
     async def _run_ahead(self, number: int, arrived: trio.Event) -> None:
         """Take the first steps of round `number`, unless the peers have agreed to end before it."""
+        # `last_round` is 0 unless the peers have agreed to end early. `count_ahead` charges the
+        # steps to the privacy budget, and may forbid them.
         is_beyond_end = 0 < self._local.progress.ending.last_round < number
         if not is_beyond_end and await self._ledger.count_ahead(number):
             await self._work.run_ahead(arrived)
@@ -288,10 +307,15 @@ class Rounds:
         return Averaged(gathered.without_messages(), mixed, counts, self._outgoing(vectors))
 
     def _outgoing(self, vectors: Buffer) -> Outgoing | None:
+        """Split the learner's bytes into the true message and any forged messages; None if there
+        are no bytes.
+        """
         return Outgoing.split(vectors, self._size_bytes, self._lie_to) if vectors else None
 
     async def _look_for_twins(self, vectors: Buffer, gathered: Gathered) -> None:
         """Warn the owner if a neighbour's message equals this peer's own (`twins`)."""
+        # In a sync job, compare all received messages with this round's own message. In an async
+        # job, compare each with the own message that was swapped for it.
         own_messages = repeat(vectors) if self._exchange.lockstep else gathered.earlier
         pairs = [
             (own_message, (peer, received.vectors))
@@ -321,7 +345,7 @@ class Rounds:
         job = self._job
         gathered = averaged.gathered
         mixed = averaged.mixed
-        before, after = self._evaluator.results
+        before, after = self._evaluator.results  # the evaluations before and after the mixing
         own_weight, weights = final_weights(job, gathered, mixed)
         ages = gathered.ages.values()
         graph = local.overlay.graph
@@ -370,9 +394,11 @@ def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, di
     A Byzantine-robust rule, or an algorithm that weights by age or by loss, may have changed the
     weights in `gathered`.
     """
+    # Keep the planned weights if the learner reports none, and for secure sums and push-sum.
     if mixed.weights is None or gathered.summed or job.traits.pushes:
         return gathered.own_weight, gathered.weights
     used = dict(zip(gathered.received, mixed.weights, strict=True))
+    # The weights add up to 1, so this peer's own weight is the remainder.
     return max(0.0, 1.0 - sum(used.values())), used
 
 
@@ -395,4 +421,5 @@ def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed)
     trust.add_round(
         {sender: gathered.weights[sender] for sender in used if sender not in refused}, used
     )
+    # The rule has rejected the messages to which it gave the weight 0.
     return sum(not weight for weight in used.values())

@@ -16,7 +16,9 @@ Terms:
 - the *owner* is the person or organization that runs a peer;
 - an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
   folds of a cross-validation;
-- each submission of the job is a *version*, which trains one run;
+- each submission of the job is a *version*, which trains one run. `posted.version` is its number
+  (1, 2, ...). `posted.run` is its name, and that name is what `Answer.version` holds;
+- an experiment's *number* is the number of the version that began it; 0 means no experiment;
 - the other peers *follow* the leader;
 - the *template* is the job as the leader's owner wrote it.
 
@@ -144,6 +146,8 @@ class RunFinder:
         self._board = board
         self._experiments = experiments
         self._final_models = final_models
+        # `_expected` knows at which members scripts are expected, and `_waits` puts a script's wait
+        # into words.
         self._expected = expected
         self._waits = waits
         self._template = template
@@ -185,6 +189,8 @@ class RunFinder:
         if posted is None:
             return Answer(Action.WAIT, NO_JOB), {}
         current = posted.job.experiment
+        # Try the current experiment first. If the owner has set values, also try the earlier
+        # experiments, newest first. The first whose config has all these values wins.
         candidates = [(current.number, current.config)] if current.number else []
         if values:
             stored = self._experiments.newest_first()
@@ -200,15 +206,18 @@ class RunFinder:
         return Answer(Action.WAIT, self._not_begun(wanted)), {}
 
     def _not_begun(self, wanted: str) -> str:
+        """Return the reason for a wait: the leader has not begun the `wanted` run."""
         return self._waits.for_leader(f"{self._leader} has not begun {wanted} yet")
 
     def _why_not_given(self, number: int, posted: PostedJob) -> str:
         """Say why a script may not get an experiment's config yet; '' if it may."""
+        # An earlier experiment is given only if this peer has finished a run of it.
         if number != posted.job.experiment.number:
             has_trained = self._experiments.has_finished_run(number)
             return "" if has_trained else GONE_ON.format(self._leader)
         if reason := self._board.unapproved:
             return f"{reason}; look at it and approve it with: gossipctl job approve"
+        # This is '' unless this peer refuses the job.
         return str(posted.refused)
 
     def _is_past(self, number: int) -> bool:
@@ -226,10 +235,13 @@ class RunFinder:
 
     def _is_before_fresh(self, number: int, fresh_after: int | None) -> bool:
         """Whether a following script that was started with --fresh skips experiment `number`."""
+        # It skips an experiment that began before the script started, unless that experiment is
+        # still being trained.
         return fresh_after is not None and number <= fresh_after and self._is_past(number)
 
     @property
     def _leader(self) -> str:
+        """The leader's name, for messages."""
         return self._local.progress.author or "the job's leader"
 
     # The run.
@@ -245,6 +257,8 @@ class RunFinder:
             return await self._find_plain(request, leads=leads)
         if reason := self.why_no_experiments():
             return Answer(Action.REFUSE, reason)
+        # `request.experiment` is set if the script has trained a run already, and asks for its
+        # next.
         if request.experiment is not None and (reason := self._why_halted()):
             return Answer(Action.REFUSE, INTERRUPTED.format(reason))
         answer = await self._lead(request) if leads else self._follow(request)
@@ -257,6 +271,7 @@ class RunFinder:
         if self._board.withdrawal:
             return self._board.unapproved
         stop = "by this peer's owner" if self._is_stopped() else self._local.stopped_for_all
+        # This is '' if training is not stopped.
         return stop and f"training was stopped {stop}"
 
     def _refusal_to_skip(self, request: Request) -> Answer | None:
@@ -273,50 +288,64 @@ class RunFinder:
         return Answer(Action.REFUSE, INTERRUPTED.format(finding))
 
     async def _find_plain(self, request: Request, *, leads: bool) -> Answer:
+        """Answer a script that has neither a config nor a name for its run."""
         posted = self._board.posted
         if posted is None or not posted.job.trains_script:
             # The script will find nothing to attach to, and reports why.
             return Answer(Action.ATTACH)
         current = posted.job.experiment
+        # The script has attached before, and an experiment has replaced its run since.
         if current.number and request.experiment is not None:
             return Answer(Action.REFUSE, f"{self._leader} has begun {current} in its place")
         is_finished = self._experiments.is_finished(posted.run)
-        is_fresh = request.fresh_after is not None and posted.version <= request.fresh_after
-        if leads and (current.number or is_fresh):
+        # The script was started with --fresh, and no run has been submitted since then.
+        wants_newer_run = request.fresh_after is not None and posted.version <= request.fresh_after
+        # The leader's script replaces an experiment, or a run that it does not want, by a new run.
+        if leads and (current.number or wants_newer_run):
             job = self._template()
-            if is_fresh:
+            if wants_newer_run:
                 job = replace(job, training=replace(job.training, start="fresh"))
             return await self._submit(job, continues_experiment=False)
+        # Other peers cannot replace the run. They wait if it belongs to an experiment, or if it is
+        # finished and they want a newer run.
         if current.number:
             return Answer(Action.WAIT, IS_PLAIN.format(leader=self._leader, run=current))
-        if is_fresh and is_finished:
+        if wants_newer_run and is_finished:
             return Answer(Action.WAIT, self._not_begun("a new run"))
         return Answer(Action.ATTACH)
 
     async def _lead(self, request: Request) -> Answer:
+        """Answer a script at the leader: let it attach to a known run, or submit a new run."""
         posted = self._board.posted
         template = self._template()
-        after = request.fresh_after or 0
+        # Step 1: find the experiment. It is the one that the script is in already, or else one that
+        # this peer has led with the same config. With --fresh, only experiments after
+        # `after_version` count. A new experiment gets the number of the next version.
+        after_version = request.fresh_after or 0
         if posted is not None and _asks_for_fresh_start(posted.job):
-            after = posted.version
+            after_version = posted.version
         number = request.experiment or self._experiments.led_before(
-            request.config, template, after=after
+            request.config, template, after=after_version
         )
         if not number:
             number = 1 if posted is None else posted.version + 1
+        # Step 2: submit nothing if the run is known, or if the script must not go on.
         wanted = Experiment(number, request.config, request.name)
         if (answer := self._known_run(wanted) or self._refusal_to_skip(request)) is not None:
             return answer
-        # An interrupted run continues its model. A new run finds no earlier model to continue
-        # (`checkpoint_folders`).
+        # Step 3: submit the run, always with "continue". An interrupted run then continues its
+        # model. A new run finds no earlier model to continue (`checkpoint_folders`).
         training = replace(template.training, start="continue")
         job = replace(template, training=training, experiment=wanted)
-        is_same = posted is not None and posted.job.experiment.number == number
+        is_current_experiment = posted is not None and posted.job.experiment.number == number
         return await self._submit(
-            job, continues_experiment=is_same and request.experiment is not None
+            job, continues_experiment=is_current_experiment and request.experiment is not None
         )
 
     def _follow(self, request: Request) -> Answer:
+        """Answer a script at a peer that is not the leader: let it attach to a known run, or wait
+        until the leader submits that run.
+        """
         posted = self._board.posted
         if posted is None:
             return Answer(Action.WAIT, NO_JOB)
@@ -327,12 +356,15 @@ class RunFinder:
             return replace(answer, is_idle=self._is_idle(number))
         if (refusal := self._refusal_to_skip(request)) is not None:
             return refusal
+        # The leader is now training another experiment than the script's.
         if current.number not in (0, number) and not self._is_past(current.number):
             return Answer(Action.REFUSE, REPLACED.format(leader=self._leader, run=current))
         wanted = run_in_words(request.name, request.config)
         reason = self._not_begun(wanted)
+        # The script's experiment is not the current one, so it has to wait for the leader.
         if not number or current.number != number:
             return Answer(Action.WAIT, reason)
+        # The experiment is the right one, but the leader trains another of its runs.
         if not self._is_past(number):
             finding = f"{self._leader} trains {current}, and this script asks for {wanted}"
             reason = self._waits.for_leader(finding)
@@ -373,6 +405,9 @@ class RunFinder:
             return answer
         if continues_experiment and local.pause:
             return Answer(Action.WAIT, self._waits.interruption())
+        # The current run may be replaced if it has ended at all members. If it has not ended here,
+        # it stays while another script is attached, or while the others still train it for the same
+        # experiment.
         if self._experiments.is_finished(posted.run):
             if ending := self._still_ending(posted):
                 return Answer(Action.WAIT, f"the run before is ending at {local.names_of(ending)}")
@@ -382,6 +417,7 @@ class RunFinder:
             reason = f"the others still train {posted.job.experiment}"
             is_held_up = local.progress.state is State.WAITING
             return Answer(Action.WAIT, f"{reason}: {self._waits.now()}" if is_held_up else reason)
+        # In the answer SUBMIT, `version` names the run that is to be replaced.
         return replace(answer, version=posted.run)
 
     def _still_ending(self, posted: PostedJob) -> set[str]:
@@ -391,6 +427,7 @@ class RunFinder:
         """
         local = self._local
         now = trio.current_time()
+        # Start the time limit with the first call for this run.
         if self._ending_since[0] != posted.run:
             self._ending_since = (posted.run, now)
         if now > self._ending_since[1] + MAX_ENDING_S:

@@ -1,9 +1,10 @@
 """Records in a run's stored `Outcome` who has trained the run, who was missing, and why. A *run* is
 one training by users' own training programs (*scripts*).
 
-The *owners* of a run are the members that have trained it, the members whose scripts were expected
-(`expected`), and the owners of the previous run. A member stops being an owner when it is revoked
-or blocked, withdraws, or is dropped from the member table.
+In this module, an owner is a member, and not a person. The *owners* of a run are the members that
+have trained it, the members whose scripts were expected (`expected`), and the owners of the
+previous run. A member stops being an owner when it is revoked or blocked, withdraws, or is dropped
+from the member table.
 
 Terms:
 - a *notice* is a member's signed message to all other members, on a named *topic*;
@@ -72,17 +73,21 @@ class RunOwners:
         self._expected = {owner.peer: owner.name for owner in last_owners(local.run_table)}
         # By member: the reason with which its last absence began.
         self._reasons: dict[str, str] = {}
+        # The members that had a reason for not training at the last check.
         self._absent: Set[str] = set()
+        # By member: in how many rounds this peer has seen it train.
         self._seen_rounds = Counter[str]()
         # The members that trained in the last round that this object has seen.
         self._training: set[str] = set()
-        self._last_round = 0
+        self._last_round = 0  # the number of that round
 
     def see_round(self, result: RoundResult) -> bool:
         """Note which members have trained a round. Returns whether all owners have."""
         if not is_in_table(self._job):
             return False
         local = self._local
+        # Another member counts as training if it has sent a statement, has not stopped since, is
+        # alive, and has not lost its link to this peer.
         stopped = local.members.left_out | local.members.ended
         training = {
             peer
@@ -92,10 +97,12 @@ class RunOwners:
         training.discard(self._me)
         if not local.progress.ending.has_script_ended:
             training.add(self._me)
-        # A round may be repeated, and in an async job a slow peer skips some.
-        first = self._last_round or result.round - result.span
+        # Count the rounds since the last call. That can be 0 if a round is repeated, or several if
+        # a slow peer in an async job skips rounds. The first call counts the rounds of its own
+        # result.
+        previous_round = self._last_round or result.round - result.span
         for peer in training:
-            self._seen_rounds[peer] += max(0, result.round - first)
+            self._seen_rounds[peer] += max(0, result.round - previous_round)
         self._training = training
         self._last_round = result.round
         return self._owners() <= training
@@ -109,9 +116,15 @@ class RunOwners:
         if not is_in_table(self._job):
             return ""
         why_withheld = self._scores.post(self._job)
-        share = self._local.progress.time_use.whole.share
-        if share is not None or self._notices.read(STEPS_SHARE, self._run).get(self._me) is None:
-            self._notices.publish(STEPS_SHARE, share or 0.0, run=self._run, at_once=True)
+        steps_fraction = self._local.progress.time_use.whole.share
+        # The fraction is unknown if no round has run since this daemon started. Then do not
+        # overwrite an earlier notice. But always send one, because the others wait for it
+        # (`_are_notices_due`).
+        if (
+            steps_fraction is not None
+            or self._notices.read(STEPS_SHARE, self._run).get(self._me) is None
+        ):
+            self._notices.publish(STEPS_SHARE, steps_fraction or 0.0, run=self._run, at_once=True)
         return why_withheld
 
     async def enter(self) -> None:
@@ -129,7 +142,7 @@ class RunOwners:
         until cancelled.
         """
         local = self._local
-        seen: object = None
+        seen_versions: object = None
         min_records = local.min_records
         while is_in_table(self._job):
             if not local.progress.state.is_finished:
@@ -138,9 +151,13 @@ class RunOwners:
                     self._note_reasons()
             topics = (STATEMENT, UNMIXED, SCORES, STEPS_SHARE)
             versions = [self._notices.version(topic.name) for topic in topics]
-            if local.progress.state.is_finished and versions != seen:
-                seen = versions
+            # After the end, update the stored entries whenever a notice on these topics has
+            # changed.
+            if local.progress.state.is_finished and versions != seen_versions:
+                seen_versions = versions
                 self._update(set())
+            # The minimum number of records for sharing a score has changed, so decide again which
+            # scores to send.
             if local.min_records != min_records:
                 min_records = local.min_records
                 self._scores.post(self._job)
@@ -151,6 +168,7 @@ class RunOwners:
         return self._local.overlay.my_id
 
     def _trained(self) -> set[str]:
+        """Return the members that have sent a statement about this run, and so have trained it."""
         return {notice.peer for notice in self._notices.about(STATEMENT.name, self._run)}
 
     def _note_expected(self) -> None:
@@ -162,6 +180,7 @@ class RunOwners:
                 self._expected[notice.peer] = self._local.name_of(notice.peer)
 
     def _owners(self) -> set[str]:
+        """Return the run's owners, as the module's docstring defines them."""
         local = self._local
         table = local.overlay.members
         expected = self._expected.keys() - local.progress.withdrawals.keys()
@@ -177,16 +196,21 @@ class RunOwners:
         send the notice UNMIXED call it.
         """
         local = self._local
+        # A member sends UNMIXED with its final model, and STEPS_SHARE in `post`.
         ending = self._notices.read(UNMIXED, self._run).keys() & local.trainers.live_others()
         posted = self._notices.read(STEPS_SHARE, self._run).keys()
         return bool(ending - posted - local.members.left_out)
 
     def _note_reasons(self) -> None:
+        """Remember the reason of each member that has newly stopped training. Later reasons during
+        the same absence do not replace it.
+        """
         current = self._current_reasons()
         self._reasons |= {peer: current[peer] for peer in current.keys() - self._absent}
         self._absent = current.keys()
 
     def _current_reasons(self) -> dict[str, str]:
+        """Return, by member, why it does not train now, in words."""
         codes = self._notices.read(REASON, self._run) | dict(self._local.progress.withdrawals)
         return {peer: reasons.text_of(code, ()) for peer, code in codes.items()}
 
@@ -196,19 +220,23 @@ class RunOwners:
         """
         local = self._local
         outcome = local.run_table.outcome_of(self._run)
+        # Do nothing until the run has a final model, and its owners are stored or given.
         if outcome is None or not outcome.shared_sha256 or not (outcome.owners or peers):
             return
         new = [Owner(peer=peer, name=self._name_of(peer)) for peer in peers]
+        # Work on copies of the stored entries (`replace` without changes makes a copy).
         owners = [msgspec.structs.replace(owner) for owner in outcome.owners] or new
         self._judge(owners, outcome.round)
         scores = self._notices.read(SCORES, self._run)
         shares = self._notices.read(STEPS_SHARE, self._run)
         for owner in owners:
             owner.steps_share = shares.get(owner.peer) or owner.steps_share
+            # Enter a score only if it was measured on the same final model as this peer's.
             shown = scores.get(owner.peer)
             if shown is not None and shown.shared_sha256 == outcome.shared_sha256:
                 owner.metrics = shown.metrics
                 owner.records = shown.records
+        # Put the missing owners first, so that MAX_OWNERS does not cut them off.
         owners.sort(key=lambda owner: (not owner.missing, owner.name, owner.peer))
         local.run_table.change_outcome(self._run, owners=owners[:MAX_OWNERS])
 
@@ -219,22 +247,32 @@ class RunOwners:
 
     def _judge(self, owners: list[Owner], last_round: int) -> None:
         """Count the owners' rounds, and say who is missing."""
-        counts = self._final_models.rounds_by_member()
+        # Step 1: count the rounds of each owner that is not yet known to be missing. An exact
+        # report replaces the stored number; an estimate can only raise it.
+        reports = self._final_models.rounds_by_member()
         present = [owner for owner in owners if not owner.missing]
         for owner in present:
-            count = counts.get(owner.peer, Rounds(0, None, has_ended=False))
-            rounds = min(last_round, self._rounds_of(owner.peer, count, last_round))
-            is_exact = self._can_use_report(count)
+            report = reports.get(owner.peer, Rounds(0, None, has_ended=False))
+            rounds = min(last_round, self._rounds_of(owner.peer, report, last_round))
+            is_exact = self._can_use_report(report)
             owner.rounds = rounds if is_exact else max(owner.rounds, rounds)
-        known = [*(owner.rounds for owner in owners), *(own.trained for own in counts.values())]
-        needed = MIN_SHARE * min(last_round, max(known))
+        # Step 2: find how many rounds an owner needs. For example, if the most active member has
+        # trained 100 rounds, an owner needs 90.
+        known_rounds = [
+            *(owner.rounds for owner in owners),
+            *(own.trained for own in reports.values()),
+        ]
+        needed_rounds = MIN_SHARE * min(last_round, max(known_rounds))
         ending = self._final_models.training() | self._final_models.merging()
         for owner in present:
-            has_too_few_rounds = owner.rounds < needed
-            # It has not reported all its rounds yet.
+            has_too_few_rounds = owner.rounds < needed_rounds
+            # An owner that is still training or merging has not reported all its rounds yet, so it
+            # is not judged now.
             owner.is_pending = has_too_few_rounds and owner.peer in ending
             if has_too_few_rounds and not owner.is_pending:
-                was_alone = owner.peer in counts and counts[owner.peer].trained >= needed
+                # If it has trained enough rounds, then too few of its updates have reached a
+                # partner.
+                was_alone = owner.peer in reports and reports[owner.peer].trained >= needed_rounds
                 owner.missing = WAS_ALONE if was_alone else self._why_missing(owner.peer)
 
     def _can_use_report(self, count: Rounds) -> bool:
@@ -253,10 +291,15 @@ class RunOwners:
         """
         if self._can_use_report(count):
             return count.trained if peer == self._me else count.trained - (count.alone or 0)
+        # Otherwise estimate. A member that trained in the last round that this peer has seen is
+        # assumed to have trained the remaining rounds too.
         unseen = max(0, last_round - self._last_round) if peer in self._training else 0
         return max(count.trained, self._seen_rounds[peer] + unseen)
 
     def _why_missing(self, peer: str) -> str:
+        """Say why an owner has too few rounds: its own reason if it gave one, and otherwise what
+        the member table shows.
+        """
         table = self._local.overlay.members
         has_ended = peer in self._final_models.posted()
         if peer in self._reasons or has_ended or table.is_live(peer):

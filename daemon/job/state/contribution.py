@@ -153,7 +153,7 @@ class Contribution:
         self._sees_older = sees_older
         self.run = ""
         self.tally: Tally | None = None  # None until a learner has loaded the run
-        self._held_out = 0
+        self._held_out = 0  # the held-out records of the loaded data; `on_steps` enters them
 
     def begin_run(self, run: str) -> None:
         """Load the stored tally of `run`. Called at the daemon's start, and when the run
@@ -172,15 +172,19 @@ class Contribution:
         - `digest`: the `data_digest` of the loaded data.
         """
         if self.tally is None:
+            # If this run's model is trained and yet has no tally, an older release has trained it.
             self.tally = Tally(gaps=(OLDER,) if is_trained and not continues else ())
         self._held_out = held_out
         self.tally.loaded_digest = digest
         if not continues:
             return
+        # The run continues an earlier run, so it inherits that run's parts. It inherits none if the
+        # owner has replaced the earlier model by an imported model.
         earlier = read_tally(self._store, continues)
         record = read_kept(self._store, continues).record(continues)
         is_imported = earlier is not None and earlier.is_replaced
         parts = [] if is_imported else record.parts
+        # Keep only as many parts as fit into a statement.
         inherited_parts = parts[:MAX_SIGNED_SITES]
         while len(msgspec.json.encode(inherited_parts)) > MAX_INHERITED_BYTES:
             inherited_parts.pop()
@@ -189,6 +193,8 @@ class Contribution:
         if earlier is not None:
             unmixed_rounds = earlier.unmixed_rounds + earlier.earlier_unmixed_rounds
             self.tally.earlier_unmixed_rounds = unmixed_rounds
+        # Record why the inherited parts may be incomplete: the earlier run has no tally, its model
+        # was imported, or parts were cut off above.
         new_gaps = []
         if earlier is None:
             new_gaps.append(OLDER)
@@ -217,12 +223,17 @@ class Contribution:
         tally.records = records
         tally.held_out = self._held_out
         tally.data_digest = tally.loaded_digest
+        # New steps change the model. So it is no longer final, a copy of the others' models, or the
+        # imported model.
         tally.model_sha256 = ""
         tally.is_taken = False
         tally.is_left_out = False
         tally.is_replaced = False
         tally.ended_at = time.time()
         tally.began_at = tally.began_at or tally.ended_at
+        # Count only rounds that were not counted before. They count as unmixed until `on_round`
+        # reports an exchange. For example, if round 5 has no partner and round 6 has one, then
+        # round 5 stays unmixed.
         if number > tally.last_round:
             tally.open_rounds = min(span, number - tally.last_round)
             tally.rounds += tally.open_rounds
@@ -242,12 +253,15 @@ class Contribution:
         if tally.rounds and not tally.model_sha256:
             tally.seconds = tally.seconds + seconds
             tally.ended_at = time.time()
+            # `on_steps` has set the start only after the first steps. Move it back, so that the
+            # time from start to end is at least the sum of the rounds' durations.
             tally.began_at = min(tally.began_at, tally.ended_at - tally.seconds)
 
     def on_replaced(self) -> None:
         """Note that other members' models have replaced this peer's model."""
         if (tally := self.tally) is None:
             return
+        # No other member has this peer's training, so it is lost. Start a new tally.
         if not tally.is_shared:
             # Steps under an earlier release may have been shared.
             gaps = (OLDER,) if OLDER in tally.gaps else ()
@@ -263,6 +277,9 @@ class Contribution:
         self._on_received(tally)
 
     def _on_received(self, tally: Tally) -> None:
+        """Note that others' training is in the model. If a neighbour signs no statements, the
+        record cannot name it, which is the gap OLDER.
+        """
         tally.has_received = True
         if OLDER not in tally.gaps and self._sees_older():
             self.add_gaps(OLDER)

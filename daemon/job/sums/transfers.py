@@ -8,6 +8,11 @@ blob *ahead* means before it exists.
 Each member cuts its masked update into *shares*, one for each member of the group. A member adds up
 the shares that it gets, and the result is its *slice* of the sum.
 
+For example, A, B and C each cut their masked update into thirds. A fetches the first third (a
+share) from B and from C, and adds both to its own first third; the result is A's slice. B does the
+same with the second thirds, and C with the last. Then each fetches the two other slices, and has
+the whole sum. A share and a slice have the same size.
+
 Training with secure aggregation and `daemon.averaging` both use this module, so it knows nothing
 about models.
 
@@ -65,8 +70,9 @@ class Served:
     def __init__(self) -> None:
         # The blobs of the open sum, by (member, stream).
         self._open: dict[tuple[str, str], Blob] = {}
+        # The slice of the last complete sum, with the same kind of keys.
         self._complete: dict[tuple[str, str], Blob] = {}
-        self._added = trio.lowlevel.ParkingLot()
+        self._added = trio.lowlevel.ParkingLot()  # the requests that wait for a blob to exist
 
     def put_shares(self, mask: Mask, shares: Buffer) -> None:
         """Serve this peer's shares without copying them. There is one for each member, in the
@@ -111,6 +117,8 @@ class Served:
 
     def _put(self, mask: Mask, kind: str, peer: str, data: Buffer) -> None:
         stream = stream_of(kind, mask.members[peer].key)
+        # The blob's version is the round of the sum. Its field `layout` carries the digest of the
+        # group, so that the receiver can check which sum it belongs to.
         self._open[peer, stream] = Blob(mask.joint.round + 1, mask.group, 0, data)
         self._added.unpark_all()
 
@@ -125,8 +133,8 @@ class Piece:
     data: Payload = b""
     # How often the transfer has failed after some data had arrived.
     starts: int = 0
-    began_at: float = math.inf
-    ended_at: float = math.inf
+    began_at: float = math.inf  # when the sender first offered the blob
+    ended_at: float = math.inf  # when the data were complete
     # The time of the last data, or of the first failure if no data have arrived.
     failing_since: float = math.inf
     received_bytes: int = 0
@@ -166,7 +174,7 @@ class Incoming:
         self._sizes = sizes
         self._wake = wake
         self.received_bytes = 0  # this count is complete only after `close`
-        self._mask: Mask | None = None
+        self._mask: Mask | None = None  # the agreed group; None until `on_group`
         # By kind, and then by member.
         self._pieces: dict[str, dict[str, Piece]] = {SHARE: {}, SLICE: {}}
 
@@ -181,6 +189,7 @@ class Incoming:
     def on_group(self, mask: Mask) -> None:
         """Set the agreed group, and check the blobs that have arrived before."""
         self._mask = mask
+        # Cancel the requests to members that did not get into the group, and ask the new members.
         for pieces in self._pieces.values():
             for peer in pieces.keys() - mask.members.keys():
                 pieces.pop(peer).scope.cancel()
@@ -217,6 +226,8 @@ class Incoming:
         shares = self._pieces[SHARE]
         slices = self._pieces[SLICE]
         sending_s = {peer: share.ended_at - share.began_at for peer, share in shares.items()}
+        # No slice can exist before its shares have arrived. So measure each slice's delay from the
+        # time when this peer got its last share.
         last_at = max(share.ended_at for share in shares.values())
         late_s = {peer: max(0.0, piece.ended_at - last_at) for peer, piece in slices.items()}
         for durations_s in (sending_s, late_s):
@@ -276,6 +287,7 @@ class Incoming:
         """Raise Unfit unless an offer has the size of a slice. Until the group is known, the size
         for any group will do."""
         mask = self._mask
+        # `offer.layout` is the digest of the group for which the sender has made the blob.
         is_known = mask is not None and offer.layout == mask.group
         sizes = [self._sizes[len(mask.members)]] if mask and is_known else self._sizes.values()
         if offer.size_bytes not in sizes:
@@ -291,6 +303,7 @@ class Incoming:
         if isinstance(error, Unfit):
             self._local.trust.refuse(peer, error.cause, str(error))
             return True
+        # Count an attempt that broke off after some data. Its bytes still count as received.
         piece.starts += bool(piece.received_bytes)
         self.received_bytes += piece.received_bytes
         piece.received_bytes = 0
@@ -305,6 +318,7 @@ class Incoming:
         offers = [offer for pieces in self._pieces.values() if (offer := pieces[peer].offer)]
         if any((offer.layout, offer.size_bytes) != expected for offer in offers):
             self._on_event(Failed((peer,)))
+        # Both the member's share and its slice are here.
         elif len(offers) == len(self._pieces):
             self._on_event(Arrived(peer))
 

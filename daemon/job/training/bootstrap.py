@@ -91,17 +91,21 @@ class Bootstrapper:
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
         self._goes_first = goes_first
-        self._stage = stage
+        self._stage = stage  # shows in the status what this peer is doing
         self._counter = counter
         self._local = local
         self._learner = learner
         self._run = run
         self._configured = configured
         self._tensors = tensors
+        # The b of the rules above; 0 unless the job uses a Byzantine-robust rule.
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._rounds = job.training.rounds
         self._parts = model_parts(job)
+        # If the job fixes the version of the preparation, or a script prepares the data itself,
+        # this peer does not adopt its neighbours' version.
         self._names_preparation = bool(job.data.preparation) or job.trains_script
+        # True in sync mode, where neighbours wait for each other in each round.
         self._is_lockstep = exchange_of(job).lockstep
         self._is_joint = exchange_of(job).is_joint
 
@@ -115,6 +119,7 @@ class Bootstrapper:
         with trio.move_on_after(STATES_S):
             while not all_states_known(self._local.overlay, view, self._run):
                 await self._local.changed()
+        # A Byzantine neighbour could claim to be loading for ever, so robust jobs wait less long.
         with trio.move_on_after(TOO_FEW_DONORS_S if self._max_byzantine else LOADING_S):
             while own_state.trained == 0 and view.is_loading(self._run):
                 await self._local.changed()
@@ -149,6 +154,8 @@ class Bootstrapper:
         if version := self._local.view.prepare_otherwise(self._local.train_state()).get(peer):
             own_version = self._local.progress.data.preparation
             return preparation.difference(self._local.name_of(peer), version, own_version)
+        # Fetch the neighbour's list of tensors, to name the exact difference. If that fails, use
+        # the short descriptions of the two layouts.
         try:
             with trio.fail_after(STATES_S):
                 _, peer_tensors = await self._local.overlay.fetch(
@@ -173,6 +180,7 @@ class Bootstrapper:
         """
         view = self._local.view
         others = self._donors(1)
+        # This applies only before this peer's first round, and needs at least one honest neighbour.
         if own_state.round or len(others) <= self._max_byzantine:
             return None
         round = view.progress(self._run, max_byzantine=self._max_byzantine)
@@ -187,6 +195,8 @@ class Bootstrapper:
         peer waits a limited time for more than 2b models.
         """
         until = trio.current_time() + TOO_FEW_DONORS_S
+        # A peer at round 0 with a model of an earlier run takes only models that have a round of
+        # this run. A peer with an untrained model takes any trained model.
         while donors := (
             self.leaders(own_state, lead=1)
             if own_state.round
@@ -222,6 +232,7 @@ class Bootstrapper:
 
         `at_least` is the round of the models that they sent; they may have continued since.
         """
+        # Skip the b highest rounds, which may be false.
         leader = sorted(leaders, key=self._local.view.round_of, reverse=True)[self._max_byzantine]
         return self._counter.follow(leader, at_least=at_least)
 
@@ -245,6 +256,9 @@ class Bootstrapper:
         return await self._take(donors, then=TRAINING)
 
     async def _take(self, donors: Sequence[str], *, then: Activity) -> int | None:
+        """Replace the model by the donors' average, and then show the activity `then`. Returns the
+        round to continue at; None if that has failed.
+        """
         if len(donors) <= 2 * self._max_byzantine:
             return None
         with self._local.doing(BOOTSTRAPPING):
@@ -261,6 +275,7 @@ class Bootstrapper:
             replaced = await self._replace(donors, fragment)
             if replaced is None:
                 return None
+            # The next fragment is fetched only from the donors that have delivered this fragment.
             donors, command, reply = replaced
         self.taken_from = donors
         self._local.contribution.on_replaced()
@@ -268,6 +283,8 @@ class Bootstrapper:
             # The algorithm keeps a sum over all peers. A new member entry makes all peers restart
             # that sum.
             self._local.overlay.describe_me()
+        # A joint model belongs to exactly its own round. Otherwise, go to the round that the donors
+        # have reached by now.
         if self._is_joint:
             round = command.round
             self._counter.jump_to(round)
@@ -312,16 +329,20 @@ class Bootstrapper:
         if len(models) <= 2 * self._max_byzantine:
             return None
         # Ignore the `max_byzantine` highest rounds, which may be false.
-        newest = sorted((donation.round for donation in models.values()), reverse=True)[
+        newest_round = sorted((donation.round for donation in models.values()), reverse=True)[
             self._max_byzantine
         ]
-        if self._is_joint and newest < self._local.progress.position.round:
+        if self._is_joint and newest_round < self._local.progress.position.round:
             return None  # the donor has gone back to a checkpoint since it told its round
         view = self._local.view
         weights = tuple(donation.weight(view.earlier(peer)) for peer, donation in models.items())
-        earlier = sorted(map(view.earlier, models), reverse=True)[self._max_byzantine]
+        # The rounds of earlier runs that are in the new model; again without the b highest claims.
+        earlier_rounds = sorted(map(view.earlier, models), reverse=True)[self._max_byzantine]
         payload: list[Payload] = [donation.model for donation in models.values()]
-        command = Bootstrap(newest, weights, earlier, fragment, fragment == self._parts[-1])
+        # The last argument says whether this fragment completes the model.
+        command = Bootstrap(
+            newest_round, weights, earlier_rounds, fragment, fragment == self._parts[-1]
+        )
         try:
             reply, _ = await self._learner.call(command, Bootstrapped, payload)
         except LearnerFailed as error:
@@ -365,6 +386,8 @@ def of_other_layout(
     peer.
     """
     has_begun = own_state.life.gives_model
+    # Collect the neighbours whose layout takes precedence over this peer's: they go first, or have
+    # a trained model, or have begun while this peer has not.
     states = {
         peer: state
         for peer, state in view.states().items()

@@ -108,6 +108,7 @@ class Conclusion:
         """
         job = self._job
         progress = self._local.progress
+        # Step 1: evaluate the final model. `repeats` is not 0 if the last round had no partners.
         evaluation = await evaluate_last(self._local, self._learner)
         final_figures = self._monitors.final_figures
         is_alone = self._monitors.is_alone or bool(self._counter.repeats)
@@ -115,6 +116,9 @@ class Conclusion:
         if is_new_model and evaluation is not None:
             await self._best.see_taken(evaluation)
         self._monitors.on_finished(evaluation.scores if evaluation else None)
+        # Step 2: save the model. Then reduce the runs that this run supersedes to their models, but
+        # only at this run's first end (it can end again after a restart), and only if saving has
+        # worked.
         await self._checkpoints.save()
         tally = self._local.contribution.tally
         # A run that a release before 0.3.0 has finished had no tally, so its new tally has no
@@ -124,6 +128,7 @@ class Conclusion:
         )
         if not (has_ended_before or progress.checkpoint.error):
             await trim_earlier_runs(self._local, self._folder)
+        # Step 3: tell the other members which model this peer has, and report the end.
         final = await self._one_model.post()
         self._local.contribution.on_end(final.sha256)
         final_figures.see_model(final)
@@ -137,12 +142,16 @@ class Conclusion:
         """
         job = self._job
         progress = self._local.progress
+        # Send the others this peer's scores. If all are to end with one model, wait briefly for the
+        # hashes of their models. Then store who has trained the run.
         why_withheld = self._owners.post()
         if self._exchange.is_joint or self._local.ends_with_merge(job):
             await self._one_model.until_confirmed()
         await self._owners.enter()
         self._last_complete.on_end()
 
+        # The text with which the script is told to finish: why the run has ended, and what is wrong
+        # with its model.
         end_text = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
         if differences := self._final_models.differences(job):
             end_text = f"{end_text}; {differences}"
@@ -163,6 +172,7 @@ class Conclusion:
         if outcome.absences:
             lines.append(f"this run is incomplete: {outcome.absences}")
         if outcome.last_complete_round is not None:
+            # The export command takes the run's row in the table of runs, counted from 1.
             is_row_of_run = [self._run in row.versions for row in read_rows(local.run_table)]
             offer = LAST_COMPLETE.format(
                 round=outcome.last_complete_round, row=is_row_of_run.index(True) + 1
@@ -174,6 +184,7 @@ class Conclusion:
 
     async def follow_prevailing_model(self) -> None:
         """Replace this peer's final model whenever another model prevails, until cancelled."""
+        # If the peers are not meant to end with one model, there is nothing to follow.
         if not (self._local.ends_with_merge(self._job) and self._one_model.is_expected):
             await trio.sleep_forever()
         while True:
@@ -217,6 +228,8 @@ class Conclusion:
         """After a job that this peer finished alone, wait until it can go on with others."""
         local = self._local
         known_finished_alone = self._finished_alone()
+        # The wait ends if there is a partner, a neighbour whose round this peer should jump to, or
+        # a further neighbour that has finished alone, with which this peer can train on.
         while not self._counter.partners() and self._finished_alone() <= known_finished_alone:
             if self._counter.leaders():
                 return

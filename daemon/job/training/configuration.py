@@ -115,6 +115,8 @@ class Configuration:
         """
         me = self._local.overlay.my_id
         sites = self._local.sites
+        # A model for survival data (`has_events`) has one baseline hazard for each site of the
+        # study.
         named = job.model.site_intercepts or (job.study.sites if job.data.task.has_events else ())
         return next((site for site in named if me in sites.members_of(site)), "")
 
@@ -146,6 +148,7 @@ class Configuration:
             job = await self._attachments.whole(posted.job, on_delay)
         except SchemaError as error:
             raise LearnerFailed("job", str(error)) from None
+        # Fix the versions of the preparation and of the layer freezing that this run uses.
         self._local.progress.model.freezing = await freezing.choose(self._local, posted, runs)
         job = job.prepared_by(preparation).frozen_by(self._local.progress.model.freezing)
         if config.data.source:
@@ -158,6 +161,7 @@ class Configuration:
         self._local.progress.part = part
         # Encoding thousands of columns takes long, and must not delay the heartbeats.
         text = await trio.to_thread.run_sync(job.to_json) if is_large else job.to_json()
+        # The name of the run that was replaced because an older member joined (`defaults`), or ''.
         gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
         self._site = self._site_in(job)
         return Configure(
@@ -215,16 +219,21 @@ class Configuration:
         board = self._board
         if saved.run != posted.run and why_exposed(posted.job, saved.job, saved.run):
             return False
+        # A job is trusted if the owner has approved it, or is never asked. A run may always
+        # continue itself, and a trusted job without differential privacy may continue any run.
         is_trusted = board.approve == "never" or board.is_approved(posted)
         if saved.run == posted.run or (is_trusted and not posted.job.privacy.active):
             return True
-        if (before := saved.job) is None:
+        # The remaining checks need the saved run's job. If that is unknown, refuse.
+        if (saved_job := saved.job) is None:
             return False
-        if posted.job.privacy.active and not before.privacy.active:
+        if posted.job.privacy.active and not saved_job.privacy.active:
             return False
-        by_script = before.trains_script and not posted.job.trains_script
+        # An untrusted job must not get a model that may have learnt from the owner's own data. The
+        # data of a script are unknown, so they count as the owner's own.
+        was_trained_by_script = saved_job.trains_script and not posted.job.trains_script
         return is_trusted or not (
-            by_script or saved.run in on_private or board.private_data(before)
+            was_trained_by_script or saved.run in on_private or board.private_data(saved_job)
         )
 
     def _accomplices(self) -> tuple[str, ...]:
@@ -244,6 +253,8 @@ class Configuration:
         """This peer's part of the data set, None if the data set is not partitioned."""
         if job.partition.kind == "none":
             return None
+        # `own` is the part that the owner has set, or None. Without one, this peer claims a part,
+        # and remembers it for its next start. -1 means that no part is remembered.
         own = configured_part(self._config.own_part, job.partition)
         remembered = int(await self._store.in_thread(self._store.get, "part", "-1"))
         local = self._local
@@ -281,6 +292,7 @@ class Configuration:
         has_changed = await self._note_data(posted.run, configured)
         await self._note_start(configured)
         history = await self._history(posted.run) if configured.round else []
+        # Metrics from before the last change of the data cannot be compared with later metrics.
         history = [
             _without_held_out_metrics(result)
             if has_changed or result.round <= configured.data_since
@@ -321,6 +333,8 @@ class Configuration:
         progress.data.held_out = configured.test_groups
         progress.data.since = configured.data_since
         progress.data.changed = configured.data_changed
+        # The learner reports the same change after each restart. This text identifies the change,
+        # so that it is reported to the owner only once.
         change = f"{run} {configured.data_since} {configured.fingerprint}"
         if (
             not configured.data_changed
@@ -364,6 +378,7 @@ class Configuration:
         """
         if not configured.facts:
             return ""
+        # The run begins with this release, so remember that its inputs are compared strictly.
         if not configured.round:
             await self._store.in_thread(self._store.put, {COMPARED: run})
             return configured.facts

@@ -177,34 +177,45 @@ class Defaults:
         `runs` are the saved runs, the newest first. `script` is given if the leader's script
         submits the job.
         """
-        keys = open_keys(job)
-        plans = job.leaves_plan
+        # The settings of [algorithm] that the job leaves to gossipd, and whether it leaves the plan
+        # to gossipd too.
+        open_settings = open_keys(job)
+        wants_plan = job.leaves_plan
         traits = script or ScriptTraits()
         posted = self._board.posted
-        last = self.current()
+        last_choice = self.current()
         # Without `algorithm_keys`, the job is a copy of a posted job, and does not come from a
-        # file.
-        if job.algorithm_keys is None and job.trains_script and posted and last:
-            before = posted.job.algorithm
-            keys = tuple(
-                key for key in last.keys if getattr(job.algorithm, key) == getattr(before, key)
+        # file. A posted job names everything, so the last choice has to say what was open. A
+        # setting stays open only if the copy has not changed it.
+        if job.algorithm_keys is None and job.trains_script and posted and last_choice:
+            current_algorithm = posted.job.algorithm
+            open_settings = tuple(
+                key
+                for key in last_choice.keys
+                if getattr(job.algorithm, key) == getattr(current_algorithm, key)
             )
-            plans = last.plans and job.training.local_steps == posted.job.training.local_steps
-            traits = script or last.script
-            is_decided = traits == last.script or self._has_trained(posted, runs)
-            if script is not None and is_decided and keys == last.keys:
-                return job, last
-        if NAME not in keys:
+            wants_plan = (
+                last_choice.plans and job.training.local_steps == posted.job.training.local_steps
+            )
+            traits = script or last_choice.script
+            # A script's submission keeps the last choice if the script reports nothing new about
+            # itself, or if the run has trained already.
+            is_decided = traits == last_choice.script or self._has_trained(posted, runs)
+            if script is not None and is_decided and open_settings == last_choice.keys:
+                return job, last_choice
+        # The job names its algorithm, so there is nothing to choose.
+        if NAME not in open_settings:
             return job, Choice()
         job, reason = choose(
             job,
-            keys,
+            open_settings,
             script=traits,
             earlier=self._last_trained(runs),
             older_member=self._older_member(job, counts=lambda peer: True),
         )
-        plans = plans and may_have_plan(job) and traits.uncorrected != IS_FLOWER
-        return job, Choice(keys, reason[:MAX_REASON], traits, plans=plans)
+        # Scripts that are written for the Flower framework get no plan.
+        wants_plan = wants_plan and may_have_plan(job) and traits.uncorrected != IS_FLOWER
+        return job, Choice(open_settings, reason[:MAX_REASON], traits, plans=wants_plan)
 
     def announce(self, posted: PostedJob, choice: Choice) -> None:
         """Tell all members the choice for a job that this peer has submitted."""
@@ -228,6 +239,8 @@ class Defaults:
         """
         posted = self._board.posted
         is_script = posted is not None and posted.job.trains_script
+        # Prefer the current job, if it has trained. Otherwise take the newest saved run of a
+        # script.
         if posted and is_script and (self.current() is None or self._has_begun(posted)):
             return posted.job
         saved_jobs = (saved.job for saved in _with_rounds(runs))
@@ -256,12 +269,16 @@ class Defaults:
             posted = self._board.posted
             choice = self.current()
             uses_scaffold = posted is not None and posted.job.algorithm.name == SCAFFOLD
+            # Only a run for which gossipd has chosen scaffold can give way.
             if posted is None or choice is None or not (uses_scaffold and choice.keys):
                 await self._local.news()
+            # At the author: check regularly whether a member cannot read the job.
             elif posted.run == self._board.own_run:
                 if member := self._excluded_member(posted):
                     await self._give_way(posted, choice, member, save, post)
                 await trio.sleep(POLL_S)
+            # At the other peers: the author has announced the replacement, so keep a current
+            # checkpoint.
             elif choice.gives_way:
                 self._local.remember({GAVE_WAY: posted.run})
                 await self._save_each_round(posted, choice, save)
@@ -314,6 +331,8 @@ class Defaults:
         if self._has_begun(posted):
             await trio.sleep(SAVE_S)
         await save()
+        # Things may have changed during the wait: another job may have been submitted, or the older
+        # member may be gone.
         if self._local.progress.run != posted.run:
             return
         if not self._excluded_member(posted):

@@ -114,13 +114,15 @@ class FirstRound:
         self._has_roster = bool(job.study.sites)
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._began = trio.current_time()
+        # When the wait for preparing members ends; infinite until only possibly Byzantine members
+        # are left.
         self._preparing_until = math.inf
         self._trains_script = job.trains_script
         # By neighbour: since when it has been fetching the first weights.
         self._fetching_since: dict[str, float] = {}
-        self._too_slow: set[str] = set()
-        self._experiment = job.experiment.number
-        self._scripts_s = job.training.start_wait_s
+        self._too_slow: set[str] = set()  # the neighbours about which the owner was warned
+        self._experiment = job.experiment.number  # 0 if the run belongs to no experiment
+        self._scripts_s = job.training.start_wait_s  # the longest wait for expected scripts
         self.until = math.inf
 
     def sites(self) -> str:
@@ -150,9 +152,12 @@ class FirstRound:
             is_ready = local.trainers.reports_ready(peer) or peer in members.ready
             if is_ready and peer not in members.left_out:
                 local.waited_in_vain.pop(peer, None)
+            # `waited_in_vain` has, by member, the experiment in which its script did not come. Such
+            # a member is not awaited again in that experiment.
             elif local.waited_in_vain.get(peer) != self._experiment:
                 awaited.add(peer)
         self.until = self._began + self._scripts_s
+        # The time is up. Remember who has not come, for the experiment's next runs.
         if awaited and self._experiment and trio.current_time() >= self.until:
             local.waited_in_vain |= dict.fromkeys(awaited, self._experiment)
         if not awaited or trio.current_time() >= self.until:
@@ -170,6 +175,9 @@ class FirstRound:
             return ""
         fetching = local.trainers.fetching()
         self._fetching_since = {peer: self._fetching_since.get(peer, now) for peer in fetching}
+        # Each neighbour gets FIRST_WEIGHTS_S, plus the time that its fetched bytes would take at
+        # its part of MIN_RATE. So its deadline keeps moving while it is fast enough. Byzantine
+        # neighbours could report false progress, so in a robust job the bytes do not count.
         deadlines = {}
         for peer, fetched_bytes in fetching.items():
             deadline = self._fetching_since[peer] + FIRST_WEIGHTS_S
@@ -192,6 +200,7 @@ class FirstRound:
         """Warn once that a neighbour fetches the first weights too slowly to be waited for."""
         if peer not in self._too_slow:
             self._too_slow.add(peer)
+            # The factor 8e-6 converts bytes per second to Mbit/s.
             reason = TOO_SLOW.format(self._local.name_of(peer), 8e-6 * MIN_RATE)
             data = {"kind": "first weights", "round": 0, "reason": reason}
             self._local.report("train.warning", data)
@@ -205,6 +214,7 @@ class FirstRound:
             return ""
         if self._have_others_begun():
             return ""
+        # If only as many members are left as may be Byzantine, set their deadline, once.
         if (
             len(local.members.preparing) <= self._max_byzantine
             and self._preparing_until == math.inf
@@ -219,6 +229,9 @@ class FirstRound:
         return f"the records of {', '.join(names[:MAX_NAMED])}{more} are not prepared yet"
 
     def _have_others_begun(self) -> bool:
+        """Whether more neighbours train this run than may be Byzantine, so that at least one honest
+        neighbour has begun.
+        """
         states = self._local.view.states().values()
         begun = [
             state

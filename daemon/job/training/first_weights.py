@@ -70,6 +70,7 @@ class FirstWeights:
         self._job = job
         self._founder = founder
         self._me = local.overlay.my_id
+        # After a restart, the status says again whose weights this run has started from.
         stored = json.loads(local.store.get(STORED, "{}")) if job.trains_script else {}
         local.progress.start.first_weights = stored["text"] if stored.get("run") == run else ""
         self.withdraw_hash()
@@ -102,8 +103,10 @@ class FirstWeights:
         takes_weights = not (self._job.robust.active and self._job.robust.liars)
         own_sha256 = await self._hash() if takes_weights else ""
         while takes_weights:
-            begun = local.view.donors(local.train_state(), 0, trained=False)
-            donors = sorted(begun, key=lambda peer: peer != self._founder)
+            # Step 1: if a neighbour has begun, take its weights; prefer the founder. With a joint
+            # model, try all such neighbours. Equal hashes save the download.
+            begun_neighbours = local.view.donors(local.train_state(), 0, trained=False)
+            donors = sorted(begun_neighbours, key=lambda peer: peer != self._founder)
             for donor in donors if is_joint else donors[:1]:
                 if own_sha256 and own_sha256 == self._hash_at(donor):
                     local.progress.start.first_sha256 = own_sha256
@@ -113,15 +116,19 @@ class FirstWeights:
                     local.progress.start.first_sha256 = await self._hash()
                     await self.on_replaced(f"those of {self._describe_donor(donor)}")
                     return
-            awaited = self._awaited(trio.current_time() - began)
-            if is_joint and not awaited:
-                awaited = self._why_not_given_out(donors) or awaited
-            if awaited is None:
+            # Step 2: no weights have arrived. Decide whether to wait for another peer's script.
+            # None means not to wait, and '' means to wait without showing a reason. A joint model
+            # has further reasons to wait.
+            wait_reason = self._awaited(trio.current_time() - began)
+            if is_joint and not wait_reason:
+                wait_reason = self._why_not_given_out(donors) or wait_reason
+            if wait_reason is None:
                 break
             is_starting = local.progress.state is State.STARTING
-            activity = Activity(State.STARTING, awaited) if is_starting else None
+            activity = Activity(State.STARTING, wait_reason) if is_starting else None
             with local.doing(activity), trio.move_on_after(RETRY_S):
                 await local.changed()
+        # Step 3: there is no peer to wait for, so this peer's own weights are the first weights.
         local.progress.start.first_sha256 = own_sha256
         self._show("those of this peer's script")
 
@@ -158,6 +165,7 @@ class FirstWeights:
                 await self._learner.call(command, ScriptTold)
 
     def _show(self, text: str) -> None:
+        """Show in the status whose weights this peer starts from, and store that for a restart."""
         self._local.progress.start.first_weights = text
         self._local.remember({STORED: json.dumps({"run": self._run, "text": text})})
 
@@ -184,6 +192,7 @@ class FirstWeights:
             for peer, state in self._local.view.states().items()
             if state.run == self._run
         }
+        # The neighbours whose scripts are attached, and have a model that fits this peer's.
         ready = {peer for peer, state in states.items() if state.layout and own_state.fits(state)}
         if any(states[peer].life is State.BOOTSTRAPPING for peer in ready):
             return ""  # that peer is fetching a model, so a neighbour of it has begun
@@ -191,6 +200,8 @@ class FirstWeights:
             return None
         if reason := self._founder_awaited(states, ready, waited_s):
             return reason
+        # The founder is not awaited, so the lowest id wins. At first, wait for any live member with
+        # a lower id. After LOWEST_ID_S, wait only for those whose scripts are attached.
         live = {record.peer_id for record in overlay.members.live() if record.learner}
         others = ready if waited_s > LOWEST_ID_S else live
         return "" if any(peer < self._me for peer in others) else None
@@ -223,6 +234,7 @@ class FirstWeights:
             for member in overlay.members.members()
             if member.record.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
         }
+        # Do not wait for a founder that does not train, is blocked, or runs an older release.
         if founder is None or founder not in learner_ids or local.trust.blocks(founder):
             return ""
         if founder in overlay.links and overlay.version_of(founder) < FOUNDER_SINCE:
@@ -231,13 +243,18 @@ class FirstWeights:
         if state is not None and state.layout and founder not in ready:
             return ""  # the founder's model does not fit this peer's
         reason = f"waiting for the first weights from the script of {local.name_of(founder)}"
+        # The founder's script is attached, and is about to begin.
         if founder in ready and states[founder].life is State.STARTING:
             return reason
+        # While training could not begin anyway (too few peers, or a pause), waiting costs nothing.
+        # Members without a link to this peer are counted as present, because their state is
+        # unknown.
         live = set(filter(overlay.members.is_live, learner_ids)) - {self._me}
         present = 1 + sum(peer in ready or peer not in overlay.links for peer in live)
         if present < (needed := self._job.peers_needed):
             return f"{reason}; {present} of at least {needed} peers are here"
         if local.pause:
             return f"{reason}; training is paused {local.pause}"
+        # Otherwise wait at most FOUNDER_S, and only while the founder's script may still attach.
         may_come = founder in live and (state is None or state.life in EXPECTED)
         return f"{reason}, at most {FOUNDER_S:g} s" if may_come and waited_s < FOUNDER_S else ""

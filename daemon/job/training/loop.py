@@ -231,7 +231,8 @@ class Loop:
             await self._wait_until_ready()
             await self._check_layout()
             # Step 2: catch up. After a network split, the leaders can be in an earlier round than
-            # this peer; then the run restarts. If their models do not arrive, train a round anyway.
+            # this peer; then the run restarts. If their models do not arrive, train a round anyway,
+            # except with a joint model.
             if leaders := self._catch_up.leaders():
                 if self._catch_up.goes_back(leaders):
                     await self._checkpoints.save()
@@ -568,7 +569,7 @@ class Loop:
             await self._best.see(merged)
 
     async def _before_merge_step(self) -> None:
-        """Wait while training is paused. Evaluate first, so that the status has metrics meanwhile."""
+        """Wait while training is paused. Evaluate first, so that the status has metrics."""
         if self._local.pause:
             await evaluate_last(self._local, self._learner)
         await self._local.wait_while_paused(self._stage)
