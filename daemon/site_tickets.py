@@ -87,6 +87,7 @@ class SiteTickets:
         self._exclude = exclude
         self._local = catalogue.first.local
         self._sites = self._local.sites
+        # By site: the hash of its newest ticket, and the Unix time at which that expires.
         self._tickets: dict[str, tuple[str, int]] = json.loads(store.get(STORED, "{}"))
         # By site: when its unused ticket expires. None until that is read from the store.
         self._open: dict[str, int] | None = None
@@ -107,6 +108,7 @@ class SiteTickets:
             raise InvitationRefused(problem)
         listed = self.listed()
         members = self._sites.members_of(site)
+        # Refuse a name that looks like a misspelling of a listed site.
         if site not in listed and not members and (meant := self._misspelt_site(site, listed)):
             remedy = Remedy(
                 "If it is another site, add it to study.sites first, and submit the job again",
@@ -119,8 +121,10 @@ class SiteTickets:
                     page=f"“{site}” is not a site of the study; did you mean “{meant}”?",
                 )
             )
+        # Refuse a ticket that would replace a member that must not be replaced.
         if reason := self._why_not_replaced(members):
             raise InvitationRefused(reason.prefixed(f"{site} has a member already: "))
+        # The ticket is allowed. Warn if it replaces a member, or if no job lists its site.
         if members:
             return Message(
                 f"{site} has a member already ({short(members[0])}). It is revoked when another"
@@ -147,11 +151,12 @@ class SiteTickets:
         'Site 4' while that site has a live member."""
         is_live = self._overlay.members.is_live
         absent = [name for name in listed if not any(map(is_live, self._sites.members_of(name)))]
-        same = [
+        # A name that differs only in upper and lower case wins over a merely similar name.
+        equal_but_for_case = [
             name for name in [*listed, *self._sites.held()] if name.casefold() == site.casefold()
         ]
-        near = difflib.get_close_matches(site, absent, n=1, cutoff=0.75)
-        return next(iter(same + near), "")
+        similar = difflib.get_close_matches(site, absent, n=1, cutoff=0.75)
+        return next(iter(equal_but_for_case + similar), "")
 
     def _why_not_replaced(self, members: list[str]) -> Message:
         """Say why a ticket may not replace these members; empty if it may.
@@ -233,6 +238,8 @@ class SiteTickets:
         # The number of restores from a snapshot. Each restore cancels all tickets.
         restore_count = snapshots.count
         while True:
+            # Step 1: get this peer's own site into its certificate, if that is due. After a
+            # refusal, try again with a growing delay.
             site = self._founders_site()
             if site and trio.current_time() >= retry_at:
                 try:
@@ -246,6 +253,8 @@ class SiteTickets:
                         log.warning(NO_SITE, site, error, shell.quote(site))
                     retry_at = trio.current_time() + retry_s
                     retry_s = min(2 * retry_s, LOOK_S)
+            # Step 2: publish which sites this peer has invited, and read which the other issuers
+            # have.
             if self._open is None or restore_count != snapshots.count:
                 restore_count = snapshots.count
                 self._open = self._unused()
@@ -257,6 +266,7 @@ class SiteTickets:
     def _founders_site(self) -> str:
         """Return the site that this peer should take as the founder of a study, or ''."""
         credentials = self._credentials
+        # Only an issuer can take a site, and only if it has no deputy's key and no site yet.
         if (
             not credentials.may_enrol
             or credentials.deputy_key is not None
@@ -266,6 +276,8 @@ class SiteTickets:
         site = self._free_first_site(credentials.peer_id, self._catalogue.trained())
         if not site or credentials.is_founder:
             return site
+        # An issuer that is not the founder gets the site only from a live founder that does not
+        # train.
         non_training_members = [
             record for record in self._overlay.members.live() if not record.learner
         ]
@@ -296,6 +308,8 @@ class SiteTickets:
         """Return the expiry time of each site's ticket, unless the ticket was used or cancelled."""
         if not self._tickets:
             return {}
+        # Read the stored invitations from just before the earliest expiry, so that all these
+        # tickets are included, even expired ones.
         after = min(expires_at for _, expires_at in self._tickets.values()) - 1
         unused = {
             invitation.hash for invitation, used in self._store.invitations(after) if not used
@@ -303,6 +317,9 @@ class SiteTickets:
         return {site: at for site, (ticket, at) in self._tickets.items() if ticket in unused}
 
     def _publish_sites(self, tickets: dict[str, int]) -> None:
+        """Tell all members the expiry times of this issuer's open `tickets`, by site, and which
+        sites have joined.
+        """
         notices = self._catalogue.notices
         overlay = self._overlay
         if not self._credentials.may_enrol:
@@ -314,9 +331,11 @@ class SiteTickets:
             notices.publish(SITES, sites)
 
     def _read_published_sites(self) -> None:
+        """Collect from all issuers' notices which sites are invited, and which have joined."""
         invited: dict[str, int] = {}
         enrolled: set[str] = set()
         for notice, sites in self._catalogue.notices.read_signed(SITES):
+            # A plain member may not make tickets, so its notice does not count.
             if read_chain(notice.proof.chain).role == "member":
                 continue
             for site, at in sites.items():

@@ -45,11 +45,13 @@ from overlay.links.rate_limits import ROUND_ALLOWANCE
 from overlay.transfer.data_link import MAX_AHEAD, Blob, FetchFailed
 from overlay.wire.messages import Want
 
-# Each call has two requests on a link, and half of a link's requests are left for jobs.
+# The maximum number of open calls. A link holds MAX_AHEAD requests for data that do not exist yet.
+# Each call has two of them (a share and a slice), and half are left for jobs.
 MAX_CALLS = MAX_AHEAD // 4
 MAX_KEYS = 10_000  # Overflow rule: the key with the oldest call is forgotten.
-# The rest of the neighbours' rate limit is left for the rounds of jobs.
+# Calls may use a third of a neighbour's rate limit; the rest is left for the rounds of jobs.
 NOTES_PER_S = ROUND_ALLOWANCE.rate / 3
+# Calls may run ahead of that rate by the notes of this many seconds.
 BURST_S = 2.0
 
 
@@ -66,10 +68,10 @@ class Averages:
         self._arithmetic = Arithmetic(start_learner)
         # All open calls, including the calls whose values are still arriving.
         self._open: dict[str, trio.CancelScope] = {}
-        self._calls: dict[str, Call] = {}
-        self._call_added = trio.lowlevel.ParkingLot()
-        self._fetches: dict[LastMean, trio.CancelScope] = {}
-        self._used: dict[str, UsedKey] = {}
+        self._calls: dict[str, Call] = {}  # the open calls whose values are here and checked
+        self._call_added = trio.lowlevel.ParkingLot()  # the requests that wait for their call
+        self._fetches: dict[LastMean, trio.CancelScope] = {}  # the open calls of `last_mean`
+        self._used: dict[str, UsedKey] = {}  # the least recently used key comes first
         self._kept = KeptMeans(partners, policy)
         # Until when this peer keeps links to the other users, and until when new calls are delayed.
         self._linked_until = -math.inf
@@ -106,6 +108,7 @@ class Averages:
                 return await self._call(key, request, layout, values)
         finally:
             del self._open[key]
+        # This line is reached only if `run` has cancelled the scope above.
         raise _stopped()
 
     async def last_mean(self, lookup: Lookup) -> tuple[Layout, Mean] | None:
@@ -117,6 +120,7 @@ class Averages:
             raise AverageFailed("busy", text, "fetch one after the other")
         self._check_users()
         key = digest(lookup.key)
+        # The last mean that this peer knows of: from its own calls, or the one that it keeps.
         own_kept_mean = self._kept.own(key)
         number = max(
             self._used.get(key, UsedKey()).number, own_kept_mean.version if own_kept_mean else 0
@@ -151,6 +155,7 @@ class Averages:
             raise AverageFailed("busy", text, "use several networks")
 
     def _allocate(self, size_bytes: int) -> memoryview:
+        """Return memory for a call's values, followed by zeros. Raises AverageFailed."""
         try:
             values = self._arithmetic.pool.allocate(size_bytes + PADDING_BYTES)
         except OSError as error:
@@ -160,6 +165,9 @@ class Averages:
         return values
 
     async def _call(self, key: str, request: Request, layout: Layout, values: memoryview) -> Mean:
+        """Check the values, and run a `Call` with them. `key` is the digest of `request.key`."""
+        # `_paced_until` is the time at which the notes of the earlier calls would all have been
+        # sent at the rate NOTES_PER_S. Wait until that is at most BURST_S away.
         await trio.sleep_until(self._paced_until - BURST_S)
         began = trio.current_time()
         used_key = self._use(key, request.peers, is_call=True)
@@ -202,6 +210,7 @@ class Averages:
             del self._calls[key]
             used_key.advance(call.last_number, call.mean.weights if call.mean else None)
             self._keep_links()
+            # The rate limit holds for each link, so count the member that has got the most notes.
             duration_s = max(call.callers.sent_notes.values(), default=0) / NOTES_PER_S
             self._paced_until = max(self._paced_until, began) + duration_s
 
@@ -235,8 +244,11 @@ class Averages:
                 fetch.on_answer(peer, note)
             return
         used_key = self._used.get(note.key)
+        # To a member that is not admitted, the key looks as if it had never been used.
         if used_key is not None and not self._partners.admitted([peer], used_key.peers):
             used_key = None
+        # A member asks for the key's last mean. Answer with its number, and with the number of the
+        # mean that this peer keeps for that member; 0 stands for none.
         if isinstance(note, AverageQuestion):
             kept = self._kept.number_for(peer, note.key) if used_key else 0
             number = max(used_key.number, kept) if used_key else 0
@@ -248,6 +260,7 @@ class Averages:
             return
         if isinstance(note, AverageStep | AverageAgain):
             used_key.on_note(peer, note, has_call=note.key in self._calls)
+            # The member calls for a mean that is over, so tell it the current number.
             if note.is_calling and note.number < used_key.number:
                 self._partners.send(peer, AverageOver(note.key, used_key.number))
         if note.key in self._calls:

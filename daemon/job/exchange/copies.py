@@ -55,12 +55,14 @@ class Copies:
         self._layout = configured.layout
         self._samples = configured.samples
         self._take_model = take_model
+        # The sizes of one round's changes and of a whole copy. A value of the copy takes 4 bytes.
         self._changes_bytes = configured.message_bytes
         self._copy_bytes = 4 * configured.values + configured.message_bytes
         # By neighbour: the series and the round of the copy that the learner holds.
         self._held: dict[str, tuple[str, int]] = {}
         # One copy from the learner serves all neighbours that wait for it.
         self._lock = trio.Lock()
+        # With `sparse`, the name that stands for the initial model in a request; otherwise ''.
         self._start = configured.start
         self.on_model_replaced()
         # Whether the current series starts from the initial model, which all peers have.
@@ -73,9 +75,9 @@ class Copies:
         model.
         """
         self._series = secrets.token_hex(8)
-        self._newest = 0
+        self._newest = 0  # the round of the newest message; 0 before the first
         self._changes: dict[int, Buffer] = {}  # by round, without gaps
-        self._copy: Blob | None = None
+        self._copy: Blob | None = None  # the whole copy of that round; None until it is needed
         self._is_from_start = False
         self._holders: set[str] = set()  # neighbours that have fetched from this series
 
@@ -85,6 +87,8 @@ class Copies:
         """
         is_whole = len(message) == self._copy_bytes
         has_earlier = self._newest > 0 or self._is_from_start
+        # Changes continue the series only if they follow its newest round directly. Any other
+        # message begins a new series.
         if has_earlier and round == self._newest + 1 and not is_whole:
             self._changes[round] = message
         else:
@@ -105,11 +109,15 @@ class Copies:
 
     async def find(self, peer: str, want: Want) -> Blob:
         """Return the changes that a neighbour lacks, or else the whole copy. Raises FetchFailed."""
-        held = self._round_held(want.stream)
+        held_round = self._round_held(want.stream)
         blob = None
-        missing = () if held is None else range(held + 1, want.version + 1)
-        if missing and all(round in self._changes for round in missing):
-            blob = self._blob(b"".join(self._changes[round] for round in missing), want.version)
+        # For example, a neighbour that holds the copy of round 5 and wants round 8 gets the changes
+        # of the rounds 6, 7 and 8, if all three are still kept.
+        missing_rounds = () if held_round is None else range(held_round + 1, want.version + 1)
+        if missing_rounds and all(round in self._changes for round in missing_rounds):
+            blob = self._blob(
+                b"".join(self._changes[round] for round in missing_rounds), want.version
+            )
         elif want.version == self._newest:
             blob = await self.take()  # the next round may end meanwhile
         if blob is None or blob.version != want.version:
@@ -145,6 +153,8 @@ class Copies:
         """Read from a request which round's copy the neighbour holds: 0 for the initial model, and
         None if it holds no copy of this series.
         """
+        # The stream is "changes SERIES ROUND". The padding keeps a malformed name from raising an
+        # error.
         _, series, round = [*stream.split(" "), "", ""][:3]
         if self._is_from_start and series == self._start:
             return 0
@@ -176,8 +186,12 @@ class Copies:
         series = _series(offer)
         size_bytes = self._copy_bytes
         held_series, _, held_round = stream.removeprefix(f"{CHANGES} ").rpartition(" ")
+        # Round 0 means that this peer holds no copy. With `sparse` it still has the initial model,
+        # to which the changes of any series may apply.
         if not (round := int(held_round)):
             held_series = series if self._start else ""
+        # Changes must have exactly the size of the missing rounds. Anything else must be a whole
+        # copy.
         if series == held_series and offer.size_bytes < self._copy_bytes:
             size_bytes = (offer.version - round) * self._changes_bytes
         check_fit(offer, f"{self._layout} {series}", size_bytes)

@@ -91,6 +91,9 @@ def decide(
     notes = conditions.values()
     bits, turn, slowest = _plan(job, workload, conditions, me=me, rounds_left=rounds_left)
     own_conditions = conditions[me]
+    # The plan asks for compression, and all members have the same joint model: send changes to it.
+    # Otherwise whole models are sent; if the plan asks for compression, their mean becomes the
+    # joint model for the next exchange.
     if bits and own_conditions.base and all(note.base == own_conditions.base for note in notes):
         return Decision(
             own_conditions.base, bits if rounds_left else last_bits(bits), turn, slowest
@@ -124,14 +127,16 @@ def decide_among_neighbours(
         wants_copies=bits > 0,
         keeps_copies=bits > 0 or any(note.wants_copies for note in other_conditions),
     )
-    name = copy_name(conditions[me], me)
+    # Send compressed changes only if all neighbours hold the same copy of this peer's model as this
+    # peer itself. Until then, send whole models, from which they can make that copy.
+    own_copy_name = copy_name(conditions[me], me)
     if (
         bits
-        and name
+        and own_copy_name
         and rounds_left
-        and all(copy_name(note, me) == name for note in other_conditions)
+        and all(copy_name(note, me) == own_copy_name for note in other_conditions)
     ):
-        return replace(decision, form=OF_COPY + name, bits=bits)
+        return replace(decision, form=OF_COPY + own_copy_name, bits=bits)
     return decision
 
 
@@ -155,11 +160,14 @@ def _plan(
     """
     members = sorted(conditions)
     notes = conditions.values()
+    # An `Owner` is one member's measurements, as the planner takes them.
     owners = [
         Owner(note.steps_s, note.work_s, _rate_of(member, notes), note.whole_work_s)
         for member, note in sorted(conditions.items())
     ]
     may_overlap = can_overlap(job) and all(note.follows_plan for note in notes)
+    # A peer that is alone needs no plan. A plan that the job fixes is used as far as the members
+    # can follow it. Otherwise compute the best plan from the measurements.
     if len(members) == 1:
         plan = Plan()
     elif job.plan.is_fixed:

@@ -81,8 +81,13 @@ class AsyncLags:
             return
         self._lags = {peer: newest_lag(self._local, peer) for peer in partners}
         smallest_lag = min(self._lags.values(), default=0)
+        # An idle peer is one hop further from an active peer than its nearest partner. The lag
+        # grows by at most 1 in a round.
         self.own = min(smallest_lag, self.own) + 1 if trained.is_idle else 0
         idle = {peer for peer, lag in self._lags.items() if lag}
+        # On a complete graph with an active peer, all reach that peer directly, so idle partners
+        # pass on nothing new. On other graphs, only the idle partners that have finished are
+        # ignored.
         if idle and min(smallest_lag, self.own) == 0 and is_complete(self._local, trained.round):
             self.ignored = idle
         else:
@@ -103,6 +108,7 @@ class AsyncLags:
                 and state.life is State.TRAINING
                 and newest_lag(local, peer) < self.own
             ]
+            # `work_s` is 0 for a silent partner. Without any known duration, do not wait.
             left_s = began + min(filter(None, rounds_s), default=0.0) - trio.current_time()
             if left_s <= 0:
                 return
@@ -119,6 +125,8 @@ class AsyncLags:
         senders = [peer for peer in gathered.received if peer not in self.ignored]
         if not any(self._lags.get(peer, 0) < self.own for peer in senders):
             return None
+        # The learner adds weight × (message − `earlier`). With this peer's newest message as
+        # `earlier`, and weights that add up to 1, the result is the senders' mean.
         gathered = replace(gathered, earlier=(newest,) * len(gathered.received))
         return mean_of(gathered, senders, with_own=False)
 
@@ -132,6 +140,10 @@ class AsyncLags:
         for peer in gathered.received:
             if peer in self.ignored:
                 weights[peer] = 0.0
+            # This peer is active, and the sender is idle. Its message lacks this peer's newest
+            # steps, so subtract the own message of the previous exchange. The first exchange has no
+            # such message, and gets the weight 0. If the sender's rounds are much shorter than this
+            # peer's, nothing is changed (see MIN_ROUND_SHARE).
             elif self._lags.get(peer) and not self.own:
                 previous = self._previous.get(peer)
                 self._previous[peer] = own_messages[peer]

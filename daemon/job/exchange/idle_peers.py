@@ -15,6 +15,10 @@ at an active peer. At an idle peer, it becomes the number of edges to the neares
   This difference holds what other peers have learnt, and undoes no steps. On a complete graph it
   holds nothing new, and is left out.
 
+Example: in the ring A-B-C-D, only A trains. The lags are A 0, B 1, C 2 and D 1. B takes A's
+message, which has the smallest lag, and adds w × (C's message − B's own message of the round
+before), because both of these lack the last two rounds' steps.
+
 Rules kept here:
 - if all lags are equal, the usual weights apply;
 - jobs with a robust rule ignore lags. Without its idle honest partners, or without its own model, a
@@ -137,6 +141,7 @@ class LockstepLags:
         """Return the lag of this peer's message of round `number`."""
         if not heeds_lags(self._job, number):
             return 0
+        # Rounds send the fragments in turn, so `number % fragments` selects this round's fragment.
         return max(0, number - self._stepped[number % len(self._stepped)])
 
     async def keep_pace(self, trained: Trained, lead: int) -> None:
@@ -166,26 +171,40 @@ class LockstepLags:
         number = trained.round
         if not heeds_lags(self._job, number) or trained.message is None:
             return gathered
+        # Step 1: find for each message the last round whose steps are in it: its round minus its
+        # lag. After the mixing, this peer's model has the newest of these steps.
         fragment = number % len(self._stepped)
         own_message = OwnMessage(trained.message.message, number - self.own(number))
-        stepped = {}
+        last_step_round_by_peer = {}
         for peer in gathered.received:
             note = self._local.view.announced(peer, number)
-            stepped[peer] = number if note is None else number - note.lag
-        self._stepped[fragment] = max([own_message.stepped, *stepped.values()])
+            last_step_round_by_peer[peer] = number if note is None else number - note.lag
+        self._stepped[fragment] = max([own_message.stepped, *last_step_round_by_peer.values()])
 
+        # Step 2: change the weights if the lags differ. From then on, keep this peer's messages
+        # until each fragment has been exchanged over each graph of the period, because a later
+        # round may need to subtract them.
         previous = self._previous.pop(fragment, None)
-        if any(peer_stepped != own_message.stepped for peer_stepped in stepped.values()):
+        if any(
+            peer_stepped != own_message.stepped for peer_stepped in last_step_round_by_peer.values()
+        ):
             period = self._local.overlay.graph.topology.period
             self._keeps_until = number + period * len(self._stepped)
             gathered = self._weighed(
-                number, gathered, stepped, own_message=own_message, previous=previous
+                number,
+                gathered,
+                last_step_round_by_peer,
+                own_message=own_message,
+                previous=previous,
             )
         if number < self._keeps_until and not self._mixes_copies(gathered):
             self._previous[fragment] = own_message
         return gathered
 
     def _mixes_copies(self, gathered: Gathered) -> bool:
+        """Whether the messages are compressed changes, so that the learner mixes its copies of the
+        neighbours' models.
+        """
         return self._job.gossip.sends_changes or gathered.bases is not None
 
     def _weighed(
@@ -199,25 +218,32 @@ class LockstepLags:
     ) -> Gathered:
         """Return `gathered` with the weights that the rules of this module give. `stepped` has, for
         each sender, the last round whose steps are in its message."""
-        newest = max(own_message.stepped, *stepped.values())
-        is_behind = own_message.stepped < newest
+        newest_step_round = max(own_message.stepped, *stepped.values())
+        is_behind = own_message.stepped < newest_step_round
         # The usual weights of the senders whose messages have the newest steps.
         newest_weights = {
-            peer: gathered.weights[peer] for peer in stepped if stepped[peer] == newest
+            peer: gathered.weights[peer] for peer in stepped if stepped[peer] == newest_step_round
         }
+        # Two simple cases come first. On a complete graph, take only the mean of the newest
+        # messages. With copies, no differences are possible: a peer that is behind takes the mean
+        # of all senders, and any other peer keeps the usual weights.
         if is_complete(self._local, number):
             return mean_of(gathered, newest_weights, with_own=not is_behind)
         if self._mixes_copies(gathered):
             return mean_of(gathered, stepped, with_own=False) if is_behind else gathered
 
-        # For each other sender: the own message that is subtracted from its message.
-        earlier: dict[str, Payload] = {}
+        # For each sender that lacks the newest steps, choose the own message that is subtracted
+        # from its message: the current one if the sender is at least as new as this peer, and
+        # otherwise the previous one. Without a previous message, the sender gets the weight 0.
+        subtracted_messages: dict[str, Payload] = {}
         for peer in stepped:
-            if own_message.stepped <= stepped[peer] < newest:
-                earlier[peer] = own_message.vectors
+            if own_message.stepped <= stepped[peer] < newest_step_round:
+                subtracted_messages[peer] = own_message.vectors
             elif stepped[peer] < own_message.stepped and previous is not None:
-                earlier[peer] = previous.vectors
-        difference_weights = {peer: gathered.weights[peer] for peer in earlier}
+                subtracted_messages[peer] = previous.vectors
+        difference_weights = {peer: gathered.weights[peer] for peer in subtracted_messages}
+        # A peer that is behind replaces its model by the mean of the newest messages. So scale
+        # their weights to a sum of 1, and the differences' weights by the same factor.
         if is_behind:
             newest_total = math.fsum(newest_weights.values()) or 1.0
             difference_weights = {
@@ -227,12 +253,12 @@ class LockstepLags:
         difference_weights = capped(
             difference_weights, MAX_COMPARED_IDLE if is_behind else MAX_COMPARED
         )
-        # The senders in `earlier` must come last (see `Gathered.earlier`).
-        senders = sorted(stepped, key=lambda peer: peer in earlier)
+        # The senders with a subtracted message must come last (see `Gathered.earlier`).
+        senders = sorted(stepped, key=lambda peer: peer in subtracted_messages)
         return replace(
             gathered,
             received={peer: gathered.received[peer] for peer in senders},
             weights=dict.fromkeys(senders, 0.0) | newest_weights | difference_weights,
             own_weight=max(0.0, 1.0 - math.fsum(newest_weights.values())),
-            earlier=tuple(earlier.values()),
+            earlier=tuple(subtracted_messages.values()),
         )

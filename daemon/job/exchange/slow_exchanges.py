@@ -70,7 +70,7 @@ class SlowExchanges:
         self._job = setup.job
         self._learner = setup.learner
         self._inbox = inbox
-        self._slow = slow
+        self._slow = slow  # the connections that this peer has found too slow
         self._gathering = gathering
         self._copies = copies
         self._partners: Sequence[str] = ()  # empty in a job without background exchanges
@@ -104,8 +104,11 @@ class SlowExchanges:
 
     def judge_own_line(self, number: int) -> None:
         """Decide whether this peer's own line makes all connections slow in round `number`."""
+        # The own line is blamed only if it measures as slow, and some connection really is too slow
+        # for a round (or the line was blamed already).
         is_left_out = self._slow.is_own_slow or any(map(self._gathering.is_slow, self._partners))
         self._slow.is_own_slow = is_left_out and self.speeds.is_slow(self.speeds.own_s)
+        # This round will wait for no partner, so do not use the line for the round's messages.
         if self._slow.is_own_slow:
             for peer in self._inbox.peers():
                 self._inbox.cancel(peer, number)
@@ -142,6 +145,8 @@ class SlowExchanges:
         is_plain = self._copies is None and not is_code_reference(self._job.algorithm.name)
         if not is_plain or not self._partners or self._local.overlay.graph.topology.period > 1:
             return
+        # For each partner, take the later of two transfers: that of a round, and that of a
+        # background exchange.
         transfers = []
         for peer in self._partners:
             both = self._inbox.transfer(peer), self.edges.last_transfer(peer)
@@ -216,6 +221,8 @@ class SlowExchanges:
         Neighbours of earlier versions announce no speed of their line, and always take the mean of
         the two models.
         """
+        # The neighbour's fraction of the pair's records; 1/2 if both count equally. With two open
+        # exchanges it is reduced to two thirds of that, so 1/2 becomes 1/3.
         pair_weight = self._ratio(peer) / (1 + self._ratio(peer))
         is_reduced = self._are_several_slow and self.speeds.of(peer)
         return pair_weight * 2 / (1 + AT_ONCE) if is_reduced else pair_weight

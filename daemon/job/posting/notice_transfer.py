@@ -118,14 +118,18 @@ class NoticeTransfer:
         now = trio.current_time()
         # By neighbour: the Trio time before which it gets no further offer.
         next_offer_at = self._local.notice_turns
+        # Delete the pauses that are over, so that a neighbour with an entry is one that must wait.
         for peer in [peer for peer in next_offer_at if next_offer_at[peer] <= now]:
             del next_offer_at[peer]
         next_call_at = math.inf
+        # As the receiver: answer the offers that have no answer yet.
         for peer, incoming in list(self._incoming.items()):
             if peer not in links:
                 del self._incoming[peer]
             elif incoming.request is None:
                 next_call_at = min(next_call_at, self._answer(peer, incoming, now))
+        # As the sender: make the next offer, if the pause is over and no answer is awaited (or the
+        # answer is overdue). If the link still has much to send, only pause again.
         for peer, outgoing in list(self._outgoing.items()):
             if peer not in links or not (outgoing.queue or outgoing.offer):
                 del self._outgoing[peer]
@@ -147,6 +151,7 @@ class NoticeTransfer:
         if peer not in self._outgoing:
             self._outgoing[peer] = _Outgoing()
         queue = self._outgoing[peer].queue
+        # Remove and insert the key, which moves it to the end. The end of the queue is sent first.
         queue.pop(notice.key, None)
         queue[notice.key] = None
 
@@ -187,6 +192,8 @@ class NoticeTransfer:
             if notice is None or not self._may_send(peer, notice):
                 continue
             size += size_of(notice)
+            # The page is full, so put this notice back. The first notice is taken whatever its
+            # size.
             if notices and size > PAGE_BYTES:
                 queue[key] = None
                 break
@@ -196,6 +203,7 @@ class NoticeTransfer:
     def on_request(self, peer: str, request: NoticeRequest) -> None:
         """Send the page that a neighbour asks for. Raises WireError."""
         outgoing = self._outgoing.get(peer)
+        # Ignore a request that does not belong to the open offer.
         if outgoing is None or outgoing.offer is None or _name(outgoing.offer) != request.offer:
             return
         ids = outgoing.offer.split()
@@ -203,8 +211,10 @@ class NoticeTransfer:
             raise WireError("a request for notices that does not match its offer")
         outgoing.offer = None
         outgoing.repeat_at = -math.inf
-        if not any(request.wishes):
+        if not any(request.wishes):  # all wishes are SKIP, which is 0
             return
+        # Build one entry for each offered id, as step 3 of the module's docstring describes. Each
+        # certificate chain is sent at most once in a page.
         entries: list[Notice | None] = []
         chains_sent = set()
         for identifier, wish in zip(ids, request.wishes, strict=True):
@@ -228,6 +238,7 @@ class NoticeTransfer:
         incoming = self._incoming.get(peer)
         if incoming is None or incoming.offer != offer:
             self._incoming[peer] = _Incoming(offer, trio.current_time() + PATIENCE_S)
+        # The neighbour repeats its offer, so it has missed the answer. Send the answer again.
         elif incoming.request is not None:
             self._local.send(peer, incoming.request)
 
@@ -238,6 +249,8 @@ class NoticeTransfer:
         Trio time for the next try is returned. Otherwise the result is infinity.
         """
         ids = incoming.offer.split()
+        # Find the notices that this peer lacks. A notice that the neighbour may not receive is
+        # requested too, so that the answer does not reveal whether this peer has it.
         wanted = set()
         for identifier in ids:
             notice = self._table.with_id(identifier)
@@ -245,11 +258,13 @@ class NoticeTransfer:
                 wanted.add(identifier)
             elif peer in self._outgoing:
                 self._outgoing[peer].queue.pop(notice.key, None)  # the neighbour has it
+        # If another neighbour's page will bring one of these notices, wait for that page first.
         for other in self._incoming.values():
             until = min(incoming.deadline, other.deadline)
             if now < until and not wanted.isdisjoint(other.wanted):
                 return until
 
+        # Say for each id whether to send the notice, and whether with its chain.
         wishes = bytearray()
         for identifier in ids:
             if identifier not in wanted:
@@ -280,6 +295,8 @@ class NoticeTransfer:
         for identifier, entry in zip(ids, page.notices, strict=True):
             if entry is None:
                 continue
+            # Use the chain that this peer has already, or that an earlier entry has brought.
+            # Otherwise this entry must have the chain; keep it for the later entries.
             chain = incoming.chains.setdefault(chain_id(identifier), entry.proof.chain)
             notice = _with_chain(entry, chain)
             if notice_id(notice) == identifier:

@@ -88,8 +88,8 @@ class Notices:
         self._held: dict[Key, str] = {}
         # The Trio time at which each pause ends, the earliest first.
         self._paused_until = OrderedDict[Key, float]()
-        self._has_work = trio.Event()
-        self._has_overflowed = False
+        self._has_work = trio.Event()  # wakes `run`
+        self._has_overflowed = False  # so that a full table is logged only once
 
     @property
     def is_large_network(self) -> bool:
@@ -197,6 +197,7 @@ class Notices:
     def send(self, notice: Notice, *, at_once: bool = False) -> None:
         """Queue a notice from `signed` for all members. With `at_once`, send it now, even during
         its topic's pause."""
+        # Keep a list of this peer's binding notices, by which `_is_lost` later recognizes them.
         if topic_named(notice.topic).is_binding:
             try:
                 self.own_notices.add(notice)
@@ -214,9 +215,13 @@ class Notices:
         self._has_work.set()  # other offers may have waited for this page
         try:
             for notice in notices:
+                # This peer has signed the notice, and does not remember that. Report this possible
+                # restore from a snapshot, but only if the signature is real.
                 if self._is_lost(notice):
                     self._verify(notice)
                     self._local.timeline.on_unknown_notice(notice)
+                # Skip a notice that is not newer than the known one, before the costly
+                # verification.
                 known = self.table.get(notice.key)
                 if known is not None and _rank(known) >= _rank(notice):
                     continue
@@ -264,7 +269,7 @@ class Notices:
         """Pass all known notices to a new neighbour."""
         self._transfer.start_over(peer)
         is_small = self._local.network_size <= MAX_FLOODED
-        # The end of a queue goes first.
+        # Queue the URGENT notices last, because the end of a queue is sent first.
         for notice in sorted(self.table, key=lambda notice: notice.topic in URGENT):
             self._pass_on(notice, [peer], unasked=is_small or _is_binding_notice_of(notice, peer))
         self._has_work.set()
@@ -289,6 +294,8 @@ class Notices:
         while True:
             self._has_work = trio.Event()
             self._forward()
+            # Sleep until there is new work, until the next offer or request is due, or, if notices
+            # are held, until the earliest pause ends.
             pause_ends = next(iter(self._paused_until.values())) if self._held else math.inf
             with trio.move_on_at(min(pause_ends, self._transfer.advance())):
                 await self._has_work.wait()
@@ -298,6 +305,8 @@ class Notices:
         now = trio.current_time()
         while self._paused_until and next(iter(self._paused_until.values())) <= now:
             self._end_pause(next(iter(self._paused_until)))
+        # Hold a notice whose (member, topic) is in its pause. Forward the others, except to the
+        # neighbour that sent them, and begin a pause for each.
         senders = self._to_forward
         self._to_forward = {}
         for key, sender in senders.items():
@@ -306,10 +315,14 @@ class Notices:
             elif (notice := self.table.get(key)) is not None:
                 self._paused_until[key] = now + PASS_S
                 peers = [peer for peer in self._local.overlay.links if peer != sender]
-                max_size = MAX_PROGRAMS if notice.topic in URGENT else MAX_FLOODED
-                self._pass_on(notice, peers, unasked=self._local.network_size <= max_size)
+                # Up to this number of members, the notice is sent without an offer.
+                max_flooded_members = MAX_PROGRAMS if notice.topic in URGENT else MAX_FLOODED
+                self._pass_on(
+                    notice, peers, unasked=self._local.network_size <= max_flooded_members
+                )
 
     def _end_pause(self, key: Key) -> None:
+        """End the pause of a (member, topic), and release its held notice for forwarding."""
         self._paused_until.pop(key, None)
         if key in self._held:
             self._to_forward.setdefault(key, self._held.pop(key))

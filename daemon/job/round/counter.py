@@ -99,6 +99,7 @@ class RoundCounter:
         instead."""
         own_state = self._local.train_state()
         view = self._local.view
+        # A round counts if it has partners, or if this peer has never trained with others.
         if partners or not self._position.was_joint:
             return True
         # A peer that hears a stalled neighbour is not cut off from it.
@@ -106,6 +107,8 @@ class RoundCounter:
             state.run == own_state.run and state.state == STALLED and own_state.fits(state)
             for state in view.states().values()
         )
+        # A round without partners also counts if a neighbour is ahead, but not so far that this
+        # peer has to jump. In all other cases the round is repeated.
         return (
             skips_partner or view.progress(own_state.run) > own_state.round
         ) and not self.leaders()

@@ -81,7 +81,8 @@ class WatchedLearner:
         self._local = local
         self._learner = learner
         self._job = job
-        self._calls: list[_Call] = []
+        self._calls: list[_Call] = []  # the commands that are not answered yet
+        # By the kind of command: the longest gap in each of its last calls.
         self._gaps_s: defaultdict[type, deque[float]] = defaultdict(lambda: deque(maxlen=RECENT))
         # The last time in the current stall at which all other peers were stalled too.
         self._all_stalled_at: float | None = None
@@ -110,10 +111,14 @@ class WatchedLearner:
         is_idle = isinstance(command, RunLocal) and self._local.progress.ending.has_script_ended
 
         async def between_batches(working: Working) -> None:
-            is_excused = working.no_script or (is_idle and self._job.training.mode == "async")
-            if working.done != call.done or is_excused:
+            # Two waits count as progress: the wait for a script to connect, and an idle peer's
+            # round.
+            waits_on_purpose = working.no_script or (is_idle and self._job.training.mode == "async")
+            if working.done != call.done or waits_on_purpose:
                 call.done = working.done
                 self._on_progress(call)
+            # The caller's callback may hold the learner, for example during a pause. Take that time
+            # out of the gap.
             if between is not None:
                 call.interrupted_at = trio.current_time()
                 await between(working)
@@ -148,11 +153,14 @@ class WatchedLearner:
         each of its last calls.
         """
         limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s)) if gaps_s else FIRST_STALL_S
+        # The user's own limit may be shorter. But keep two checks, because scripts report their
+        # steps only once a second.
         if stall_s := self._job.training.stall_s:
             return min(limit_s, max(stall_s, 2 * CHECK_S))
         return limit_s
 
     def _on_progress(self, call: _Call) -> None:
+        """End a command's current gap, and end the stall if no other command is overdue."""
         call.longest_gap_s = max(call.longest_gap_s, call.gap_s())
         call.moved_at = trio.current_time()
         if self._local.progress.health.stall is not None:
@@ -164,6 +172,7 @@ class WatchedLearner:
         health = local.progress.health
         position = local.progress.position
         overdue = next((call for call in self._calls if call.gap_s() >= call.limit_s), None)
+        # No command is overdue: end the stall, if there is one.
         if overdue is None:
             if health.stall is not None:
                 seconds = round(trio.current_time() - health.stall.since, 1)
@@ -171,10 +180,12 @@ class WatchedLearner:
                 local.report("train.stall_ended", {"round": position.round, "seconds": seconds})
                 local.send_state()
             return
+        # First stage: the stall is shown, but the others still wait.
         if health.stall is None:
             health.stall = Stall(since=overdue.moved_at)
             self._all_stalled_at = None
             local.report("train.stalled", {"round": position.round})
+        # Second stage: tell the others to go on without this peer.
         if not health.stall.is_skipped and self._is_time_to_skip(overdue):
             health.stall.is_skipped = True
             position.drop_out()
@@ -187,6 +198,8 @@ class WatchedLearner:
         job = self._job
         progress = local.progress
         now = trio.current_time()
+        # No other peer trains, so skipping gains nothing. Once another peer trains again, the long
+        # wait (`end_patience_s`) counts from that moment.
         if not local.trainers.live_others() - local.members.left_out - local.members.stalled:
             self._all_stalled_at = now
         if self._all_stalled_at is not None:
@@ -200,6 +213,8 @@ class WatchedLearner:
             progress.position.round + 1 >= job.training.rounds
             or progress.results.merged is not None
         )
+        # Use the long wait if the user has set its length, or if skipping gains little. Otherwise
+        # skip this peer about one round after the stall was noticed.
         if job.training.stall_s or is_needed_for_min_peers or is_at_end:
             return call.gap_s() >= end_patience_s(job, progress)
         return call.gap_s() >= call.limit_s + progress.waits.usual_round_s + CHECK_S

@@ -78,18 +78,23 @@ class Ending:
         local = self._local
         if not local.progress.ending.has_script_ended:
             return set()
+        # All other scripts have ended too, except at interrupted members, which may return.
         if local.members.others_ended:
             return self._may_return()
+        # The wait below is only for sync jobs without a joint model.
         if not self._exchange.lockstep or self._exchange.is_joint:
             return set()
         own_state = local.train_state()
         not_ended = local.trainers.live_others() - local.members.ended - local.members.left_out
         linked = not_ended & local.overlay.links.keys()
         training = local.view.partners(own_state, linked, lead=math.inf)
+        # Do not wait here if a peer that still trains is at about this peer's round: the round
+        # itself waits for it.
         if any(
             local.view.round_of(peer) >= own_state.round - self._exchange.lead for peer in training
         ):
             return set()
+        # Nor wait if a peer has done all its rounds, because this peer has to follow it to the end.
         is_merging = any(local.view.merging(peer) is not None for peer in linked)
         have_done_rounds = not_ended & self._final_models.done()
         if is_merging or have_done_rounds or local.view.finished(own_state, linked):
@@ -104,6 +109,7 @@ class Ending:
             return set()
         awaited = self._final_models.training() | self._may_return()
         robust = self._job.robust
+        # If all awaited members could be Byzantine, wait for them only a limited time.
         if robust.active and len(awaited) <= robust.liars:
             now = trio.current_time()
             self._few_since = min(self._few_since, now)
@@ -150,6 +156,7 @@ class Ending:
         round. In an async job, peers are in different rounds, so each peer stops at once.
         """
         progress = self._local.progress
+        # `ending.last_round` is the agreed last round; 0 while there is no agreement.
         is_last = (
             progress.position.round >= progress.ending.last_round or not self._exchange.lockstep
         )
@@ -170,10 +177,12 @@ class Ending:
         finished = {
             peer for peer, state in local.view.states().items() if state.life is State.FINISHED
         }
+        # No model prevails if none is finished, or in jobs whose peers do not adopt a final model.
         if not finished or job.training.on_converged == "stop" or self._exchange.is_joint:
             return False
         if why_models_differ(job, is_merged=local.ends_with_merge(job)):
             return False
+        # By member that has the prevailing model: the rounds that it has trained.
         holders = self._final_models.prevailing()
         tally = local.contribution.tally
         rounds_left = job.training.rounds - local.progress.position.round
