@@ -39,6 +39,8 @@ from learner.training.device import CHECK, CPU, choose
 # off by about 100%.
 TOLERANCE = 0.2
 LARGE = {"name": "mlp", "options": {"hidden": [1570] * 5}}  # 10 million parameters
+# For each trial in the laboratory, its name in the report and the settings that it adds to the
+# small job of `_job`.
 JOBS: dict[str, dict[str, Any]] = {
     "convolutions": {"model": {"name": "convnet"}},
     "many peers at once": {},
@@ -49,7 +51,7 @@ JOBS: dict[str, dict[str, Any]] = {
 
 
 class WrongResult(Exception):
-    """The GPU has computed something else than it should."""
+    """A trial's result on the GPU is wrong."""
 
 
 def answer(question: TryGpu) -> Checked:
@@ -58,6 +60,8 @@ def answer(question: TryGpu) -> Checked:
         raise LearnerError("model", f"PyTorch {torch.__version__} finds no GPU that works; {CHECK}")
     trials: dict[str, Callable[[torch.device], str]]
     if question.is_brief:
+        # `gossipd gpu` asks a second time from a sandboxed process, as used for a job's own code.
+        # One job is enough to show that the GPU also works there.
         lines = []
         trials = {"confined code": partial(_in_laboratory, JOBS["convolutions"])}
     else:
@@ -81,7 +85,8 @@ def answer(question: TryGpu) -> Checked:
 
 
 def _machine(device: torch.device) -> list[str]:
-    # Apple's backend lacks it.
+    """Return the first lines of the report: the software's versions and the GPU's name."""
+    # PyTorch's backend for Apple GPUs has no `get_device_name`.
     name_of = getattr(torch.get_device_module(device), "get_device_name", None)
     return [
         f"gossipd {metadata.version('gossipd')}, PyTorch {torch.__version__},"
@@ -91,9 +96,10 @@ def _machine(device: torch.device) -> list[str]:
 
 
 def _job(table: dict[str, Any]) -> Job:
-    usual = {"model": {"name": "mlp"}, "partition": {"kind": "iid", "parts": 3}}
+    """Return a job of two short rounds for three peers, with the settings in `table` added."""
+    defaults = {"model": {"name": "mlp"}, "partition": {"kind": "iid", "parts": 3}}
     training = {"rounds": 2, "local_steps": 2, **table.get("training", {})}
-    return job_from_table(usual | table | {"training": training}, source="the trial")
+    return job_from_table(defaults | table | {"training": training}, source="the trial")
 
 
 def _compare(on_gpu: Tensor, on_cpu: Tensor) -> str:
@@ -106,12 +112,16 @@ def _compare(on_gpu: Tensor, on_cpu: Tensor) -> str:
 
 
 def _in_laboratory(table: dict[str, Any], device: torch.device) -> str:
+    """Simulate the job with the settings `table` on the GPU and on the CPU, and compare how the
+    models have changed. Return the text for the report. Raises WrongResult.
+    """
     job = _job(table)
     changes = []
     for where in (device, CPU):
         outcome = lab.run(job, device=str(where), snapshots=job.training.rounds)
         if outcome.error:
             raise WrongResult(f"on {where}, {outcome.error}")
+        # The models after the last round, minus the models before the first round.
         changes.append(outcome.snapshots[-1].mixed - outcome.snapshots[0].start)
     return _compare(*changes)
 
@@ -130,9 +140,13 @@ def _private_step(device: torch.device) -> str:
         return trainer.compute.gradients_and_losses(trainer.x, [batch])[0].cpu()
 
     clipped = gradients(device, 0.0)
+    # With a noise multiplier of 1, the noise in a mean gradient should have the standard deviation
+    # clip / batch_size. Rescale the noise, so that 1 is expected.
     noise = (gradients(device, 1.0) - clipped) * job.training.batch_size / job.privacy.clip
     text = f"the noise has {float(noise.std()):.1%} of its size"
-    if not abs(noise.std() - 1) < 7 * (2 * noise.numel()) ** -0.5:  # allow 7 standard errors
+    # The standard deviation of k normal values has the standard error 1 / sqrt(2k). Allow 7
+    # standard errors. With `not … <`, NaN fails too.
+    if not abs(noise.std() - 1) < 7 * (2 * noise.numel()) ** -0.5:
         raise WrongResult(text)
     return f"{_compare(clipped, gradients(CPU, 0.0))}; {text}"
 
@@ -143,19 +157,25 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
     """
     job = _job({"model": LARGE, "algorithm": algorithm})
     backend = torch.get_device_module(device)
-    if counts_memory := hasattr(backend, "max_memory_allocated"):  # Apple's backend does not
+    if counts_memory := hasattr(backend, "max_memory_allocated"):  # Apple GPUs lack this
         gc.collect()  # frees the models of earlier trials
         backend.reset_peak_memory_stats(device)
         earlier_bytes = backend.memory_allocated(device)
     with tempfile.TemporaryDirectory() as folder:
+        # The arguments after the job: source and data_dir are empty (use the job's data), part is
+        # 0, the checkpoints go to `folder`, resume is True, and threads is 0 (all cores).
         configure = partial(messages.Configure, job.to_json(), "", "", 0, folder, True, 0)
         session = Session(configure(device=str(device)), lambda working: None)
         empty = bytearray()
         for number in range(1, job.training.rounds + 1):
             done, model = session.run_local(messages.RunLocal(number), empty)
+            # Average with one simulated neighbour, which has sent this peer's own message. Both
+            # have the mixing weight 0.5.
             session.mix(messages.Mix(number, 0.5, (0.5,)), bytearray(model))
             session.evaluate(messages.Evaluate(), empty)
         session.save(messages.SaveCheckpoint(), empty)
+        # Load the checkpoint into a second session on the CPU, and compare the hashes of the two
+        # models.
         resumed = Session(configure(device="cpu"), lambda working: None)
         saved, loaded = (
             each_session.hash_model(messages.HashModel(), empty)
@@ -167,5 +187,6 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
     text = f"{done.seconds:.2f} s for a round of {done.steps} steps"
     if counts_memory:
         peak_bytes = backend.max_memory_allocated(device) - earlier_bytes
+        # `model` is the bytes of a message, so this gives the peak memory in multiples of its size.
         text += f"; memory for {peak_bytes / len(model):.2f} models of {len(model) / 1e6:.0f} MB"
     return text

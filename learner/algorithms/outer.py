@@ -18,12 +18,18 @@ from learner.algorithms.base import Algorithm, Memory
 
 
 class GossipNesterov(Algorithm):
-    """Δ = x − x', m ← μm + Δ, x ← W(x − ν(Δ + μm)), where x' is x after the local steps: DiLoCo's
-    outer Nesterov step (Douillard et al. 2023, Algorithm 1), with gossip in place of the average.
+    """DiLoCo's outer Nesterov step (Douillard et al. 2023, Algorithm 1), with gossip in place of
+    the average over all peers.
 
-    μ is outer_momentum, and ν is outer_lr.
+    With x' for the model after the local steps, μ for outer_momentum and ν for outer_lr, a round
+    is:
+
+        Δ = x − x'               the outer gradient
+        m ← μm + Δ               this peer's momentum
+        x ← W(x − ν(Δ + μm))     a Nesterov step, and then the average with the neighbours
     """
 
+    # `mix` replaces the model by the mixed message (see `Algorithm.takes_over`).
     takes_over = True
 
     def local(self, round: int) -> Tensor:
@@ -35,18 +41,28 @@ class GossipNesterov(Algorithm):
         momentum = options.outer_momentum * momentum + outer_gradient
         self.memory = {"momentum": momentum}
         sent = before - options.outer_lr * (outer_gradient + options.outer_momentum * momentum)
+        # The outer step is for the parameters only. Buffers, such as BatchNorm's statistics, are
+        # sent as the local steps have left them.
         return self.with_own_buffers(sent)
 
     def mix(self, mixed: Tensor) -> None:
         self.trainer.put(mixed)
 
     def share_momentum(self, before: Tensor, memory: Memory) -> None:
-        """With secure aggregation, replace this peer's momentum by the group's mean momentum m̄'
-        (`learner.sums.exchange.HasOwnMomentum`). `before` and `memory` are from before the round.
+        """Replace this peer's momentum by the mean momentum of all members.
 
-        The model has moved by the mean step ν(Δ̄ + μm̄'), where m̄' = μm̄ + Δ̄. This method solves
-        these equations for m̄'. If a peer joins with m = 0, each round multiplies its error by μ/(1
-        + μ).
+        This is called after each round with secure aggregation, where a momentum of the peer's own
+        could reveal its updates (`learner.sums.exchange.HasOwnMomentum`). `before` is the model and
+        `memory` is the algorithm's state, both from the start of the round.
+
+        Nothing is sent for this, because the mean momentum follows from the move of the model. Let
+        m be the mean momentum before the round, m' the one after it, and Δ the mean outer gradient.
+        Then before − x = ν(Δ + μm') and m' = μm + Δ. Eliminating Δ gives:
+
+            m' = ((before − x) / ν + μm) / (1 + μ)
+
+        A peer that joins late starts with m = 0, which is wrong. But each round multiplies this
+        error by μ / (1 + μ), so the error soon vanishes.
         """
         options = self.settings.algorithm
         if not options.outer_lr:  # then the momentum has no effect on any update
@@ -58,14 +74,20 @@ class GossipNesterov(Algorithm):
 
 
 class NoLoCo(Algorithm):
-    """δ ← αδ + β·WΔ − γ(x − Wx), x ← x + δ, where Δ = x' − x is the total update of the local steps
-    (Kolehmainen, Blagoev, Donaghy, Ersoy & Nies, "NoLoCo", 2025, equations 2-3, for which W
-    averages random pairs: topology random-matching).
+    """NoLoCo (Kolehmainen, Blagoev, Donaghy, Ersoy & Nies, 2025, equations 2-3). In the paper, W
+    averages random pairs, which is the topology random-matching.
 
-    α is outer_momentum (0.5 in the authors' code), β outer_lr, γ outer_pull (both 0.7 there).
+    With x' for the model after the local steps, a round is:
+
+        Δ = x' − x                     the total update of the local steps
+        δ ← αδ + β·WΔ − γ(x − Wx)      the outer step; its last part pulls x towards the neighbours
+        x ← x + δ
+
+    α is outer_momentum (0.5 in the authors' code), β is outer_lr, and γ is outer_pull (both 0.7
+    there).
     """
 
-    exchanged = ("model", "update")
+    exchanged = ("model", "update")  # a message has x and then Δ
 
     def local(self, round: int) -> Tensor:
         before = self.x.clone()
@@ -76,11 +98,19 @@ class NoLoCo(Algorithm):
     def mix(self, mixed: Tensor) -> None:
         options = self.settings.algorithm
         before = self.memory["before"]
-        models, updates = self.split(mixed)
-        outer = options.outer_momentum * self.memory.get("outer", self.zeros())
-        outer = outer + options.outer_lr * updates - options.outer_pull * (before - models)
-        self.memory = {"outer": outer}
-        # Averaged buffers become the mean of the peers' buffers after the local steps: Wx + WΔ.
-        after = before + outer
-        trained = self.trainer.layout.trained
-        self.trainer.put(torch.cat([after[:, :trained], (models + updates)[:, trained:]], dim=1))
+        mean_model, mean_update = self.split(mixed)  # Wx and WΔ
+        outer_step = options.outer_momentum * self.memory.get("outer", self.zeros())
+        outer_step = (
+            outer_step + options.outer_lr * mean_update - options.outer_pull * (before - mean_model)
+        )
+        self.memory = {"outer": outer_step}
+        # A model has the parameters first, and then the buffers (such as BatchNorm's statistics).
+        # The parameters become x + δ. The buffers become the mean of the peers' buffers after the
+        # local steps, Wx + WΔ.
+        after = before + outer_step
+        parameter_count = self.trainer.layout.trained
+        self.trainer.put(
+            torch.cat(
+                [after[:, :parameter_count], (mean_model + mean_update)[:, parameter_count:]], dim=1
+            )
+        )

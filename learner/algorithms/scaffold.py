@@ -3,7 +3,9 @@
 W is the mixing matrix, and a peer's *partners* are the neighbours that it averages with. The *gain*
 (0 to 1) scales a weight's correction, and *beta* scales its momentum. The *lookahead*, beta times
 momentum, is the move that the momentum adds in a round. Tensors have one row for each of n peers,
-and are processed in small *pieces* to save memory.
+and are processed in small *pieces* to save memory. A *weight* is a parameter of the model, except
+in "mixing weight", an entry of W. The algorithm's `memory` is a dictionary of named tensors that it
+keeps between calls; its entries are listed below, after the constants.
 
 Theory of operation. Between two exchanges, an owner's optimizer moves towards the optimum of its
 own records (client drift). So each step adds a correction c to its gradient: the mean gradient of
@@ -56,10 +58,12 @@ from learner.model.fragments import take_to_cpu
 from learner.model.part import Part
 from learner.training.local_training import Correction, CorrectsGradients, LocalTraining
 
-# λ. When a peer leaves, the other corrections no longer add up to zero; this forgets that in about
-# ten rounds. A smaller λ carries gradients over fewer edges of the graph.
+# λ, the fraction of the correction that is kept from one round to the next. When a peer leaves, the
+# other corrections no longer add up to zero; this error fades in about ten rounds. A smaller λ
+# carries gradients over fewer edges of the graph.
 KEPT = 0.9
-# The largest correction, as a multiple of the own mean gradient. It can at most reverse that.
+# The largest correction, as a multiple of the peer's own mean gradient. With 2, a correction can at
+# most reverse that gradient.
 CAP = 2.0
 SAMPLE_VALUES = 1 << 15  # the tests of the whole model read at most so many weights
 # A norm is "far above" another norm if it is this many times as large. A guess: healthy norms vary
@@ -73,19 +77,30 @@ MAX_AGE = 2  # the rounds for which a correction stays valid, so that it outlast
 # Rounding to bfloat16 alone can change a tracker that much.
 ALONE = 2**-8
 SHARE_ERROR = 1e-4  # the rounding error allowed in a sum of mixing weights
-TINY = torch.finfo(torch.float32).tiny
+TINY = torch.finfo(torch.float32).tiny  # added to avoid log(0) and division by 0
 
-# The state for each of the w exchanged weights, bfloat16 [n, w], with its initial value. The memory
-# also has `capped`, [n, trained], which the steps add to their gradients.
+# The entries of the algorithm's memory. Those of HISTORY have one value for each of the w exchanged
+# weights, bfloat16 [n, w]; HISTORY gives their initial values:
+# - "correction": c, before the cap and the gain;
+# - "gain", "beta": the factors of the correction and of the momentum;
+# - "momentum": the move of the mixed model in the last round.
+# The other entries are:
+# - "capped", [n, trained]: c after the cap and the gain, which the steps add to their gradients;
+# - "norm", [n, 1]: the norm with which the next mean gradient is compared;
+# - "round", [n, 1]: the last round that had a gradient;
+# - "start": the weights at the start of the round, until `apply`;
+# - "ahead.change": the change made by steps of the next round that were taken during the exchange;
+# - the entries of OF_THE_MESSAGE, and those that `judge_model` keeps for itself.
 HISTORY = {"correction": 0.0, "gain": RISE, "momentum": 0.0, "beta": 0.0}
-# The memory has these entries only from `snapshot` to `apply`. Checkpoints of 0.5.0 may have a
-# `tracker`.
+# The memory has these entries only from `snapshot` to `apply`. "gradient" is d, and "has_tracker"
+# is 1 or 0 for each peer. "tracker" occurs only in checkpoints of release 0.5.0.
 OF_THE_MESSAGE = ("gradient", "has_tracker", "tracker")
 
 
 class Scaffold(Algorithm):
     """The algorithm with the methods that users may override. `ScaffoldRound` does the work."""
 
+    # See `Algorithm` for these attributes. The message's "gradient" is the tracker t.
     exchanged = ("model", "gradient")
     scalars = (HAS_GRADIENT.name, LOG_NORM.name)
     takes_over = True
@@ -94,11 +109,15 @@ class Scaffold(Algorithm):
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
         super().__init__(trainer, settings)
         self.incomplete_rounds = 0
-        """In how many successive rounds the first peer has had a tracker, and a partner none."""
+        """The number of successive rounds in which this peer sent a tracker but a partner did not.
+        In a simulation of many peers, this counts for the first peer.
+        """
 
     def part(self, round: int) -> Part:
-        further = map(exact, self.scalars[:-2])  # of a derived class
-        fields = [TRAINED_MODEL, *further, HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT]
+        """Return the layout of a message: the model, the scalars, and the tracker."""
+        # A derived class may add its own scalars, before the two that this class has.
+        extra_scalars = map(exact, self.scalars[:-2])
+        fields = [TRAINED_MODEL, *extra_scalars, HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT]
         return Part.packed(self.fragments, fields)
 
     def models(self, messages: Tensor) -> Tensor:
@@ -114,6 +133,7 @@ class Scaffold(Algorithm):
     def state(self, *, copy: bool = True) -> dict[str, Tensor]:
         state = super().state(copy=copy)
         if copy:
+            # The rounds change the memory's tensors in place, so a copy needs clones of them.
             return state | {
                 name: state[name].clone() for name in state if name.startswith("memory.")
             }
@@ -125,9 +145,12 @@ class Scaffold(Algorithm):
         self.memory = {name: tensor.clone() for name, tensor in self.memory.items()}
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:
+        """Return a function that undoes the next mixing (if `mixes`), or the next local steps."""
         if mixes or self.trainer.fails_unchanged or not is_built_in(self):
             return super().savepoint(mixes=mixes)
-        return partial(self.restore, super().state())  # steps change no tensor of the memory
+        # The built-in steps change no tensor of the memory. So the base class's `state` is enough,
+        # which does not clone these tensors.
+        return partial(self.restore, super().state())
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,21 +163,33 @@ class Trackers:
 
 
 class ScaffoldRound(Round):
-    """The rounds of `scaffold`, piece by piece. A message has the exchanged values of the model, 1
-    or 0 for whether there is a tracker, the logarithm of its norm or 0, and the tracker."""
+    """Runs the rounds of `scaffold`, piece by piece. `snapshot` takes the local steps and makes the
+    message. After the exchange, `apply` gets the weighted mean of the partners' messages and this
+    peer's. A message is:
+
+        | weights | averaged buffers | 1 if there is a tracker, else 0 | log ‖t‖, or 0 | tracker t |
+
+    So in the mixed message, the third field is the total mixing weight of the peers with a tracker.
+    """
 
     algorithm: Scaffold
 
     def __init__(self, algorithm: Scaffold, *, in_place: bool = True) -> None:
-        """Unless `in_place`, the memory's tensors are replaced, as derived classes expect."""
+        """With `in_place`, `apply` overwrites the memory's tensors. Otherwise it replaces them by
+        new tensors, as derived classes expect.
+        """
         super().__init__(algorithm)
         assert isinstance(algorithm.trainer, CorrectsGradients)
+        # The trainer, typed with the methods for corrections.
         self._corrected: CorrectsGradients = algorithm.trainer
         self._in_place = in_place
         message = algorithm.part(1)
+        # The index at which each field begins in a message. All rounds have the same layout.
         self._starts = {field.name: span.start for field, span in message.spans()}
-        self._weight_count = message.lead
-        self._ranges = algorithm.exchanged_ranges  # the weights, and then the averaged buffers
+        self._weight_count = message.lead  # w, the number of exchanged weights
+        # Where the exchanged values are in a model: first the weights, then the averaged buffers
+        # (such as BatchNorm's statistics). `_weight_ranges` leaves the buffers out.
+        self._ranges = algorithm.exchanged_ranges
         trained = algorithm.trainer.layout.trained
         self._weight_ranges = tuple(part for part in self._ranges if part.start < trained)
 
@@ -162,7 +197,7 @@ class ScaffoldRound(Round):
 
     def snapshot(self, round: int, *, copy: bool = True, span: int = 1) -> Vector:
         """Take the round's steps, and return the message. It is never a copy: it reads the model,
-        the gradient and the correction on demand.
+        the gradient and the correction on demand. The steps cover `span` rounds, up to `round`.
         """
         algorithm = self.algorithm
         self._begin(round - span + 1)
@@ -170,33 +205,41 @@ class ScaffoldRound(Round):
         algorithm._take_steps()  # noqa: SLF001 (derived classes may use any public name)
         gradient = self._corrected.take_mean_gradient()
 
+        # A Chain joins (length, values) pairs into one vector, without copying them.
         model = [(part.stop - part.start, algorithm.x[:, part].cpu()) for part in self._ranges]
         if gradient is None:
+            # There was no step, or its gradients are not known. Send the model, followed by zeros.
             count = len(algorithm.scalars) + self._weight_count
             return Chain([*model, (count, torch.zeros(()).expand(len(algorithm.x), count))])
         has_tracker = self._keep_gradient(gradient, round)
         tracker = self._own_tracker()
         norm = norm_of(tracker[part] for part in pieces(0, self._weight_count))
         log_norm = has_tracker * (norm + TINY).log()
+        # A derived class's own scalars come first, and are filled with zeros here.
         scalars = pad(torch.cat([has_tracker, log_norm], 1), (len(algorithm.scalars) - 2, 0))
         return Chain([*model, (len(algorithm.scalars), scalars), (self._weight_count, tracker)])
 
     def _begin(self, round: int) -> None:
-        """Keep the weights from which the round starts."""
+        """Prepare the memory for a new round: drop what is out of date, and copy the weights from
+        which the round starts.
+        """
         memory = without(self.algorithm.memory, *OF_THE_MESSAGE)
-        head_start = memory.pop("ahead.change", None)
+        ahead_change = memory.pop("ahead.change", None)
+        # Start anew if the correction is too old, or if the peer has gone back to an earlier round.
         if "round" in memory and not 0 <= round - int(memory["round"][0]) <= MAX_AGE:
             memory = {}
         if "start" not in memory:  # else the round was resumed from a checkpoint
             memory["start"] = self._copy_weights()
-            if head_start is not None:
-                memory["start"] -= head_start
+            # Steps that were taken during the last exchange are in the weights already. They belong
+            # to this round's move, so the round starts from the weights without them.
+            if ahead_change is not None:
+                memory["start"] -= ahead_change
         self.algorithm.memory = memory
 
     def _correction(self) -> Correction | None:
         """Fill the trainer's buffers with what the steps add to their gradients and weights."""
         memory = self.algorithm.memory
-        if "capped" not in memory:
+        if "capped" not in memory:  # no exchange has produced a correction yet
             return None
         buffers = self._corrected.correction_buffers()
         buffers.gradient.copy_(memory["capped"])  # usually the same tensor, which costs nothing
@@ -208,17 +251,23 @@ class ScaffoldRound(Round):
         return buffers
 
     def _keep_gradient(self, gradient: Tensor, round: int) -> Tensor:
-        """Keep the mean gradient until `apply`. Returns whether it is sound, [n, 1] of 1 or 0."""
+        """Store the round's mean gradient d in the memory, until `apply`.
+
+        Return 1 for each peer whose gradient is *sound*, and else 0, as [n, 1]. A sound gradient is
+        finite, and its norm is not far above the norm in earlier rounds. Any other gradient is
+        stored as zeros.
+        """
         gradient = self._weights_in(gradient)
         norm = norm_of([gradient]).nan_to_num(math.inf, math.inf)
-        usual = self.algorithm.memory.get("norm", norm).cpu()
-        usual = torch.where(usual > 0, usual, norm)
-        is_sound = norm.isfinite() & (norm <= MAX_JUMP * usual)
+        # Without an earlier norm above 0, the gradient is compared with itself, and so passes.
+        reference_norm = self.algorithm.memory.get("norm", norm).cpu()
+        reference_norm = torch.where(reference_norm > 0, reference_norm, norm)
+        is_sound = norm.isfinite() & (norm <= MAX_JUMP * reference_norm)
         has_tracker = is_sound.to(gradient.dtype)
         self.algorithm.memory = self.algorithm.memory | {
             "gradient": gradient if is_sound.all() else gradient.where(is_sound, 0.0),
             "has_tracker": has_tracker,
-            "norm": torch.minimum(norm, MAX_GROWTH * usual),
+            "norm": torch.minimum(norm, MAX_GROWTH * reference_norm),
             "round": torch.full((len(gradient), 1), round),
         }
         return has_tracker
@@ -226,15 +275,19 @@ class ScaffoldRound(Round):
     def _own_tracker(self) -> Vector:
         """Return t = d + λc, or zeros for a peer whose gradient is not sound."""
         gradient = self.algorithm.memory["gradient"].cpu()
-        kept = KEPT * self.algorithm.memory["has_tracker"].cpu()
+        correction_factor = KEPT * self.algorithm.memory["has_tracker"].cpu()
         correction = self._history()["correction"]
         return Computed(
-            lambda part: torch.addcmul(gradient[:, part], correction[:, part].float(), kept)
+            lambda part: torch.addcmul(
+                gradient[:, part], correction[:, part].float(), correction_factor
+            )
         )
 
     def _take_steps_ahead(self, steps: int) -> None:
-        """Take steps with the old correction.
-        They count for the next round's gradient and change."""
+        """Take the first `steps` of the next round while the exchange is still running
+        (`training.delay`). They use the old correction, and count towards the next round's mean
+        gradient and move.
+        """
         sent = self._copy_weights()
         self._corrected.correct_by(self._correction())
         self.algorithm.trainer.run(steps)
@@ -244,6 +297,9 @@ class ScaffoldRound(Round):
     # After the exchange.
 
     def apply(self, mixed: Vector) -> None:
+        """Take the model from the `mixed` message, and compute the next round's correction and
+        momentum.
+        """
         algorithm = self.algorithm
         memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
         is_incomplete = False
@@ -252,10 +308,13 @@ class ScaffoldRound(Round):
             history = self._writable_history()
             self._update(history, mixed, trackers, limits)
             memory |= history | limits.memory
+            # If this peer and all partners have sent a tracker, `share` is 1. So this is true if
+            # this peer has sent a tracker, and some partner has not.
             is_incomplete = bool(
                 algorithm.memory["has_tracker"][0].cpu() > trackers.share[0] + SHARE_ERROR
             )
         else:
+            # This peer has no gradient, so it only averages its model.
             self._put_model(mixed)
             if "momentum" in memory:  # otherwise the next round would repeat this round's lookahead
                 memory["momentum"] = torch.zeros_like(memory["momentum"])
@@ -263,39 +322,51 @@ class ScaffoldRound(Round):
         algorithm.memory = memory
 
     def _survey(self, mixed: Vector) -> tuple[Trackers, Limits]:
-        """The first pass: mix the trackers, and judge them and the whole model."""
+        """The first pass over the mixed message: read the mean tracker Wt, decide whether to use
+        it, and run the tests of the whole model (`judge_model`).
+        """
         memory = self.algorithm.memory
-        # No step reads the lookahead before the next `snapshot` has written it.
-        mean = self._corrected.correction_buffers().lookahead
+        # To save memory, Wt is stored in the lookahead's buffer. That is safe, because no step
+        # reads the lookahead before the next `snapshot` has written it again.
+        mean_tracker = self._corrected.correction_buffers().lookahead
 
         def mix_trackers() -> Iterator[Tensor]:
             for place in places(self._weight_ranges):
                 piece = self._read(mixed, MEAN_GRADIENT, place.in_message)
-                mean[:, place.in_model] = piece
+                mean_tracker[:, place.in_model] = piece
                 yield piece
 
+        # This fills `mean_tracker` and computes its norm, in one pass.
         norm = norm_of(mix_trackers())
-        share = self._read(mixed, HAS_GRADIENT, slice(0, 1))
-        # A tracker far above the others raises their mean, but hardly their geometric mean.
-        geometric_norm = (self._read(mixed, LOG_NORM, slice(0, 1)) / (share + TINY)).exp()
+        tracker_share = self._read(mixed, HAS_GRADIENT, slice(0, 1))
+        # Detect a partner with a huge tracker. Such a tracker raises the norm of the mean, but
+        # hardly raises the geometric mean of the norms. That mean is exp(mean of the logarithms),
+        # taken over the peers that have a tracker.
+        geometric_norm = (self._read(mixed, LOG_NORM, slice(0, 1)) / (tracker_share + TINY)).exp()
         is_sound = memory["has_tracker"].cpu() * (norm <= MAX_JUMP * geometric_norm)
 
+        # The remaining tests use only a sample of the weights. The correction would change by Σ_j
+        # W_ij (t_j − t_i) = Wt − share·t, where t = d + λc. If that is no more than a rounding
+        # error, this peer has mixed only with itself.
         history = self._history()
-        kept = KEPT * sample_of(history["correction"])
-        mean_gradient = sample_of(self._weights_in(mean))
-        change = mean_gradient - share * (sample_of(memory["gradient"]) + kept)
-        has_partner = change.norm(dim=1) > ALONE * mean_gradient.norm(dim=1)
+        kept_correction = KEPT * sample_of(history["correction"])
+        mean_gradient = sample_of(self._weights_in(mean_tracker))
+        correction_change = mean_gradient - tracker_share * (
+            sample_of(memory["gradient"]) + kept_correction
+        )
+        has_partner = correction_change.norm(dim=1) > ALONE * mean_gradient.norm(dim=1)
         is_used = is_sound * has_partner[:, None]
         limits = judge_model(
             memory,
             start=sample_of(memory["start"]),
             momentum=sample_of(history["momentum"]),
-            correction=kept + is_used * change,
+            correction=kept_correction + is_used * correction_change,
             mean_gradient=is_used * mean_gradient,
         )
+        # `_update` relies on Wt being zero for the peers that do not use it.
         if not is_used.all():
-            mean.masked_fill_(is_used == 0, 0.0)
-        return Trackers(mean, share, is_used), limits
+            mean_tracker.masked_fill_(is_used == 0, 0.0)
+        return Trackers(mean_tracker, tracker_share, is_used), limits
 
     @torch.inference_mode()
     def _update(self, history: Memory, mixed: Vector, trackers: Trackers, limits: Limits) -> None:
@@ -303,7 +374,8 @@ class ScaffoldRound(Round):
         reads this peer's model, so each piece is read before it is written."""
         start = self.algorithm.memory["start"].cpu()
         gradients = self.algorithm.memory["gradient"].cpu()
-        # c ← λc + Wt − share·(d + λc). If Wt is not used, c only fades.
+        # The new correction is c ← λc + Wt − share·(d + λc). Sorted by d and c, that is Wt +
+        # gradient_factor·d + correction_factor·c. If Wt is not used, only c ← λc remains.
         gradient_factor = -trackers.share * trackers.is_used
         correction_factor = KEPT * (1 + gradient_factor)
         for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
@@ -316,14 +388,18 @@ class ScaffoldRound(Round):
             correction, gain, momentum, beta = (piece.to(x.dtype) for piece in stored.values())
             mean_gradient = trackers.mean[:, place.in_model].to(x.dtype)
 
+            # 1. Take the mixed model. `drift` is how far this peer's steps have led away from it.
             drift = x - mixed_x
             x.copy_(mixed_x)
+            # 2. The mixed model's move in this round becomes the next momentum. `joint_step` is
+            # that move without the lookahead, so it is the part that the gradients have caused.
             move = x - start[:, part]
             joint_step = torch.addcmul(move, beta, momentum, value=-1)
             update_beta(beta, momentum=momentum, mean_gradient=mean_gradient)
             stored["beta"].copy_(beta.clamp_(max=limits.max_beta))
             stored["momentum"].copy_(move)
 
+            # 3. Compute the next correction and its gain.
             gradient = gradients[:, part]
             next_correction = torch.addcmul(mean_gradient, gradient, gradient_factor)
             next_correction.addcmul_(correction, correction_factor)
@@ -338,18 +414,29 @@ class ScaffoldRound(Round):
             )
             stored["gain"].copy_(gain.mul_(limits.gain_factor))
             stored["correction"].copy_(next_correction)
+            # 4. The next steps get the correction, limited to ±CAP·|d| and multiplied by the gain.
             cap = gradient.abs().mul_(CAP)
             history["capped"][:, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
 
     def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
-        """Only the models are exchanged. In the laboratory, the other peers' `share` is 0."""
+        """Apply an exchange with one partner that has completed after its round. Only the models
+        are mixed, not the trackers.
+
+        `share` is the mixing weight of the partner's message `received`, and `sent` is the message
+        that the partner got from this peer. In a simulation, `share` is 0 for the peers that take
+        no part.
+        """
         for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
             part = place.in_message
             is_buffer = part.start >= self._weight_count
+            # The weights move by share·(received − sent), which keeps the steps taken since. A
+            # buffer is averaged with its current value instead, so that a variance stays positive.
             x.add_(share * (read(received, part) - (x if is_buffer else read(sent, part))))
 
     def savepoint(self, sent: Vector) -> Callable[[], None]:
-        """Return an undo function. It resets the memory, of which there is no copy."""
+        """Return a function that undoes `apply`. It puts back the model in the message `sent`. It
+        empties the memory, because there is no copy of the memory to put back.
+        """
 
         def undo() -> None:
             self.algorithm.memory = {}
@@ -377,7 +464,9 @@ class ScaffoldRound(Round):
         return take_to_cpu(self.algorithm.x, self._weight_ranges)
 
     def _history(self) -> Memory:
-        """Return the tensors of HISTORY. Before the first exchange, they take no memory."""
+        """Return the tensors of HISTORY, for reading. Before the first exchange, each is a view of
+        its single initial value, which needs no space.
+        """
         memory = self.algorithm.memory
         if "correction" in memory:
             return {name: memory[name].cpu() for name in HISTORY}
@@ -389,6 +478,8 @@ class ScaffoldRound(Round):
         """Return the tensors that `apply` changes in place."""
         history = self._history()
         capped = self._corrected.correction_buffers().gradient
+        # Copy the tensors if the old ones must stay as they are, or if they are still views of a
+        # single initial value, which cannot be written.
         if not self._in_place or "correction" not in self.algorithm.memory:
             history = {
                 name: old.clone(memory_format=torch.contiguous_format)

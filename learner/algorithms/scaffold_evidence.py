@@ -5,7 +5,8 @@ of the last round's move, and the *lookahead* is the move that it adds. *Partner
 neighbours with which a peer averages (*mixes*) its model. The *mean gradient* is averaged over
 these peers. A *piece* is a short slice of the weights.
 
-Both are a round old, so both can harm. Each weight has its own factor for each of them:
+The correction and the momentum are computed from the previous round, so both can be out of date and
+do harm. Each weight has its own factor, from 0 to 1, for each of them:
 - the `gain` of c rises while the weight still drifts away from the partners'. It falls when c has
   pushed the weight beyond them, and begins anew when c changes its sign;
 - the momentum's factor `beta` rises while the mean gradient says that the loss still falls along
@@ -35,17 +36,22 @@ from learner.algorithms.base import Memory
 # In a round with clear evidence, a gain or a beta rises by this amount. It is also the initial
 # gain. Twice as much lets the weights oscillate at a constant learning rate.
 RISE = 0.25
-BACK_OFF = 0.5  # the share that is lost in a round with clear evidence of harm
+# The fraction of a gain or a beta that is lost in a round with clear evidence of harm.
+BACK_OFF = 0.5
 MAX_BETA = 0.8
-# The first limit falls slowly, because with just the right momentum a model ascends slightly.
+# The most by which the descent limit of beta rises and falls in a round. It falls slowly, because
+# even with just the right momentum the loss rises slightly along a move.
 DESCENT_RISE = 0.75
 DESCENT_FALL = 0.1
 # Thresholds of `_opposition`, which noise seldom reaches. A retreat must last for two rounds.
 OVERSHOOT = 0.5
 RETREAT = 0.25
-# Per round. Much slower than RISE, because a model retreats only in a part of each circle.
+# The retreat limit of beta rises by this amount in each round without a retreat. That is much
+# slower than RISE, because a model that circles retreats only in a part of each circle.
 RECOVERY = 0.01
-PAST_ROUNDS = 20  # the time constant of the mean model to which a retreat leads
+# "Where the model was many rounds ago" is a moving average of the models. This is its time
+# constant, in rounds.
+PAST_ROUNDS = 20
 ZERO = torch.zeros(())  # a Python number would be converted again for each piece
 
 
@@ -63,21 +69,31 @@ def update_gain(
     `joint_step` is the change of the mixed model without the lookahead. Both tensors are
     overwritten.
     """
+    # This peer's own move in the round, without the lookahead.
     own_step = drift + joint_step
+    # The drift relative to the size of the steps, from −1 to 1: (own − joint) / (|own| + |joint|).
     evidence = drift.div_(own_step.abs_().add_(joint_step.abs_()))
-    # Change the corrected gradient by no more than its size. Near the optimum it is far smaller
-    # than the correction, and whole steps of the gain would keep the weight from settling.
-    size = torch.addcmul(own_gradient, gain, correction).abs_().add_(mean_gradient.abs())
-    # From 1, where the own gradients still move the weight away from the partners', to −1, where
-    # the correction does. A weight without a step or a correction has 0.
-    evidence.mul_(size.div_(correction).nan_to_num_(0, 0, 0).clamp_(-1, 1)).nan_to_num_(0)
+    # A change of the gain should not change the corrected gradient by more than that gradient's
+    # size. Near the optimum, this size is far smaller than the correction, and full steps of the
+    # gain would keep the weight from settling. So the evidence is scaled by size / correction,
+    # limited to ±1.
+    gradient_size = torch.addcmul(own_gradient, gain, correction).abs_().add_(mean_gradient.abs())
+    # That ratio also has the correction's sign, and a correction moves the weight against its sign.
+    # So positive evidence means that the weight still drifts in the direction that the correction
+    # works against, and needs more of it. Negative evidence means that the correction has pushed
+    # the weight beyond the partners'. A weight without a step or without a correction gets 0.
+    evidence.mul_(gradient_size.div_(correction).nan_to_num_(0, 0, 0).clamp_(-1, 1)).nan_to_num_(0)
+    # Add RISE·evidence if the evidence is positive, and BACK_OFF·evidence if it is negative.
     gain.add_(leaky_relu_(evidence, BACK_OFF / RISE), alpha=RISE).clamp_(0, 1)
+    # Where the correction changes its sign, the gain starts again from 0.
     keeps_sign = (correction * next_correction).ge_(ZERO)
     gain.mul_(keeps_sign)
 
 
 def update_beta(beta: Tensor, *, momentum: Tensor, mean_gradient: Tensor) -> None:
-    """Change the factors of a piece in place."""
+    """Update the betas of a piece in place. Where the loss falls along the momentum, beta rises by
+    RISE. Elsewhere it loses the fraction BACK_OFF.
+    """
     ascends = (mean_gradient * momentum).ge_(ZERO)  # 1 or 0: `where` would take much longer
     beta.addcmul_(beta, ascends, value=-BACK_OFF)
     descends = ascends.eq_(ZERO)
@@ -95,14 +111,19 @@ def update_sparse_gain(
     """Do `update_gain` with compressed changes, which show most weights' drift only rounds later.
     A gain rises while the newest gradients ask for a correction of the same sign, and else falls.
     It rises half as fast, because an overlap makes each correction a round older."""
+    # The newest gradients ask for the correction mean − own. `agrees` is 1 where that has the sign
+    # of the current correction, and else 0.
     agrees = (mean_gradient - own_gradient).mul_(correction).ge_(ZERO)
     gain.add_(agrees, alpha=RISE / 2).clamp_(max=1)
+    # Where they disagree, agrees − 1 is −1, so the gain loses the fraction BACK_OFF.
     gain.addcmul_(gain, agrees.sub_(1), value=BACK_OFF)
+    # Where the correction changes its sign, the gain starts again from 0.
     gain.mul_((correction * next_correction).ge_(ZERO))
 
 
 def update_sparse_beta(beta: Tensor, *, momentum: Tensor, mean_gradient: Tensor) -> None:
     """Do `update_beta` for a compressed mean gradient, whose zeros are no evidence."""
+    # 1 where the loss rises along the momentum, −1 where it falls, and 0 without evidence.
     slope = (mean_gradient * momentum).sign_()
     beta.addcmul_(beta, slope.relu(), value=-BACK_OFF)
     beta.sub_(slope.clamp_(max=0), alpha=RISE)
@@ -126,8 +147,12 @@ def judge_model(
     """
 
     def last(name: str, default: Tensor) -> Tensor:
+        """Return what the previous round's tests have stored under `name`."""
         return memory.get(name, default).cpu()
 
+    # Test 1, descent. `ascent` is positive if the loss rises along the last move. `retreat` is
+    # positive if it rises along the way from the `past` model to the current one. The limit rises
+    # if the loss falls along at least one of the two.
     past = last("past", start)
     ascent = _opposition(mean_gradient, momentum)
     retreat = _opposition(mean_gradient, start - past)
@@ -135,15 +160,19 @@ def judge_model(
     change = DESCENT_RISE * descent.relu() - DESCENT_FALL * ascent.relu()
     descent_limit = (last("limit", torch.zeros(1)) + change).clamp(0, MAX_BETA)
 
+    # Test 2, arrival. The faster the mean gradient shrinks, the lower is this limit.
     last_gradient = last("mean_gradient", mean_gradient)
     arrival_limit = _ratio(mean_gradient, last_gradient).square()
 
-    # Near the optimum, tiny moves overshoot too. But the mean gradient is small then, or it stays
-    # the same, because it balances the optimizer's weight decay.
+    # Test 3, overshoot. Near the optimum, tiny moves overshoot too, which does no harm. But then
+    # the mean gradient is small, or it stays the same, because it balances the optimizer's weight
+    # decay. So `severity` (0 to 1) is high only if both the mean gradient and its change (`swing`)
+    # are large compared with the correction.
     swing = mean_gradient - last_gradient
     severity = torch.minimum(_ratio(mean_gradient, correction), _ratio(swing, correction))
     has_overshot = ascent > OVERSHOOT
 
+    # Test 4, retreat. It must be seen both in this round and in the previous round.
     is_retreating = torch.minimum(retreat, last("retreat", retreat)) > RETREAT
     retreat_limit = last("beta_limit", torch.tensor(MAX_BETA))
     retreat_limit = torch.where(is_retreating, BACK_OFF * retreat_limit, retreat_limit + RECOVERY)

@@ -18,17 +18,19 @@ from learner.job.references import is_code_reference
 
 OWN = "own"  # each peer's own data; a peer without data cannot train
 BUILT_IN = ("digits", "two-moons", "mnist", "none")  # their records never change
-SOURCES = (*BUILT_IN, OWN)
-PATHS = ("folder", "npz", "csv")  # sources with a path, as in folder:/data/scans
-# File extensions of tables.
+SOURCES = (*BUILT_IN, OWN)  # the sources that are just a name, without a path
+# The kinds of source that are followed by a path, as in folder:/data/scans.
+PATHS = ("folder", "npz", "csv")
+# File extensions of tables: text formats and Parquet, spreadsheets, and the formats of statistics
+# programs (SPSS, Stata, SAS).
 TABLES = {
     *(".csv", ".tsv", ".txt", ".jsonl", ".ndjson", ".json", ".parquet"),
     *(".xlsx", ".xls", ".xlsb", ".xlsm", ".ods"),
     *(".sav", ".zsav", ".dta", ".sas7bdat", ".xpt"),
 }
 PACKED = {".zip", ".gz", ".bz2", ".xz", ".zst", ".lz4"}  # extensions of compressed files
-# Endings of other files that a folder of Parquet files may contain: notes, and files that gossipd
-# or the system writes.
+# A large table can be a folder of Parquet files, its *parts*. Files whose names end like this may
+# be in that folder too, and are ignored: notes, and files that gossipd or the system writes.
 BESIDE_PARTS = (
     "readme",
     ".md",
@@ -41,7 +43,8 @@ BESIDE_PARTS = (
     "thumbs.db",
     "desktop.ini",
 )
-# What a job that downloads MNIST is called in `learner.allow`; no code reference looks like this.
+# An owner allows jobs to download MNIST by putting this name into the setting `learner.allow`. That
+# setting also lists code references, but no code reference looks like this name.
 DOWNLOAD = "mnist-download"
 
 
@@ -50,6 +53,7 @@ def source_of(text: str) -> str:
     csv:ward.csv.
     """
     kind = text.partition(":")[0]
+    # The text is a complete source already, or is empty.
     if text in SOURCES or kind in PATHS or is_code_reference(text) or not text:
         return text
     path = Path(file_and_part(text)[0]).expanduser()
@@ -58,14 +62,18 @@ def source_of(text: str) -> str:
         return f"npz:{text}"
     if path.is_dir():
         return f"csv:{text}" if parquet_parts(path) else f"folder:{text}"
+    # A table may be compressed, as in ward.csv.gz, so look at the last two extensions. Any
+    # compressed file is taken for a table. Other text is returned as it is.
     return f"csv:{text}" if TABLES & {*suffixes[-2:]} or PACKED & {*suffixes[-1:]} else text
 
 
 def parquet_parts(folder: Path) -> list[Path]:
-    """Return the files of a table that is stored as a folder, in order; [] for any other folder.
+    """If `folder` is one table that is stored as many Parquet files, return these files in order.
+    Return [] for any other folder.
 
-    Such a folder has only Parquet files, also in subfolders called COLUMN=VALUE. As in Spark, other
-    names that begin with a dot or an underscore are bookkeeping."""
+    Such a folder has only Parquet files and the files of BESIDE_PARTS. It may have subfolders
+    called COLUMN=VALUE, such as year=2024, as Spark writes them.
+    """
     parts = []
     for parent, subfolders, files in os.walk(folder, followlinks=True):
         subfolders[:] = [name for name in subfolders if not _is_bookkeeping(name)]
@@ -78,11 +86,15 @@ def parquet_parts(folder: Path) -> list[Path]:
                 parts.append(Path(parent, name))
             elif not name.lower().endswith(BESIDE_PARTS):
                 return []
-    # Compare the parts as strings, because Windows' paths ignore case.
+    # Sort by the paths' components, which are strings. Path objects would ignore case on Windows,
+    # and give another order there.
     return sorted(parts, key=lambda path: path.parts)
 
 
 def _is_bookkeeping(name: str) -> bool:
+    """Return whether a file or folder is metadata and not data, such as _SUCCESS. As in Spark,
+    these names begin with a dot or an underscore. But _id=7 is the folder of a column called _id.
+    """
     return name.startswith(".") or (name.startswith("_") and "=" not in name)
 
 
@@ -108,7 +120,10 @@ def check_source(source: str) -> str:
 
 
 def path_of(text: str) -> str:
-    """The file or folder that a source, or what people type for one, names; '' if none."""
+    """Return the path of the file or folder in a source, or '' if the source has no path.
+
+    `text` may lack the kind. Both 'csv:ward.xlsx#March' and 'ward.xlsx' give 'ward.xlsx'.
+    """
     kind, colon, path = text.partition(":")
     if text in SOURCES or is_code_reference(text):
         return ""
@@ -139,5 +154,6 @@ def upload_with(path: str | Path) -> Path | None:
     """If an absolute path is inside an *upload*, return the upload's folder, else None. An upload
     is a copy of data that the user has made through the browser page.
     """
+    # An upload's folder is …/uploads/ followed by 32 hex digits.
     match = re.match(r".*?[/\\]uploads[/\\][0-9a-f]{32}(?=[/\\]|$)", str(path), re.DOTALL)
     return Path(match[0]) if match else None

@@ -1,12 +1,22 @@
 """Describes a model as JSON, and explains how the models of two peers differ. No torch.
 
-The description has the names and shapes of the tensors, and *facts*: named lists of words about the
-data, such as the classes or the input columns. Peers compare digests of both. Only if these differ,
-a peer fetches its neighbour's description, to tell its owner what the difference is.
+The *description* has the names and shapes of the model's tensors, and *facts* about the data and
+the model. A fact is a name with a list of strings, such as the names of the classes or of the input
+columns. There are two kinds of facts:
+- a *required* fact is compared in any case;
+- an *optional* fact is compared only if both peers know it. Only the model of a *script*, the
+  owner's own training program, has optional facts. An example is "the model's id2label": one script
+  may name its labels, and another script may not.
 
-Facts have two digests. `digest` covers all required facts at once, as earlier releases compare
-them. Scripts with optional facts also have a `meaning`, with a digest of each fact, so that two
-peers compare only the facts that both know.
+Peers normally exchange only hashes. This module computes two hashes of the facts:
+- `digest` is one hash of all required facts together. Earlier releases compare only this hash;
+- `meaning` is a list of per-fact hashes: one for each optional fact, and one for all required
+  facts. With these lists, two peers can compare just the facts that both know.
+The tensors' names and shapes have a separate hash, which is computed elsewhere
+(`Configured.layout`).
+
+Only if the hashes differ, a peer fetches its neighbour's description. `differences` then tells the
+peer's owner what the difference is.
 """
 
 from __future__ import annotations
@@ -17,53 +27,82 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from gossipd.script import frozen
 
-# 100,000 tensors take about 5 MB.
+# The largest description, in bytes. A description of 100,000 tensors takes about 5 MB.
 MAX_BYTES = 16 << 20
 MAX_LISTED = 5  # the most differences that a message lists
 MAX_NAME = 80  # the most characters of a name or a value in that message
-# The prefix of optional facts, which a script's model may lack, such as its labels.
+# A fact is optional if its name begins with this prefix, as in "the model's id2label".
 OPTIONAL = "the model's "
-# Limits of a `meaning`: the number of optional facts, and its characters. A fact takes 18.
+# The largest number of optional facts that a model has.
 MAX_OPTIONAL = 24
+# The longest result of `meaning`, in characters. Each entry takes 18 characters: 6 for the hash of
+# the name, "=", 10 for the hash of the value, and a space.
 MAX_MEANING = 512
 
-# Shapes by the names of tensors, and words by the names of facts.
+# A whole description. It maps the name of a tensor to its shape, and the name of a fact to its
+# strings.
 Tensors = Mapping[str, Sequence[int] | Sequence[str]]
+# Maps the name of a fact to its strings.
 Facts = Mapping[str, Sequence[str]]
 
 
 def encode(tensors: Iterable[tuple[str, Sequence[int]]], facts: Facts | None = None) -> bytes:
-    """Encode the facts and the tensors' shapes as JSON, keeping their order."""
-    known = [[name, list(words)] for name, words in (facts or {}).items() if words]
-    return json.dumps([*known, *([name, list(shape)] for name, shape in tensors)]).encode()
+    """Encode the facts and the tensors' shapes as JSON, keeping their order. Empty facts are left
+    out.
+
+    Example: [["classes", ["cat", "dog"]], ["fc.weight", [2, 64]], ["fc.bias", [2]]].
+    """
+    fact_entries = [[name, list(strings)] for name, strings in (facts or {}).items() if strings]
+    return json.dumps([*fact_entries, *([name, list(shape)] for name, shape in tensors)]).encode()
 
 
 def digest(facts: Facts) -> str:
     """Hash the required facts to 16 hex digits. Return '' if there are no required facts."""
-    known = {name: list(words) for name, words in facts.items() if words and not _is_optional(name)}
-    return _hash(known) if known else ""
+    required = {
+        name: list(strings) for name, strings in facts.items() if strings and not _is_optional(name)
+    }
+    return _hash(required) if required else ""
 
 
 def meaning(facts: Facts, marks: Sequence[str]) -> str:
-    """Hash each optional fact separately, and all required facts together.
+    """Return the per-fact hashes: one for each optional fact, and one for all required facts.
 
-    The result has words 'name=value' in hex digits, separated by spaces. `marks` are the hashes of
-    a script's frozen weights. The result is '' if there are neither optional facts nor marks. The
-    fact with samples of the frozen weights is left out: it includes unused weights, and the marks
-    replace it.
+    The result has entries 'hash of the name=hash of the value', separated by spaces.
+
+    `marks` are the full hashes of a script's frozen weights (`gossipd.script.frozen`). Peers
+    compare these separately, so here it only matters whether there are any. If there are neither
+    optional facts nor `marks`, the result is '', and peers compare the `digest` instead.
     """
-    parts = {name: _hash(list(words)) for name, words in facts.items() if _is_optional(name)}
-    if (parts or marks) and digest(facts):
-        others = {name: words for name, words in facts.items() if name != frozen.SAMPLES_PROPERTY}
-        parts[""] = _hash(digest(others))
-    return " ".join(f"{_hash(name)[:6]}={value[:10]}" for name, value in sorted(parts.items()))
+    hash_by_name = {
+        name: _hash(list(strings)) for name, strings in facts.items() if _is_optional(name)
+    }
+    if (hash_by_name or marks) and digest(facts):
+        # Earlier releases compare frozen weights by a fact that holds a sample of their values.
+        # That fact is left out here, because it includes unused weights, and `marks` replace it.
+        without_samples = {
+            name: strings for name, strings in facts.items() if name != frozen.SAMPLES_PROPERTY
+        }
+        # The required facts share one entry, under the empty name. `digest` skips the optional
+        # facts.
+        hash_by_name[""] = _hash(digest(without_samples))
+    return " ".join(
+        f"{_hash(name)[:6]}={value[:10]}" for name, value in sorted(hash_by_name.items())
+    )
 
 
 def mean_the_same(digests: tuple[str, str], meanings: tuple[str, str]) -> bool:
-    """Whether two models have the same facts, as far as both know them."""
+    """Return whether two models have the same facts, as far as both models know them.
+
+    `digests` has the result of `digest` for each of the two models, and `meanings` has the result
+    of `meaning` for each.
+    """
+    # If a model has no per-fact hashes, only the required facts can be compared. A model without
+    # required facts matches any model.
     if not all(meanings):
         return digests[0] == digests[1] or not all(digests)
-    own, other = (dict(word.partition("=")[::2] for word in text.split()) for text in meanings)
+    # Parse each text into {hash of the name: hash of the value}.
+    own, other = (dict(entry.partition("=")[::2] for entry in text.split()) for text in meanings)
+    # A fact that the other model lacks counts as equal.
     return all(other.get(name, value) == value for name, value in own.items())
 
 
@@ -84,7 +123,9 @@ def decode(data: bytes | bytearray | memoryview) -> Tensors:
     for name, shape in tensors.items():
         if not isinstance(name, str) or not isinstance(shape, list):
             raise ValueError("no list of tensors")
-        if {type(size) for size in shape} not in ({int}, {str}, set()):
+        # A list must have only integers (a shape), only strings (a fact), or nothing (the shape of
+        # a scalar).
+        if {type(item) for item in shape} not in ({int}, {str}, set()):
             raise ValueError("no list of tensors")
     return tensors
 
@@ -95,42 +136,58 @@ def differences(here: Tensors, there: Tensors, where: str) -> str:
     `where` names the other model's place, such as "in the run". Raises ValueError if the hashes of
     frozen weights cannot be read.
     """
-    marks = [[*map(str, model.get(frozen.HASHES_PROPERTY, ()))] for model in (here, there)]
-    frozen_difference = frozen.difference(marks[0], marks[1], where) if all(marks) else ""
-    skipped = (
+    # The hashes of the frozen weights are a fact too, but `frozen.difference` compares them, and
+    # only if both models have them.
+    frozen_hashes = [[*map(str, model.get(frozen.HASHES_PROPERTY, ()))] for model in (here, there)]
+    frozen_difference = (
+        frozen.difference(frozen_hashes[0], frozen_hashes[1], where) if all(frozen_hashes) else ""
+    )
+    # So the loop below never compares these hashes. If both models have them, it also skips the
+    # older fact with samples of the frozen weights.
+    skipped_names = (
         {frozen.HASHES_PROPERTY, frozen.SAMPLES_PROPERTY}
-        if all(marks)
+        if all(frozen_hashes)
         else {frozen.HASHES_PROPERTY}
     )
-    skipped |= set(filter(_is_optional, here.keys() ^ there.keys()))
+    # An optional fact that only one of the models has is no difference.
+    skipped_names |= set(filter(_is_optional, here.keys() ^ there.keys()))
     findings = []
+    # Compare every tensor and every fact of either model, each name once.
     for name in dict.fromkeys([*there, *here]):
         own_shape = _shape(here, name)
         other_shape = _shape(there, name)
-        if own_shape != other_shape and name not in skipped:
+        if own_shape != other_shape and name not in skipped_names:
             own_shape, other_shape = _different_part(own_shape, other_shape)
             findings.append(f"{name[:MAX_NAME]} is {own_shape} here and {other_shape} {where}")
     if frozen_difference:
         findings.append(frozen_difference)
     more = f"; and {len(findings) - MAX_LISTED} more" if len(findings) > MAX_LISTED else ""
+    # The caller knows that the hashes differ. If all names, shapes and facts are equal, the cause
+    # must be something that this function does not compare.
     return "; ".join(findings[:MAX_LISTED]) + more or "the tensors have another order or type"
 
 
 def _shape(tensors: Tensors, name: str) -> str:
-    """Return a tensor's shape, or a fact's words, as text."""
+    """Return a tensor's shape, or a fact's strings, as text."""
     if name not in tensors:
         return "missing"
-    words = [value for value in tensors[name] if isinstance(value, str)]
-    return ", ".join(words) or f"{list(tensors[name])}"[:MAX_NAME]
+    strings = [value for value in tensors[name] if isinstance(value, str)]
+    return ", ".join(strings) or f"{list(tensors[name])}"[:MAX_NAME]
 
 
 def _different_part(own: str, other: str) -> tuple[str, str]:
-    """Shorten two long texts, so that they begin with the first word in which they differ."""
+    """Shorten two long comma-separated lists, so that they begin with the first item in which they
+    differ. For example, "a, b, c" and "a, b, x" would become "…, c" and "…, x". Short lists stay as
+    they are.
+    """
     if max(len(own), len(other)) <= MAX_NAME:
         return own, other
-    words = own.split(", "), other.split(", ")
-    same = next((n for n, (a, b) in enumerate(zip(*words, strict=False)) if a != b),
-                min(map(len, words)))  # fmt: skip
-    skipped = ["…"] if same else []
-    here, there = (", ".join(skipped + names[same:])[:MAX_NAME] for names in words)
+    item_lists = own.split(", "), other.split(", ")
+    # The number of equal items at the start. If no pair differs, it is the shorter list's length.
+    equal_count = next(
+        (n for n, (a, b) in enumerate(zip(*item_lists, strict=False)) if a != b),
+        min(map(len, item_lists)),
+    )
+    ellipsis = ["…"] if equal_count else []
+    here, there = (", ".join(ellipsis + items[equal_count:])[:MAX_NAME] for items in item_lists)
     return here or "nothing", there or "nothing"

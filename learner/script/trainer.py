@@ -9,6 +9,18 @@ The *guard* holds back (discards) a turn that would wreck the model. A *private*
 differential privacy. On a slow network, a *plan* can make one turn cover several rounds (its
 *span*), and let the script train on during the exchange (the *overlap*, or *delay*).
 
+The messages of one turn:
+
+    learner                      script
+    turn     ------------------> takes its steps, on its own copy of the weights
+             <------------------ done (steps, loss, and the size of the change)
+    write    ------------------> copies its weights to `x`, and answers `written`
+    or undo  ------------------> loads `x` again, and answers `undone` (the guard's decision)
+
+A round *rests* if it has no steps, so that the peer only mixes (averages) its model with others. An
+*unmixed* turn is in `x` already, but its round has not been mixed yet. A *correction* is what the
+algorithm `scaffold` adds to the script's gradients.
+
 Rules kept here:
 - the model `x` does not change while the script works. So snapshots, exports and checkpoints during
   a turn give the model of the last completed round, and the script trains on meanwhile;
@@ -77,6 +89,7 @@ EVALUATION_S = 600.0  # after this time, a round has no evaluation
 class ScriptTrainer:
     """Lets a training script do the local steps of one peer (n = 1)."""
 
+    # A `run` that fails leaves `x` as it was, so the caller needs no copy to undo it.
     fails_unchanged = True
 
     def __init__(
@@ -92,32 +105,39 @@ class ScriptTrainer:
         """Listen for scripts at the socket `path`; `run` is the folder of the checkpoints. `known`
         is the layout of an earlier script; without it, wait for the first one. `wait` is called
         regularly meanwhile, with the reason. Raises LearnerError."""
-        self.model = RunModel(job, known)
+        self.model = RunModel(job, known)  # owns the shared memory with `x`
+        # With training.round_s, turns end after a fixed time, and the clock scales their changes.
         self.clock = TurnClock() if job.training.round_s else None
         self.guard = TurnGuard(is_private=job.privacy.active) if job.training.guard else None
         self.is_held_back = False  # whether the guard has discarded this round's turn
+        # Called regularly during a turn, so that the learner can answer other commands.
         self.between_steps: Callable[[], None] = lambda: None
         self._job = job
         self._round = 0  # the first round of the turn
         self._command = RunLocal(0)  # the last command, with the turn's span and overlap
         self._norm = 0.0  # the norm of the parameters before the turn, for the guard
-        # That norm as `check` computed it, until `x` changes.
+        # The norm of the parameters as `check` has computed it, which saves computing it again for
+        # the next turn. None if `x` may have changed since.
         self._checked_norm: float | None = None
         # Whether the script must drop its momentum before its next turn.
         self._drops_momentum = False
         self._drawn = 0  # the samples of the last turn, if the script reports them
-        self._progress = Progress(None, 0)
+        self._progress = Progress(None, 0)  # the losses and steps that are not reported yet
+        # The last turn, if `x` has its result and has not been mixed since. Checkpoints include it.
         self._unmixed: UnmixedTurn | None = None
         self._is_working = False  # whether a turn is under way
-        self._rests = False
+        self._rests = False  # whether this round has no steps
         self._given_steps = 0  # the steps that `run` has asked for in this round
         self._steps_of_turns = 0  # how many of them the script has taken
-        self._last_turn_s = 0.0
+        self._last_turn_s = 0.0  # the duration of the last turn, in seconds
         self._noise = 0.0  # the noise multiplier of a private script
         self._planned_rate = 0.0  # the sampling rate for which the noise was chosen
         # Whether the shared memory has scaffold's correction for the next turn.
         self._has_correction = False
-        self._has_gradient = False  # whether it has the mean gradient of the last turn
+        # Whether the shared memory has the mean gradient of the last turn, which scaffold needs.
+        self._has_gradient = False
+        # The script's state, and the socket to it. `_script.hello` is the message in which the
+        # script has described itself when it attached.
         self._script = AttachedScript(job, self.model, part=part, path=path, run=run)
         self._server = self._script.server
         if known is None:
@@ -163,6 +183,7 @@ class ScriptTrainer:
         return self._script.hello.optimizer
 
     def _reset_guard(self) -> None:
+        """Forget what the guard has measured, because the script has added layers to the model."""
         self._checked_norm = None
         if self.guard is not None:
             self.guard.forget()
@@ -176,7 +197,9 @@ class ScriptTrainer:
         """Send the script `pause`, `resume`, `say`, `finish` or `refuse`. A script that attaches
         after `finish` gets that message at once."""
         if kind == "finish" and not self._is_working:
-            self._script.reload_model()  # with a delay, it has taken steps since its last turn
+            # With a delay, the script has taken further steps since its last turn. It must end with
+            # the shared model instead.
+            self._script.reload_model()
         self._script.tell(kind, reason)
 
     def close(self) -> None:
@@ -190,6 +213,7 @@ class ScriptTrainer:
     def round_steps(self) -> int:
         """Optimizer steps per round. With training.round_s, this is the expected number."""
         if self.clock is not None:
+            # The turn ends by the clock, so expect at least one more step than is done.
             return max(self.steps_done + 1, self.clock.usual_steps)
         return self._job.training.local_steps * self._command.span
 
@@ -251,7 +275,7 @@ class ScriptTrainer:
             self.clock.begin_round()
 
     def repeat(self) -> None:
-        """The script does all steps of a turn again."""
+        """Forget the unmixed turn, so that the script takes all steps of this round again."""
         self._unmixed = None
 
     def run(self, steps: int) -> None:
@@ -261,12 +285,16 @@ class ScriptTrainer:
             self._given_steps += steps
 
     def _run_turn(self, steps: int) -> None:
+        """Give the script a turn, unless the round rests, the script has ended, or a restored
+        checkpoint has this turn already.
+        """
         if not self.model.has_weights:
             raise LearnerError("script", NO_SCRIPT)
         if self._script.has_ended:
             self._let_others_train()
         if self._rests or self._script.has_ended:
             return
+        # The privacy noise was chosen for one sampling rate, and is not valid for another rate.
         if self._job.privacy.active and self.rate != self._planned_rate:
             raise LearnerError("script", "another script is attached, with other batches")
         self._script.send_warnings()
@@ -275,6 +303,8 @@ class ScriptTrainer:
         try:
             self._give_turn(steps)
         except LearnerError:
+            # A script that has sent `left` has ended on purpose. That is no error: later rounds mix
+            # its last model.
             if not self._server.take("left"):
                 raise
             self._script.has_ended = True
@@ -289,16 +319,20 @@ class ScriptTrainer:
             self._check_turn(done, steps)
             if self.guard is not None:
                 self.guard.note_finding(done)
+            # A turn is held back in two cases: the guard here rejects it, or the guard within the
+            # script has discarded all its steps. Both count as a turn without steps.
             if done["steps"] and not self._take_turn(done):
                 self.is_held_back = True
                 done |= {"steps": 0, "loss": None, "figures": {}}
-            elif not done["steps"] and not done.get("ends"):  # the script's guard discarded all
+            elif not done["steps"] and not done.get("ends"):
                 self.is_held_back = True
         finally:
             self._is_working = False
         self._last_turn_s = time.monotonic() - began
         self._note_progress(done)
-        # With secure aggregation, a checkpoint has the joint model, without this turn.
+        # Remember the turn, so that it is not repeated after a restart from a checkpoint. With
+        # secure aggregation (`is_joint`), a checkpoint has the model from before the turn, so the
+        # turn must be repeated.
         if done["steps"] and not self._script.has_ended and not self.model.is_joint:
             self._unmixed = UnmixedTurn(
                 self._round, self._progress, self._drawn, span=self._command.span
@@ -310,6 +344,7 @@ class ScriptTrainer:
         script.
         """
         turn = self._unmixed
+        # Only a turn that comes from a checkpoint, and is for this very round, can be used.
         if turn is None or not turn.is_restored or turn.round != self._round:
             return False
         if not self.has_script():
@@ -320,20 +355,26 @@ class ScriptTrainer:
         return True
 
     def _send_turn(self, steps: int) -> None:
+        """Send the message `turn`, which makes the script take `steps` steps."""
         training = self._job.training
+        # Only a private script has a sampling rate. It takes no steps during the exchange.
         delay = 0 if self.rate else training.delay
-        span = 0
+        span = 0  # tells the script that this turn follows no plan
         # If the script was replaced by one that cannot follow the plan, it takes only the steps of
         # the span's last round.
         first_round = self._round + self._command.span - 1
+        # A plan sets the span and the overlap, unless the job has a fixed delay.
         if self._command.is_planned and self.follows_plans and not delay:
             span = self._command.span
             delay = self._command.overlap
             first_round = self._round
-        judges = self.guard is not None and not self._job.privacy.active
+        # The script has a guard of its own, which may discard steps within the turn. A private job
+        # does not use it.
+        script_guards_steps = self.guard is not None and not self._job.privacy.active
         if self.guard is not None:
             self._norm = self._checked_norm or self._parameter_norm()
         self._checked_norm = None
+        # A script with gossipd 0.5.0 expects the correction in another part of the shared memory.
         if self._has_correction and not self._script.hello.reads_segment_names:
             self.model.memory.copy_correction_to_gradient()
         self._script.send_with_model(
@@ -345,12 +386,12 @@ class ScriptTrainer:
             span=span,
             noise=self._noise,
             clip=self._job.privacy.clip,
-            mu=script_mu(self._job),
+            mu=script_mu(self._job),  # the factor of quasi-global momentum, or 0
             corrected=self._has_correction,
             discards=self._drops_momentum,
             seconds=training.round_s,
-            share=1.0 if self.clock is None else self.clock.rate_share,
-            judges=judges,
+            share=1.0 if self.clock is None else self.clock.rate_share,  # scales the learning rate
+            judges=script_guards_steps,
             norm=self._norm,
         )
         self._drops_momentum = False
@@ -366,6 +407,9 @@ class ScriptTrainer:
             self._script.refuse(TOO_MANY_STEPS.format(done["steps"], counted_steps))
 
     def _note_progress(self, done: Message) -> None:
+        """Record what the script reports in `done`: whether it has ended, how many samples it has
+        drawn, its steps, its loss and its other metrics.
+        """
         script = self._script
         script.has_ended = done.get("ends", False)
         # Only clients of Flower report their samples after a turn, which is their whole training.
@@ -385,7 +429,7 @@ class ScriptTrainer:
             steps_s=done.get("steps_s", 0.0),
             step_s=done.get("step_s", 0.0),
         )
-        # An algorithm from outside may cut a round into several turns.
+        # A user's own algorithm may call `run` several times in a round. Then add up the turns.
         self._progress = self._progress.followed_by(progress) if self._given_steps else progress
         self._steps_of_turns += done["steps"]
 
@@ -394,13 +438,17 @@ class ScriptTrainer:
         if self.guard is None:
             self._take_weights(done)
             return True
+        # `sizes` has what the script has measured for the guard, such as the norm of its change.
         if not done.get("sizes"):
             return self._take_unmeasured_turn(done, self.guard)
         if not self.guard.holds_back(done, self._norm):
             self._take_weights(done)
             return True
+        # The turn is held back. If training has diverged for good, send the script away. Otherwise
+        # make the script return to the model from before the turn.
         if self.guard.has_diverged:
-            self.guard.take_warning(self._round)  # the refusal says more
+            # Drop the guard's pending warning, because the refusal says more.
+            self.guard.take_warning(self._round)
             self._script.refuse(NOT_FINITE)
         self._script.reload_model()
         self._script.send_with_model("undo")
@@ -427,10 +475,15 @@ class ScriptTrainer:
         """
         scaling = Scaling() if self.clock is None else self.clock.end_turn(done)
         parameters = self.x[:, : self.layout.trained]
+        # `stretch` is the factor for the change. Only a factor other than 1 needs the old
+        # parameters. `carry` and `counts` let the script scale its momentum to match (see
+        # `Scaling`).
         start = None if scaling.stretch == 1 else parameters.clone()
         self._server.send("write", carry=scaling.carry, counts=scaling.counts)
         self._has_gradient = bool(self._server.receive("written").get("gradient"))
         if start is not None:
+            # `parameters` is a view of `x`, so it has the new values now. This computes start +
+            # stretch · (new − start).
             self.put(start.lerp_(parameters, scaling.stretch), (slice(0, self.layout.trained),))
 
     def correction_buffers(self) -> Correction:
@@ -488,6 +541,7 @@ class ScriptTrainer:
         self._needs_gradients()
 
     def _needs_gradients(self) -> NoReturn:
+        """Raise the error for an algorithm that wants to compute or apply gradients itself."""
         name = self._job.algorithm.name
         raise LearnerError(
             "job",
@@ -538,7 +592,9 @@ class ScriptTrainer:
         """Raises LearnerError (model) if a weight that was put into the model is not finite. The
         script has checked its own."""
         unchecked = self._script.changed_ranges
-        if unchecked and self.guard is not None:  # the next turn needs this norm anyway
+        # The guard needs the parameters' norm for the next turn anyway. If that norm is finite, so
+        # are all parameters, and only the buffers after them remain to be checked.
+        if unchecked and self.guard is not None:
             self._checked_norm = self._parameter_norm()
             if math.isfinite(self._checked_norm):
                 unchecked = (slice(self.layout.trained, self.layout.dimension),)
@@ -572,6 +628,7 @@ class ScriptTrainer:
         self.model.restore(state)
         if self.guard is not None:
             self.guard.restore(state)
+        # A script that had ended counts as ended only if no script is attached now.
         self._script.has_ended = (
             ENDED_KEY in state and bool(state[ENDED_KEY]) and not self._server.is_attached
         )
@@ -585,7 +642,7 @@ class ScriptTrainer:
         if not self._script.hello.evaluates or not self._server.is_attached:
             return []
         if self._is_working and self._script.hello.processes > 1:
-            return []  # several processes read messages only between turns
+            return []  # a script with several processes reads messages only between turns
         try:
             self._server.take("figures")  # drop the late answer to an evaluation that timed out
             self._script.send_with_model("evaluate")

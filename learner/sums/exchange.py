@@ -3,7 +3,18 @@
 All members have the same *joint model*. In a round, local steps turn it into this peer's *own
 model*; the difference is the peer's *update*. Each member masks its update and cuts it into one
 *share* for each member. A member adds up the shares that it gets, which gives one *slice* of the
-sum. All slices together give the next joint model. `learner.protocol.sums` has the commands.
+sum. All slices together give the next joint model. `learner.sums.masked_sum` has the arithmetic.
+
+The daemon sends the shares and slices, and drives a round with these commands, in this order
+(`learner.protocol.sums`):
+- RunLocal takes the local steps (`begin_round`, `snapshot`, `hand_over`);
+- OfferSum returns a public key, and *exponents*: powers of two that bound the update;
+- Mask returns the shares, AddShares returns this peer's slice, and OpenSum checks all slices;
+- Mix makes the next joint model, or discards the round (`apply`).
+
+A *message* is the algorithm's vector with the own model; with the algorithm `scaffold` it also has
+gradients. The algorithm's *memory* is its state between rounds, such as a momentum. A *script* is
+the owner's own training program, which may take the local steps in another process.
 
 Theory of operation. Between two rounds, the trainer has the joint model. A round keeps a copy of it
 during the local steps. The round ends with the next joint model or, if it is discarded, with that
@@ -53,6 +64,7 @@ from learner.training.local_training import State
 
 # These commands would send the own model, or make it differ from the members' joint model.
 REFUSED = (messages.Meet, messages.OfferMerge, messages.Merge, messages.RunAhead, messages.Import)
+# The commands that work on the round in progress, and so see the own model.
 OF_THE_ROUND = (
     messages.RunLocal,
     messages.Mix,
@@ -66,7 +78,8 @@ NOT_HERE = (
 )
 # A checkpoint of a joint model has this tensor: the ranges of its personal layers, int64 [k, 2].
 PERSONAL = "joint.personal"
-# Name prefixes of the tensors that such a checkpoint omits.
+# Name prefixes of the tensors that such a checkpoint omits, because they come from this peer's own
+# steps.
 OF_OWN_STEPS = ("optimizer.", "clock.", "correction.")
 
 
@@ -89,12 +102,12 @@ class _Round:
 
     start: Tensor  # the joint model and the personal layers, float32 [1, d] on the CPU
     memory: Memory  # the algorithm's memory at the start
-    number: int = 0
+    number: int = 0  # the round's number; 0 until the local steps are done
     message: Tensor | None = None  # the trained values, float32 [1, m]
     joint: Tensor | None = None  # the joint model in the same form as `message`
-    steps: int = 0
-    update: Update | None = None
-    group: tuple[sums.Term, ...] = ()
+    steps: int = 0  # the number of local steps
+    update: Update | None = None  # `message` minus `joint`; None during the local steps
+    group: tuple[sums.Term, ...] = ()  # the members of the sum, known from the command Mask
     share: Bytes | None = None  # this peer's share for its own slice
     slice: Bytes | None = None  # this peer's slice of the sum
     slices: Sequence[Bytes] = ()  # all members' slices
@@ -103,7 +116,7 @@ class _Round:
 class SumExchange:
     """One peer's part in the masked sums. See `learner.exchange.interface.Exchange`."""
 
-    copies: Copies | None = None
+    copies: Copies | None = None  # this kind of exchange keeps no copies of neighbours' models
 
     def __init__(
         self, job: Job, algorithm: Algorithm, *, folder: Path, pool: Pool | None = None
@@ -113,12 +126,13 @@ class SumExchange:
         self._algorithm = algorithm
         self._trainer = algorithm.trainer
         self._pool = pool or Pool()
-        self._values = JointValues(algorithm)
-        self._words = self._values.words
-        self._masked = MaskedUpdates(folder)
-        self._round: _Round | None = None
-        self._start: Tensor | None = None  # reused in each round, because new pages are slow
-        self._digest = ""  # of the joint model, once it is computed
+        self._values = JointValues(algorithm)  # selects the values that go into a sum
+        self._words = self._values.words  # their layout as integers
+        self._masked = MaskedUpdates(folder)  # fingerprints of the updates of earlier sums
+        self._round: _Round | None = None  # None between two rounds
+        # The tensor for `_Round.start`. Each round reuses it, because allocating memory is slow.
+        self._start: Tensor | None = None
+        self._digest = ""  # the cached hash of the joint model; '' until it is needed
 
     @property
     def message_bytes(self) -> int:
@@ -133,13 +147,17 @@ class SumExchange:
         self._round = None
         if round is None:
             return
-        if not torch.equal(self._trainer.x.cpu(), round.start):  # a script may have no weights yet
+        # Put the joint model back only if it has changed. With a script, the trainer may have no
+        # weights yet, and `put` would mark it as having them.
+        if not torch.equal(self._trainer.x.cpu(), round.start):
             self._trainer.put(round.start)
         self._algorithm.memory = round.memory
         self._trainer.discard_steps()
 
     def begin_round(self) -> Callable[[], None]:
-        """Keep the joint model. A failure of the local work discards the round."""
+        """Copy the joint model before the local steps. Return the function that discards the round,
+        which the caller uses if the steps fail.
+        """
         x = self._trainer.x
         if self._start is None:
             self._start = torch.empty(x.shape, dtype=x.dtype, device="cpu")
@@ -147,11 +165,14 @@ class SumExchange:
         return self.forget
 
     def snapshot(self, round: int) -> Tensor:
-        """Do the algorithm's local work."""
+        """Take the round's local steps, and return the message, float32 [1, m]."""
         return dense(round_of(self._algorithm).snapshot(round, copy=False), self._words.values)
 
     def hand_over(self, message: Vector, command: messages.RunLocal, steps: int) -> memoryview:
-        """Make the update and its key. Nothing is sent."""
+        """Make the update and its key from `message`. The result is an empty payload, because an
+        update never leaves the learner unmasked. Raises LearnerError (model) if training has
+        diverged.
+        """
         round = self._round
         assert round is not None
         assert isinstance(message, Tensor)
@@ -168,23 +189,27 @@ class SumExchange:
         return NO_PAYLOAD
 
     def answer(self, command: sums.SumCommand, payload: Received, done_rounds: int) -> Answer:
-        """See `learner.protocol.sums`."""
+        """Carry out one command of `learner.protocol.sums`, and return the reply and its payload.
+
+        If the sum fails, the command's normal reply has the reason in its field `problem`.
+        """
         if isinstance(command, sums.DescribeJoint):
             return sums.JointDescribed(done_rounds, self._joint_digest()), NO_PAYLOAD
         round, update = self._trained(command.round)
-        failed: type[sums.Masked | sums.SharesAdded | sums.SumOpened]
+        # Each case that can fail sets this first, for the `except` clause.
+        reply_type: type[sums.Masked | sums.SharesAdded | sums.SumOpened]
         try:
             match command:
                 case sums.OfferSum():
                     return self._offer(round, update), NO_PAYLOAD
                 case sums.Mask():
-                    failed = sums.Masked
+                    reply_type = sums.Masked
                     return sums.Masked(), self._mask(round, update, command)
                 case sums.AddShares():
-                    failed = sums.SharesAdded
+                    reply_type = sums.SharesAdded
                     return sums.SharesAdded(), self._add_shares(round, update, payload)
                 case sums.OpenSum():
-                    failed = sums.SumOpened
+                    reply_type = sums.SumOpened
                     slices = self._with_own(round.slice, round, update, payload)
                     masked_sum.check_slices(slices, self._words)
                     round.slices = slices
@@ -192,10 +217,11 @@ class SumExchange:
                 case _:
                     assert_never(command)
         except SumFailed as error:
+            # Drop the partial results, so that the daemon can only discard the round now.
             round.share = None
             round.slice = None
             round.slices = ()
-            return failed(str(error)), NO_PAYLOAD
+            return reply_type(str(error)), NO_PAYLOAD
 
     def apply(self, command: messages.Mix, payload: Received) -> Completed:
         """Make the next joint model, or return to the last one if the round does not count."""
@@ -206,11 +232,15 @@ class SumExchange:
         if not round.slices or round.message is None or round.joint is None:
             raise LearnerError("job", f"round {command.round} cannot be mixed: it has no sum")
         with on_error(self.forget):
-            # With gradients, the message is still needed, and `joint` is a copy.
+            # The result overwrites one of the two vectors, to save memory. Normally that is the
+            # message. But if the message has gradients (`coarse` is their number), `keep_gradients`
+            # still reads it. In that case `joint` is a padded copy, which may be overwritten
+            # instead.
             mixed = round.joint if self._words.coarse else round.message
             joint = round.joint[0].numpy()
             masked_sum.add_mean(joint, round.slices, round.group, self._words, mixed[0].numpy())
             update.keep_gradients(round.group, mixed[0].numpy())
+            # Rounding can make a BatchNorm variance negative. This sets such a variance to 0.
             self._values.mend(mixed[0])
             round_of(self._algorithm).apply(mixed)
             if isinstance(self._algorithm, HasOwnMomentum):
@@ -220,33 +250,52 @@ class SumExchange:
         return Completed(distance=0.0)  # all members have the same bits
 
     def apply_late(self, command: messages.Meet, payload: Received) -> bool:
-        """Raises LearnerError (job)."""
+        """Always raise LearnerError (job): secure aggregation allows no exchange within a pair."""
         raise LearnerError("job", NOT_HERE.format("an exchange in a pair"))
 
     def _trained(self, number: int) -> tuple[_Round, Update]:
+        """Return round `number` and its update. Raises LearnerError (job) unless that round is in
+        progress and has finished its local steps.
+        """
         round = self._round
         if round is None or round.update is None or round.number != number:
             raise LearnerError("job", f"round {number} has no update: its local work is not done")
         return round, round.update
 
     def _offer(self, round: _Round, update: Update) -> sums.SumOffered:
-        # In a message with gradients, the section of the buffers also has scalars, which do not
-        # show a change of the model.
-        changes = update.exponents[:1] if self._words.coarse else update.exponents
-        counts = round.steps > 0 and max(changes) > sums.MIN_EXPONENT
-        repeats = why_repeated(self._job, **self._round_length) if counts else ""
+        """Answer OfferSum: describe this peer's update for the other members."""
+        # There is one exponent each for the parameters, the buffers and any gradients. In a message
+        # with gradients, the buffers are followed by scalars that describe the gradients. So only
+        # the first exponent shows then whether the model has changed.
+        model_exponents = update.exponents[:1] if self._words.coarse else update.exponents
+        # An update of zeros has MIN_EXPONENT. It does not help to hide the other members' updates.
+        is_real_update = round.steps > 0 and max(model_exponents) > sums.MIN_EXPONENT
+        repeat_reason = why_repeated(self._job, **self._round_length) if is_real_update else ""
+        # The guard against harmful updates may have discarded the script's steps. Then the update
+        # is empty, but training again may help.
         is_held_back = isinstance(self._trainer, ScriptTrainer) and self._trainer.is_held_back
         return sums.SumOffered(
-            update.key, update.exponents, self._joint_digest(), counts, repeats, is_held_back
+            update.key,
+            update.exponents,
+            self._joint_digest(),
+            is_real_update,
+            repeat_reason,
+            is_held_back,
         )
 
     def _mask(self, round: _Round, update: Update, command: sums.Mask) -> memoryview:
+        """Answer Mask: return one share for each member, in one buffer. Raises SumFailed."""
         group = command.group
         digest = self._joint_digest()
         context = masked_sum.context_of(command.run, command.round, digest)
-        members = min(max(1, len(group)), MAX_MEMBERS)  # `mask` refuses other groups
+        # `update.mask` refuses an empty or oversized group. Until then, keep the buffer's size
+        # valid.
+        members = min(max(1, len(group)), MAX_MEMBERS)
         payload = self._pool.allocate(members * self._words.slice_bytes(members))
         shares = update.mask(group, context, np.frombuffer(payload, np.uint8).reshape(members, -1))
+        # Two sums of different members with nearly the same updates could reveal an update. So
+        # `add` raises SumFailed, before any share is sent, if this update is within `distance` of
+        # one in such an earlier sum. A distance of 0 means that no check is needed.
         if round.steps and (distance := least_distance(self._job, **self._round_length)):
             self._masked.add(digest, [term.member for term in group], update.sketch(), distance)
         round.group = group
@@ -254,35 +303,48 @@ class SumExchange:
         return payload
 
     def _add_shares(self, round: _Round, update: Update, payload: Received) -> memoryview:
+        """Answer AddShares: add the other members' shares in `payload` to this peer's share, and
+        return this peer's slice. Raises SumFailed.
+        """
         shares = self._with_own(round.share, round, update, payload)
-        total = self._pool.allocate(self._words.slice_bytes(len(shares)))
-        place = update.place_in(round.group)
-        out = np.frombuffer(total, np.uint8)
+        slice_buffer = self._pool.allocate(self._words.slice_bytes(len(shares)))
+        own_index = update.place_in(round.group)
+        out = np.frombuffer(slice_buffer, np.uint8)
         round.share = None
-        round.slice = masked_sum.add_shares(shares, place, self._words, out)
-        return total
+        round.slice = masked_sum.add_shares(shares, own_index, self._words, out)
+        return slice_buffer
 
     def _with_own(
         self, own: Bytes | None, round: _Round, update: Update, payload: Received
     ) -> list[Bytes]:
-        """The others' shares or slices in `payload`, with this peer's at its place."""
+        """Return the shares, or the slices, of all members in the group's order.
+
+        `payload` has those of the other members. `own` is this peer's, or None if the command that
+        makes it has not succeeded.
+        """
         if own is None:
             raise LearnerError("job", f"the steps of round {round.number}'s sum are out of order")
         buffers = payload if isinstance(payload, tuple) else (payload,)
         parts: list[Bytes] = [np.frombuffer(part, np.uint8) for part in buffers]
-        others = len(round.group) - 1
-        if len(parts) == 1 and len(parts[0]) == others * len(own):  # small ones arrive joined
-            parts = list(parts[0].reshape(others, -1))
-        if len(parts) != others:
+        other_count = len(round.group) - 1
+        # Small shares or slices arrive joined in a single buffer. Cut that buffer into one part for
+        # each member.
+        if len(parts) == 1 and len(parts[0]) == other_count * len(own):
+            parts = list(parts[0].reshape(other_count, -1))
+        if len(parts) != other_count:
             raise SumFailed(f"the members have not sent {len(own):,} bytes each")
         parts.insert(update.place_in(round.group), own)
         return parts
 
     @property
     def _round_length(self) -> dict[str, int]:
+        """Keyword arguments for `learner.sums.repeats`: how many training records this peer has,
+        and how many the round has drawn.
+        """
         return {"records": self._trainer.samples[0], "drawn": self._trainer.drawn}
 
     def _joint_digest(self) -> str:
+        """Return the hash of the joint model, also during a round. The result is cached."""
         if not self._digest:
             joint = self._trainer.x if self._round is None else self._round.start
             self._digest = self._values.digest(joint[0])
@@ -292,35 +354,43 @@ class SumExchange:
 
     @contextmanager
     def serving(self, command: messages.Message) -> Iterator[None]:
-        """Put the joint model into the trainer, unless the command belongs to the round."""
+        """Wrap the handling of any command, so that the command cannot see this peer's own model.
+
+        During a round, the trainer gets the joint model for the duration of the block, and the own
+        model back afterwards. The commands in `_sees_own_model` are exempt. Raises LearnerError
+        (job) for a command in REFUSED.
+        """
         if isinstance(command, REFUSED):
             raise LearnerError("job", NOT_HERE.format(type(command).__name__))
         round = self._round
         trainer = self._trainer
         algorithm = self._algorithm
         if isinstance(command, messages.TellScript) and command.word == "finish":
-            # The script keeps the model that it gets now.
+            # A script keeps the model that it has at `finish`, and that must be the joint model. So
+            # discard a round whose steps are done but not yet summed.
             if round is not None and round.update is not None:
                 self.forget()
             round = self._round
         if round is None or _sees_own_model(command):
             yield
             return
-        # While a training script works, it holds its weights in its own process, and must not be
-        # given other weights.
+        # The trainer's `x` differs from the joint model after the local steps. With the built-in
+        # trainer, it also differs during the steps. A script (`fails_unchanged`) is different:
+        # while it works, it holds its weights in its own process, `x` is still the joint model, and
+        # the script must not be given other weights.
         has_own_model = round.update is not None or not trainer.fails_unchanged
-        own = trainer.x.to("cpu", copy=True) if has_own_model else None
-        memory = algorithm.memory
+        own_model = trainer.x.to("cpu", copy=True) if has_own_model else None
+        own_memory = algorithm.memory
         algorithm.memory = round.memory
-        if own is not None:
+        if own_model is not None:
             trainer.put(round.start)
         try:
             yield
         finally:
             if self._round is round:  # else the command has replaced the model
-                algorithm.memory = memory
-                if own is not None:
-                    trainer.put(own)
+                algorithm.memory = own_memory
+                if own_model is not None:
+                    trainer.put(own_model)
 
     def on_model_replaced(self) -> None:
         """Drop the round and the digest, because the trainer has a new joint model."""
@@ -330,7 +400,9 @@ class SumExchange:
         self._digest = ""
 
     def state(self) -> State:
-        """Within `serving`: the joint model, the personal layers, and the algorithm's memory."""
+        """Return the tensors for a checkpoint: the joint model, the personal layers, and the
+        algorithm's memory. Call this only within `serving`.
+        """
         state = self._algorithm.state(copy=False)
         kept = {name: tensor for name, tensor in state.items() if not name.startswith(OF_OWN_STEPS)}
         personal = [(part.start, part.stop) for part in self._trainer.layout.personal]
@@ -353,15 +425,21 @@ class SumExchange:
         self._digest = ""
 
     def may_start_from(self, state: State) -> bool:
-        """Allow only a joint model, and only if its personal layers are personal
-        in this job too."""
+        """Return whether a checkpoint's `state` is safe to start from.
+
+        It must be a joint model, which the tensor PERSONAL shows. Its personal layers must be
+        personal in this job too, because they would otherwise be sent.
+        """
         personal = {(part.start, part.stop) for part in self._trainer.layout.personal}
         return PERSONAL in state and personal >= set(map(tuple, state[PERSONAL].tolist()))
 
 
 def _sees_own_model(command: messages.Message) -> bool:
-    """Return True for the round's commands, the evaluation before the mixing, and two commands that
-    read no weights."""
+    """Return whether `command` may run while the trainer has this peer's own model.
+
+    These are the round's commands, the brief evaluation before the mixing, and DescribeJoint and
+    TellScript, which do not read the trainer's weights.
+    """
     if isinstance(command, messages.Evaluate):
         return command.is_brief
     return isinstance(command, (*OF_THE_ROUND, sums.DescribeJoint, messages.TellScript))

@@ -1,24 +1,42 @@
 """Secure aggregation: computes the weighted mean of a group's model updates so that no member sees
-another member's update. No I/O.
+another member's update. This module has the arithmetic, and no I/O. `learner.sums.exchange` and the
+simulations call it.
 
-An *update* is a member's trained model (its *message*) minus the *joint* model that all members
-started from. A member's public *term* has its key, its weight, and *exponents*: powers of two that
-bound its update.
+Terms:
+- the *joint* model is the model that all members start a round from;
+- a member's *message* is one float32 vector with its trained model. It is never sent as it is;
+- an *update* is the message minus the joint model;
+- a member's *weight* is how much its update counts in the mean. The model's trainable values are
+  called *parameters* here;
+- *buffers* are the model's other averaged values, such as BatchNorm's running statistics;
+- an *exponent* e is a public bound on an update: all its values lie between −2**e and 2**e;
+- a `Term` is what the group knows about one member: its public key, weight and exponents;
+- a *word* is a value that was rounded to an integer of 16 or 32 bits. The *unit* is the value that
+  the integer 1 stands for.
 
-Theory of operation. Each member rounds its weighted update to integers (*words*), with a *unit*
-that all members derive from the group's exponents. Each pair of members derives a *mask*, a stream
-of random words, from X25519. One of the two adds the mask and the other subtracts it, modulo the
-size of a word. Each member cuts its masked words into n *shares*. Member j adds up the j-th share
-of all members, where the masks cancel. The result is its *slice*, and the n slices together are the
-mean.
+A sum of n members has four steps:
+1. Each member rounds its weighted update to words. All members derive the same unit from the
+group's exponents.
+2. Each pair of members derives a *mask*, a stream of random words, from X25519. One of the two adds
+the mask to its words and the other subtracts it, modulo 2**bits (`Update.mask`).
+3. Each member cuts its masked words into n *shares*, and sends share j to member j. Member j adds
+up the n shares that it then has, and the masks cancel. The result is *slice* j (`add_shares`).
+4. The members exchange their slices. The n slices together are the mean update (`add_mean`).
 
-The bytes of a message have up to three sections, each with its own unit:
-- the weights, 16 or 32 bits each;
-- from the next multiple of 4 bytes, the averaged buffers, 32 bits each;
-- the gradients of the algorithm `scaffold`, 16 bits each.
+For example, members A, B and C with the words a, b and c send a + AB + AC, b − AB + BC and c − AC −
+BC, where AB is the mask of A and B. Each of these looks random, but their sum is a + b + c.
 
-The bytes are cut into n equal slices. Each slice is followed by eight zero words, which show
-whether the masks have cancelled.
+The words form up to three *sections*, each with its own exponent and unit. Each section is padded
+with zeros to a multiple of 4 bytes. The bytes are then cut into n equal parts, regardless of the
+sections. Eight zero words follow each part; in the sum they show whether the masks have cancelled.
+With n = 3:
+
+    sections:  | parameters, 16 or 32 bits    | buffers, 32 bits | gradients, 16 bits | padding |
+    cut into:  | part 0                   | part 1                   | part 2                   |
+    share j:   | part j                   | 8 zero words |
+
+Only the algorithm `scaffold` has the third section, because it also averages the members'
+gradients. It also puts a few *scalars*, single numbers about these gradients, after the buffers.
 
 Rules kept here:
 - an update is masked once: `Update.mask` deletes the key before it does anything else;
@@ -26,7 +44,7 @@ Rules kept here:
 - the units are large enough for the weighted mean of the members' bounds, so nothing is clipped;
 - gradients are in a sum only if every member with an update has them. Otherwise they would be
   hidden among fewer members than the updates are;
-- whatever another member has sent causes at worst SumFailed;
+- invalid data from another member causes at worst SumFailed;
 - no vector is copied: the work is done in pieces that stay in the processor's cache.
 """
 
@@ -50,48 +68,60 @@ from learner.protocol import sums
 from learner.protocol.masks import BLOCK_BYTES, mask_streams
 from learner.protocol.sums import CHECK_BYTES, Term
 
-Values = NDArray[np.float32]  # [m]: the weights, the averaged buffers, the gradients
+# A message or a joint model, [m]: the parameters, the buffers and scalars, and the gradients.
+Values = NDArray[np.float32]
 Bytes = NDArray[np.uint8]
 
-PIECE = 1 << 15  # values at a time; with their words and a mask, they fit into a cache of 512 kB
-SKETCH = 127  # the length of a sketch; a prime, so that the rows of a layer do not line up
-WIDE = np.dtype("<i4")
-NARROW = np.dtype("<i2")
-WEIGHTS, BUFFERS, GRADIENTS = range(3)  # the kinds of words, in the order of a message
-# A product in float32 is off by 2**-23 at most. This share of a word's range is kept free for that.
+# The number of values that are processed at a time. With their words and a mask, they fit into a
+# cache of 512 kB.
+PIECE = 1 << 15
+# The length of the result of `Update.sketch`. It is a prime, so that the rows of a layer do not all
+# put the same column into the same sum.
+SKETCH = 127
+WIDE = np.dtype("<i4")  # a word of 32 bits
+NARROW = np.dtype("<i2")  # a word of 16 bits
+# The indices of the sections, and of their exponents and units. WEIGHTS is the section of the
+# model's parameters; it has nothing to do with a member's weight.
+WEIGHTS, BUFFERS, GRADIENTS = range(3)
+# A product in float32 has a relative error of at most 2**-23. This fraction of a word's range is
+# kept free, so that the error cannot cause an overflow.
 HEADROOM = Fraction(1, 1024)
 NOT_CANCELLED = "the masks do not cancel: a member has used another group or sent other bytes"
 
 
 class SumFailed(Exception):
-    """This sum cannot be completed. The message says why, and has no text from other members."""
+    """This sum cannot be completed. The error's text says why, and quotes no other member."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Stretch:
-    """A run of adjacent words of one kind."""
+    """Adjacent words of one section: either the whole section, or a piece of it."""
 
-    kind: int  # WEIGHTS, BUFFERS or GRADIENTS
+    kind: int  # the section: WEIGHTS, BUFFERS or GRADIENTS
     word: np.dtype[Any]  # the integer type
-    place: slice  # where the words are, in bytes
-    values: slice  # the message's values that they stand for; any further words are zeros
+    place: slice  # where the words are, in bytes; in `Words.stretches`, within one share
+    # The indices of the message's values that the words stand for. If there are more words than
+    # values, the remaining words are zeros.
+    values: slice
 
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """The layout of a message as integers (*words*)."""
+    """The layout of a message as integers (*words*): how many values each section has, and where
+    its bytes are. It holds no data.
+    """
 
-    values: int  # the total number of values
-    exact: int = 0  # how many of them are buffers or scalars, with 32 bits each
-    bits: int = 32  # the bits of each weight: 16 or 32
-    coarse: int = 0  # how many values are gradients, with 16 bits each
-    # How many of the exact values, at their end, describe the gradients. The first of them says
-    # whether there are gradients.
+    values: int  # the number of values in all sections together
+    exact: int = 0  # the number of values in the second section: buffers and scalars
+    bits: int = 32  # the bits of each word in the first section, the parameters: 16 or 32
+    coarse: int = 0  # the number of values in the third section: gradients; 0 without `scaffold`
+    # The number of scalars at the end of the second section. The first scalar is 1 if the member
+    # has gradients, and else 0.
     scalars: int = 0
 
     @property
     def size_bytes(self) -> int:
-        """The size of a message, without the zeros that end its slices."""
+        """The size of all sections together, without the zero words that end each share."""
         return int(self.sections[-1].place.stop)
 
     def slice_bytes(self, members: int) -> int:
@@ -100,69 +130,110 @@ class Words:
 
     @property
     def sections(self) -> list[_Stretch]:
-        """All words of each kind, with their place in the whole message."""
-        weights = self.values - self.exact - self.coarse
-        kinds = [(np.dtype(f"<i{self.bits // 8}"), weights), (WIDE, self.exact)]
+        """The two or three sections, each with its place in the bytes of the whole message."""
+        parameter_count = self.values - self.exact - self.coarse
+        types_and_counts = [(np.dtype(f"<i{self.bits // 8}"), parameter_count), (WIDE, self.exact)]
         if self.coarse:
-            kinds.append((NARROW, self.coarse))
+            types_and_counts.append((NARROW, self.coarse))
         sections: list[_Stretch] = []
         place = values = slice(0, 0)
-        for kind, (word, count) in enumerate(kinds):
+        for kind, (word, count) in enumerate(types_and_counts):
+            # Each section begins where the previous one ends. Its size is rounded up to a multiple
+            # of 4 bytes; -(-a // b) divides and rounds up.
             place = slice(place.stop, place.stop + 4 * -(-count * word.itemsize // 4))
             values = slice(values.stop, values.stop + count)
             sections.append(_Stretch(kind, word, place, values))
         return sections
 
     def stretches(self, number: int, members: int) -> Iterator[_Stretch]:
-        """All bytes of the slice `number` (from 0), in order, at most PIECE words at a time."""
-        size = self.slice_bytes(members)
-        content = size - CHECK_BYTES
-        offset = number * content
+        """Yield the layout of share or slice `number` (from 0) in a group of `members`.
+
+        The stretches cover all its bytes, in order. Each has at most PIECE words, all of one
+        section. Their `place` counts from the first byte of the share.
+        """
+        share_bytes = self.slice_bytes(members)
+        part_bytes = share_bytes - CHECK_BYTES  # without the eight zero words
+        part_start = number * part_bytes  # where this part begins in the whole message
         sections = self.sections
         for section in sections:
-            width = section.word.itemsize
-            start = max(0, section.place.start - offset)
-            # The last section also has the zeros that fill the last slices.
-            stop = content if section is sections[-1] else min(content, section.place.stop - offset)
-            first = section.values.start + (offset - section.place.start) // width
-            for at in range(start, stop, PIECE * width):
-                until = min(stop, at + PIECE * width)
-                low, high = (
-                    min(section.values.stop, first + byte // width) for byte in (at, until)
+            word_bytes = section.word.itemsize
+            # The section covers the bytes from `start` to `stop` of this share. If the section lies
+            # outside the share, this range is empty.
+            start = max(0, section.place.start - part_start)
+            # The last section is extended over the padding that fills the last shares.
+            stop = (
+                part_bytes
+                if section is sections[-1]
+                else min(part_bytes, section.place.stop - part_start)
+            )
+            # Byte b of the share belongs to the message's value `value_at_byte_0 + b //
+            # word_bytes`. This holds for the bytes of this section, also if the section begins
+            # after byte 0.
+            value_at_byte_0 = (
+                section.values.start + (part_start - section.place.start) // word_bytes
+            )
+            for piece_start in range(start, stop, PIECE * word_bytes):
+                piece_stop = min(stop, piece_start + PIECE * word_bytes)
+                # Padding stands for no values, so the indices end with the values of the section.
+                value_start, value_stop = (
+                    min(section.values.stop, value_at_byte_0 + byte // word_bytes)
+                    for byte in (piece_start, piece_stop)
                 )
-                yield _Stretch(section.kind, section.word, slice(at, until), slice(low, high))
-        yield _Stretch(BUFFERS, WIDE, slice(content, size), slice(0, 0))
+                yield _Stretch(
+                    section.kind,
+                    section.word,
+                    slice(piece_start, piece_stop),
+                    slice(value_start, value_stop),
+                )
+        # The eight zero words. They stand for no values, so their `kind` has no effect.
+        yield _Stretch(BUFFERS, WIDE, slice(part_bytes, share_bytes), slice(0, 0))
 
     def units(self, group: Sequence[Term]) -> tuple[float, ...]:
-        """Return the value of the integer 1 for each kind: the smallest power of two with which the
-        weighted mean cannot overflow, however the members round."""
-        total = sum(Fraction(term.weight) for term in group)
+        """Return the unit of each section, which is the value of the integer 1.
+
+        It is the smallest power of two with which the weighted mean cannot overflow a word, however
+        the members round.
+        """
+        total_weight = sum(Fraction(term.weight) for term in group)
         units = []
         for section in self.sections:
             kind = section.kind
             bits = 8 * section.word.itemsize
+            # No value of the mean exceeds sum(bounds) / total_weight. Divided by the unit, that
+            # must fit into a signed word, which reaches 2**(bits - 1). From this range, HEADROOM is
+            # kept free, and also 1 for each member, which may round up.
             bounds = (Fraction(term.weight) * Fraction(2) ** term.exponents[kind] for term in group)
-            least = sum(bounds) / total / ((1 - HEADROOM) * 2 ** (bits - 1) - len(group))
-            power = least.numerator.bit_length() - least.denominator.bit_length()
-            if Fraction(2) ** power < least:
+            min_unit = sum(bounds) / total_weight / ((1 - HEADROOM) * 2 ** (bits - 1) - len(group))
+            # Compute ceil(log2(min_unit)) without floats. The difference of the bit lengths is
+            # either that number or one less.
+            power = min_unit.numerator.bit_length() - min_unit.denominator.bit_length()
+            if Fraction(2) ** power < min_unit:
                 power += 1
             units.append(math.ldexp(1.0, power))
         return tuple(units)
 
 
 class Update:
-    """A member's `message` minus the `joint` model, with its own key. Both vectors have to stay as
-    they are until it is masked."""
+    """One member's update, `message` minus `joint`, with the private key that masks it.
+
+    The difference is computed on demand, so the caller must not change either vector until the
+    update is masked.
+    """
 
     def __init__(
         self, message: Values, joint: Values, words: Words, secret: X25519PrivateKey | None = None
     ) -> None:
-        """A given `secret` must mask nothing else. Raises SumFailed if a value is not finite, or
-        beyond 2**MAX_EXPONENT."""
+        """`secret` is the private key; by default a new one is made. A given key must not be used
+        to mask anything else.
+
+        Raises SumFailed if a value of the update is not finite, or reaches 2**MAX_EXPONENT.
+        """
         self._message = message
         self._joint = joint
         self._words = words
+        # One public bound for each section.
         self.exponents = tuple(self._exponent(section.values) for section in words.sections)
+        # The private key, which is None after `mask`. `key` is the public key.
         self._secret: X25519PrivateKey | None = secret or X25519PrivateKey.generate()
         self.key = self._secret.public_key().public_bytes_raw()
 
@@ -171,74 +242,99 @@ class Update:
         return Term(member, self.key, weight, self.exponents)
 
     def mask(self, group: Sequence[Term], context: bytes, out: Bytes | None = None) -> Bytes:
-        """The shares for all members, uint8 [n, slice_bytes], in `out` if it is given. All members
-        need the same `group` and `context`. Raises SumFailed, also for a second call."""
+        """Round and mask the update, and return one share for each member, uint8 [n, slice_bytes].
+
+        The shares are written to `out` if it is given. All members must pass the same `group` and
+        `context` (see `context_of`). Raises SumFailed for an invalid group, and for a second call.
+        """
+        # Give up the key first, so that it cannot be used again even if this call fails.
         secret = self._secret
         self._secret = None
         if secret is None:
             raise SumFailed("this update has been masked before")
         check_group(group, kinds=len(self.exponents))
-        own = self.place_in(group)
+        own_index = self.place_in(group)
         members = len(group)
-        streams = _streams(secret, group, own, context)
+        streams = _streams(secret, group, own_index, context)
         del secret
         factors = self._factors(group)
         if out is None:
             out = np.empty((members, self._words.slice_bytes(members)), np.uint8)
+        # Scratch memory for one piece: its values, the input of the cipher, and the mask.
         scaled = np.empty(PIECE, np.float32)
         zeros = memoryview(bytes(4 * PIECE))
         mask = np.empty(4 * PIECE + BLOCK_BYTES, np.uint8)
-        for number, row in enumerate(out):
+        for number, share in enumerate(out):
             for stretch in self._words.stretches(number, members):
-                words = row[stretch.place].view(stretch.word)
+                # Round the weighted update to words. Padding and the eight check words are zero.
+                words = share[stretch.place].view(stretch.word)
                 values = self._difference(stretch.values, scaled)
                 values *= factors[stretch.kind]
                 words[: len(values)] = np.rint(values, out=values)
                 words[len(values) :] = 0
-                for combine, stream in streams:
+                # Apply the mask of each other member. Encrypting zeros yields the next random bytes
+                # of that mask.
+                for add_or_subtract, stream in streams:
                     stream.update_into(zeros[: words.nbytes], mask.data)
-                    # Overflow wraps around.
-                    combine(words, mask[: words.nbytes].view(stretch.word), out=words)
+                    # Overflow wraps around, so this is arithmetic modulo 2**bits.
+                    add_or_subtract(words, mask[: words.nbytes].view(stretch.word), out=words)
         return out
 
     def keep_gradients(self, group: Sequence[Term], mixed: Values) -> None:
-        """Add the rounding error of this peer's gradients to the mean gradients in `mixed`, as a
-        gossip exchange does. So a gradient below the unit is left uncorrected, and is not
-        cancelled. If the sum has no gradients, the result is as if the partners' gradients were
-        equal to this peer's.
+        """Adjust the mean gradients in `mixed`, the result of `add_mean`, for SCAFFOLD.
+
+        SCAFFOLD adds a correction to each local gradient: the group's mean gradient minus this
+        peer's own gradient. But the mean was computed from rounded gradients. A gradient below the
+        unit is 0 in the mean, so the correction would be minus that gradient, and would cancel it.
+
+        So this method adds the rounding error of this peer's gradients to the mean, as a gossip
+        exchange does. A gradient below the unit then simply gets no correction.
         """
-        if not self._words.coarse:
+        if not self._words.coarse:  # the algorithm is not `scaffold`
             return
-        values = self._words.sections[GRADIENTS].values
+        gradient_indices = self._words.sections[GRADIENTS].values
         if not _has_gradients(group):
-            share_with_gradients = mixed[values.start - self._words.scalars]
-            mixed[values] = share_with_gradients * self._message[values]
+            # The gradients were left out of the sum. Write the mean that would result if all
+            # members with gradients had this peer's gradients. The first scalar is 1 or 0 at each
+            # member, so its mean is the weighted fraction of the members with gradients.
+            fraction_with_gradients = mixed[gradient_indices.start - self._words.scalars]
+            mixed[gradient_indices] = fraction_with_gradients * self._message[gradient_indices]
             return
         factor = self._factors(group)[GRADIENTS]
-        for at in range(values.start, values.stop, PIECE):
-            part = slice(at, min(values.stop, at + PIECE))
-            own = self._message[part]
-            mixed[part] += own - np.rint(own * factor) / factor
+        for at in range(gradient_indices.start, gradient_indices.stop, PIECE):
+            piece = slice(at, min(gradient_indices.stop, at + PIECE))
+            own_gradients = self._message[piece]
+            # The rounding error is the gradient minus what `mask` has made of it.
+            mixed[piece] += own_gradients - np.rint(own_gradients * factor) / factor
 
     def _factors(self, group: Sequence[Term]) -> list[np.float32]:
-        """Return, for each kind of word, the factor that this member applies before rounding."""
+        """Return, for each section, the factor by which this member multiplies its update before
+        rounding. It is the member's fraction of the total weight, divided by the unit. So the plain
+        sum of all members' words is the weighted mean, in units.
+        """
         weight = Fraction(group[self.place_in(group)].weight)
-        share = float(weight / sum(Fraction(term.weight) for term in group))
-        factors = [np.float32(share / unit) for unit in self._words.units(group)]
+        weight_fraction = float(weight / sum(Fraction(term.weight) for term in group))
+        factors = [np.float32(weight_fraction / unit) for unit in self._words.units(group)]
+        # A factor of 0 leaves the gradients out of the sum (see the rules of this module).
         if self._words.coarse and not _has_gradients(group):
             factors[GRADIENTS] = np.float32(0)
         return factors
 
     def sketch(self) -> tuple[float, ...]:
-        """Summarize the update of the weights in SKETCH sums. Two sketches differ about as much as
-        their updates do, relative to their length.
+        """Return a short fingerprint of the parameters' update, with SKETCH numbers.
+
+        Number i is the sum of the values i, i + SKETCH, i + 2·SKETCH, and so on. Two sketches
+        differ about as much as their updates do, relative to their norm. `learner.sums.repeats`
+        stores sketches to notice when nearly the same update would go into a second sum, which
+        could reveal it.
         """
-        weights = self._words.sections[WEIGHTS].values.stop
-        length = PIECE // SKETCH * SKETCH
-        total = np.zeros(length, np.float32)
+        parameter_count = self._words.sections[WEIGHTS].values.stop
+        # Pieces are a multiple of SKETCH long, so they can be added up first and folded at the end.
+        piece_length = PIECE // SKETCH * SKETCH
+        total = np.zeros(piece_length, np.float32)
         scratch = np.empty(PIECE, np.float32)
-        for at in range(0, weights, length):
-            values = self._difference(slice(at, min(weights, at + length)), scratch)
+        for at in range(0, parameter_count, piece_length):
+            values = self._difference(slice(at, min(parameter_count, at + piece_length)), scratch)
             total[: len(values)] += values
         return tuple(total.reshape(-1, SKETCH).sum(0).tolist())
 
@@ -252,6 +348,7 @@ class Update:
         raise SumFailed("the group does not have this peer's key and exponents")
 
     def _difference(self, values: slice, scratch: Values) -> Values:
+        """Compute the update at the indices `values`, and return it as a view of `scratch`."""
         out = scratch[: values.stop - values.start]
         return np.subtract(self._message[values], self._joint[values], out=out)
 
@@ -262,15 +359,20 @@ class Update:
         for at in range(part.start, part.stop, PIECE):
             with np.errstate(over="ignore", invalid="ignore"):
                 values = self._difference(slice(at, min(part.stop, at + PIECE)), scratch)
-                here = float(np.abs(values, out=values).max())
-            if not here < 2.0**sums.MAX_EXPONENT:  # also NaN
+                largest_in_piece = float(np.abs(values, out=values).max())
+            if not largest_in_piece < 2.0**sums.MAX_EXPONENT:  # also NaN
                 raise SumFailed("the update is not finite, or too large for a sum")
-            largest = max(largest, here)
+            largest = max(largest, largest_in_piece)
+        # frexp(v) gives the smallest e with v < 2**e. An update of zeros gets MIN_EXPONENT.
         return math.frexp(max(largest, 2.0 ** (sums.MIN_EXPONENT - 1)))[1]
 
 
 def _has_gradients(group: Sequence[Term]) -> bool:
-    """Check whether exactly the members whose weights have changed have gradients."""
+    """Return whether the gradients go into this group's sum. They do if exactly those members have
+    gradients whose parameters have changed.
+
+    The exponents show both, because a section of zeros has MIN_EXPONENT.
+    """
     return all(
         (term.exponents[WEIGHTS] > sums.MIN_EXPONENT)
         == (term.exponents[GRADIENTS] > sums.MIN_EXPONENT)
@@ -279,15 +381,21 @@ def _has_gradients(group: Sequence[Term]) -> bool:
 
 
 def context_of(run: str, round: int, digest: str) -> bytes:
-    """What the masks depend on besides the group. With the joint model's `digest` in it, members
-    that were given different models cannot make a sum."""
+    """Return the bytes that the masks depend on, besides the group.
+
+    They include the `digest` (hash) of the joint model. So if members were given different models,
+    their masks do not cancel, and the sum fails.
+    """
     packed: bytes = msgpack.packb([run, round, digest])
     return packed
 
 
 def check_group(group: Sequence[Term], *, kinds: int = 2) -> None:
-    """Raises SumFailed unless all terms are within the limits and differ from each other. Whether
-    the group is large enough to hide an update is the caller's decision."""
+    """Raise SumFailed unless each member's `Term` is valid, and no member or key occurs twice.
+
+    `kinds` is the number of sections. The caller decides whether the group is large enough to hide
+    an update.
+    """
     if not 2 <= len(group) <= MAX_MEMBERS:
         raise SumFailed(f"a group has 2 to {MAX_MEMBERS} members, not {len(group)}")
     for term in group:
@@ -307,11 +415,15 @@ def check_group(group: Sequence[Term], *, kinds: int = 2) -> None:
 def _streams(
     secret: X25519PrivateKey, group: Sequence[Term], own: int, context: bytes
 ) -> list[tuple[np.ufunc, CipherContext]]:
-    """For each other member, whether to add or subtract their common mask, and its source."""
+    """Return a pair for each other member: `np.add` or `np.subtract`, and the cipher that generates
+    the mask which this member has in common with it. `own` is this member's index in `group`.
+    """
+    # The masks depend on a hash of the context and of the whole group. So they cancel only if all
+    # members agree on all of it.
     terms = [(term.member, term.key, float(term.weight), term.exponents) for term in group]
-    name = hashlib.sha256(msgpack.packb([context, terms])).digest()
+    sum_id = hashlib.sha256(msgpack.packb([context, terms])).digest()
     try:
-        streams = mask_streams(secret, [term.key for term in group], own, name)
+        streams = mask_streams(secret, [term.key for term in group], own, sum_id)
     except ValueError:
         raise SumFailed("a member's public key is invalid") from None
     return [(np.add if adds else np.subtract, stream) for adds, stream in streams]
@@ -320,8 +432,9 @@ def _streams(
 def add_shares(
     shares: Sequence[Bytes], number: int, words: Words, out: Bytes | None = None
 ) -> Bytes:
-    """The slice `number` of the sum, uint8 [slice_bytes], from all members' shares of it. Raises
-    SumFailed."""
+    """Add up share `number` of all members, and return slice `number` of the sum, uint8
+    [slice_bytes]. Raises SumFailed if a share has a wrong size, or if the masks do not cancel.
+    """
     size = _check_sizes(shares, words)
     out = np.empty(size, np.uint8) if out is None else out
     for stretch in words.stretches(number, len(shares)):
@@ -330,6 +443,7 @@ def add_shares(
         np.add(first, second, out=total)
         for other in others:
             total += other
+    # Each member has masked zeros here, so the sum is zero if the masks have cancelled.
     if out[-CHECK_BYTES:].any():
         raise SumFailed(NOT_CANCELLED)
     return out
@@ -352,6 +466,7 @@ def add_mean(
     scratch = np.empty(PIECE, np.float32)
     for number, data in enumerate(slices):
         for stretch in words.stretches(number, len(slices)):
+            # Convert the words back to float32, without any padding, and multiply by the unit.
             mean = scratch[: stretch.values.stop - stretch.values.start]
             mean[:] = data[stretch.place].view(stretch.word)[: len(mean)]
             mean *= units[stretch.kind]
@@ -364,8 +479,9 @@ def next_joint(
     words: Words,
     weights: Sequence[float] | None = None,
 ) -> Values:
-    """A whole round of a group in one process, for the laboratory: the next joint model, float32
-    [m], from the members' messages [n, m]. Raises SumFailed."""
+    """Run all steps of a sum in one process, for simulations. Return the next joint model, float32
+    [m], from the members' messages [n, m]. `weights` has each member's weight. Raises SumFailed.
+    """
     updates = [Update(message, joint, words) for message in messages]
     weights = [1.0] * len(updates) if weights is None else weights
     group = [update.term(str(at), weights[at]) for at, update in enumerate(updates)]
@@ -377,6 +493,9 @@ def next_joint(
 
 
 def _check_sizes(parts: Sequence[Bytes], words: Words) -> int:
+    """Return the size that each of these shares or slices must have. Raises SumFailed if one has
+    another size.
+    """
     size = words.slice_bytes(len(parts))
     if any(len(part) != size for part in parts):
         raise SumFailed(f"a member has sent a slice that does not have {size:,} bytes")

@@ -3,7 +3,11 @@
 Algorithms call it through the interface `LocalTraining`. The *laboratory* simulates many peers in
 one process. A *site* is one peer with its data, and a `part` is its index in the data partition.
 With `training.round_s`, rounds go *by the clock*: they have a fixed duration, not a fixed number of
-steps.
+steps. A round *rests* if it has no steps, so that the peer only averages its model with others.
+
+A model is one flat vector of d values. Its first `layout.trained` values are the parameters, and
+the rest are buffers, such as BatchNorm's statistics. The *penalty* is an L2 regularisation term.
+The *merge* is the final averaging, which gives all peers the same model.
 
 Rules kept here:
 - the models are the rows of one float32 matrix x [n, d]. A peer in the network has n = 1, the
@@ -76,7 +80,7 @@ class Ahead:
     # BatchNorm's statistics after the steps, float32 [n, …]. They replace the mixed statistics,
     # which are older. Adding a difference could make a variance negative.
     buffers: Tensor
-    losses: tuple[Tensor, ...] = ()
+    losses: tuple[Tensor, ...] = ()  # the loss of each step, float32 [n]
 
     def state(self) -> State:
         """For a checkpoint, which has no losses."""
@@ -93,6 +97,7 @@ class Ahead:
 class Trainer:
     """Trains the models `x`, float32 [n, d], in place."""
 
+    # The steps change `x` in place, so a `run` that fails may leave it changed.
     fails_unchanged = False
 
     def __init__(
@@ -116,28 +121,38 @@ class Trainer:
         self.x = x
         self.layout = layout
         self.samples = tuple(samples)
-        self.compute = compute
+        self.compute = compute  # runs the forward and backward passes
         self._batches = list(batches)
         self._settings = optimizer
         self._training = training
         self._frozen = frozen
         self._penalty = penalty
         self._shares = shares
+        # The parameters of all peers, as the optimizer's only tensor. It is a view of `x`, so a
+        # step of the optimizer changes `x`.
         self._trained = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)
         self._optimizer = self._new_optimizer()
         self._round = 0  # the current round, from 1
-        self._steps = 0  # steps of the learning rate schedule
-        self._steps_at_begin = 0
-        self._losses: list[Tensor] = []
-        self._rests = False
-        self.drawn = 0  # samples of the first peer, since the round began or was resumed
+        # The position in the learning rate schedule: the steps since the first round. A new round r
+        # sets it to (r − 1) · round_steps, however many steps this peer has really taken.
+        self._steps = 0
+        self._steps_at_begin = 0  # `_steps` after the last `begin` or `restore`
+        self._losses: list[Tensor] = []  # each step's losses [n], until `take_progress`
+        self._rests = False  # whether this round has no steps
+        # The number of samples that the first peer has drawn since the round began or was resumed.
+        self.drawn = 0
         self.lr_share = 1.0  # a factor of the scheduled rate; a round by the clock sets it
-        self.guard: BatchGuard | None = None  # only a peer in the network gets one
+        # Replaces batches that would harm the model. Only a peer in the network gets a guard.
+        self.guard: BatchGuard | None = None
+        # For the algorithm `scaffold`, which adds a correction to each gradient. It is off until
+        # `correct_by` is called. The buffers are allocated when they are first needed.
         self._correction = GradientCorrection()
         self._correction_buffers: Correction | None = None
+        # The steps that were taken during the last exchange, until the next `begin` adds them.
         self._ahead: Ahead | None = None
+        # The arguments of `use_sites`, (records, count). They take effect when a new round begins.
         self._next_sites: tuple[int, int] | None = None
-        self._take_sites(None)
+        self._take_sites(None)  # sets `_sites`, `_lr_factor`, `_records` and `_length`
         self.between_steps: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -145,8 +160,10 @@ class Trainer:
 
     @property
     def round_steps(self) -> int:
-        """Batches per round: those of the job's local_epochs if set (n = 1), else what follows from
-        its local_steps and passes."""
+        """The number of batches in a round. If the job sets `local_epochs` (only for n = 1), it
+        follows from the size of this peer's data. Otherwise it follows from the job's `local_steps`
+        and `passes` (`round_length`).
+        """
         epochs = self._training.local_epochs
         return epochs * self._batches[0].per_epoch if epochs else self._length.steps
 
@@ -162,7 +179,9 @@ class Trainer:
         if self._rests:
             return 0
         left = self.round_steps - self.steps_done
+        # Until a step has been taken since `begin`, at least one step is left.
         min_left = 1 if self._steps <= self._steps_at_begin else 0
+        # `_round` is 0 before the first round and after `repeat`. Then a whole round is left.
         return min(self.round_steps, max(min_left, left)) if self._round else self.round_steps
 
     @property
@@ -197,16 +216,23 @@ class Trainer:
         """Set the learning rate factor, the round length and the batch size from (records, count)
         of all sites. The job's `rows` take precedence over the records that the sites report."""
         training = self._training
+        # Until the sites are known (`sites` is None), a private job assumes its smallest number of
+        # peers, and any other job assumes one site.
         assumed_count = training.min_peers if isinstance(self.compute, PrivateGradients) else 1
         count = sites[1] if sites else assumed_count
         self._sites = sites
         self._lr_factor = self._settings.factor(count)
+        # Each peer's estimate of the total number of records at all sites. It is the job's `rows`,
+        # or else the reported total, or else assumes that all sites are as large as this one. It is
+        # never below the peer's own number.
         self._records = [
             max(1, own, training.rows or (sites[0] if sites else count * own))
             for own in self.samples
         ]
         self._length = round_length(training, max(self._records), count)
         for batches in self._batches:
+            # With `passes`, the batch size depends on the total. The Poisson batches of a private
+            # job keep their size.
             if training.passes and isinstance(batches, Batches):
                 batches.resize(self._length.batch)
 
@@ -217,11 +243,13 @@ class Trainer:
         steps, and all gradients are 0."""
         self._rests = rests
         self.drawn = 0
+        # A resumed round keeps its position and its sites. Only a new round sets them.
         if round != self._round:
             if self._next_sites not in (None, self._sites):
                 self._take_sites(self._next_sites)
             self._round = round
             self._steps = (round - 1) * self.round_steps
+        # Add the steps that were taken during the last exchange to the mixed models.
         if self._ahead is not None:
             ahead = self._ahead
             self._ahead = None
@@ -229,29 +257,40 @@ class Trainer:
             self.x[:, :trained] += ahead.change.to(self.x.device)
             self.x[:, trained:].copy_(ahead.buffers)
             self._losses += ahead.losses
-            if ahead.round == round:  # not after a jump to the round of other peers
+            # They count as steps of this round, unless the peer has jumped to another round to
+            # catch up with other peers.
+            if ahead.round == round:
                 self._steps += ahead.steps
         self._steps_at_begin = self._steps
 
     @contextmanager
     def ahead(self) -> Iterator[int]:
-        """See RunsAhead. At least one step is left for the round itself."""
+        """Let the caller take the next round's first steps while the exchange is still running.
+
+        This yields the number of steps that the caller must take in the block: `training.delay`,
+        but at least one step is left for the round itself. After the block, the models are again as
+        they were sent, and the next `begin` adds the steps' change. See `RunsAhead`.
+        """
         steps = min(self._training.delay, self.round_steps - 1)
         trained = self.layout.trained
         sent = self.x.to(CPU, copy=True)
-        done = self._steps
-        earlier = len(self._losses)
+        steps_before = self._steps
+        loss_count_before = len(self._losses)
+        # Move the schedule to the start of the next round.
         self._steps = self._round * self.round_steps
         self._correction.delay = steps
         yield steps
+        # Store what the steps have done, and then undo them.
         self.check()
         x = self.x.cpu()
         change = x[:, :trained] - sent[:, :trained]
         buffers = x[:, trained:].clone()
-        self._ahead = Ahead(self._round + 1, steps, change, buffers, tuple(self._losses[earlier:]))
+        self._ahead = Ahead(
+            self._round + 1, steps, change, buffers, tuple(self._losses[loss_count_before:])
+        )
         self.put(sent)
-        self._steps = done
-        self._losses = self._losses[:earlier]
+        self._steps = steps_before
+        self._losses = self._losses[:loss_count_before]
 
     def repeat(self) -> None:
         """The next `begin` starts the same round from its first step."""
@@ -263,27 +302,38 @@ class Trainer:
             self.apply(self._corrected(self._gradient()))
 
     def _corrected(self, gradients: Tensor) -> Tensor:
+        """Apply scaffold's correction in place, if it is on, and return `gradients`. In one step of
+        a round, this also moves the weights by the outer momentum.
+        """
         trained = self.layout.trained
         self._correction.apply(gradients[:, :trained], self.x[:, :trained])
         return gradients
 
     def correction_buffers(self) -> Correction:
-        """See CorrectsGradients."""
+        """Return the tensors into which `scaffold` writes its correction; zero at first."""
         if self._correction_buffers is None:
             self._correction_buffers = Correction.zeros(len(self), self.layout.trained)
         return self._correction_buffers
 
     def correct_by(self, correction: Correction | None) -> None:
-        """See CorrectsGradients."""
+        """Add `correction` to this round's steps, and begin to sum up their gradients. None adds
+        nothing.
+        """
         self._correction.use(correction, self.x.device)
 
     def take_mean_gradient(self) -> Tensor | None:
-        """See CorrectsGradients. It has the clipped gradients and the penalty."""
+        """Return the mean of this round's gradients, or None if there was no step. The gradients
+        are clipped and include the penalty, but not the correction.
+        """
         return self._correction.take_mean()
 
     def gradients(self, batches: int = 0) -> Tensor:
-        """`mean_gradients` plus weight decay as in torch's SGD, times the `shares`, float32 [n, d].
-        Advances the learning rate schedule by the number of batches; 0 is `round_steps`."""
+        """Return a gradient for an algorithm that updates the model itself, float32 [n, d].
+
+        It is the mean gradient over `batches` batches (0 means `round_steps`), plus weight decay as
+        in torch's SGD, times the per-parameter factors `shares`. The learning rate schedule
+        advances by the number of batches.
+        """
         count = batches or self.round_steps
         if self._rests:
             return torch.zeros_like(self.x)
@@ -306,17 +356,21 @@ class Trainer:
 
     def apply(self, gradients: Tensor, steps: int = 1) -> None:
         """One optimizer step with `gradients`, float32 [n, d]. Advances the schedule by `steps`."""
-        before = None if self._frozen is None else self.x[:, self._frozen]
+        # The optimizer may also move frozen values, for example by weight decay. So they are saved
+        # here, and put back after the step.
+        frozen_values = None if self._frozen is None else self.x[:, self._frozen]
         for group in self._optimizer.param_groups:
             group["lr"] = self.lr
-        start = None if self._shares is None else self._trained.clone()
+        before_step = None if self._shares is None else self._trained.clone()
         self._trained.grad = gradients[:, : self.layout.trained]
         self._optimizer.step()
         self._trained.grad = None
-        if start is not None and self._shares is not None:  # Adam ignores a gradient's scale
-            self._trained.copy_(start.lerp_(self._trained, self._shares))
-        if self._frozen is not None and before is not None:
-            self.x[:, self._frozen] = before
+        # Multiply each parameter's step by its factor in `shares`. Scaling the gradient instead
+        # would not work, because Adam ignores a gradient's scale.
+        if before_step is not None and self._shares is not None:
+            self._trained.copy_(before_step.lerp_(self._trained, self._shares))
+        if self._frozen is not None and frozen_values is not None:
+            self.x[:, self._frozen] = frozen_values
         self._steps += steps
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
@@ -334,7 +388,9 @@ class Trainer:
         self.repeat()
 
     def discard_steps(self) -> None:
-        """See LocalTraining. The optimizer's momentum has the gradients of these steps."""
+        """Forget all that remains of steps which the caller has undone. That includes the
+        optimizer's state, because its momentum has the gradients of these steps.
+        """
         self.reset_optimizer()
         self._losses = []
 
@@ -370,14 +426,17 @@ class Trainer:
 
     def state(self, *, copy: bool = True) -> State:
         """Everything that later steps depend on: a copy on the CPU, or the tensors themselves."""
+        # The optimizer has a single parameter, `_trained`, whose index is 0.
         entries = self._optimizer.state_dict()["state"].get(0, {})
         tensors = {f"optimizer.{key}": v for key, v in entries.items() if isinstance(v, Tensor)}
         for number, batches in enumerate(self._batches):
             tensors |= {f"batches.{number}.{key}": v for key, v in batches.state().items()}
         tensors |= {f"gradients.{key}": v for key, v in self.compute.state().items()}
         tensors |= {f"correction.{key}": v for key, v in self._correction.state().items()}
-        place = {"steps": torch.tensor([self._steps]), "round": torch.tensor([self._round])}
-        tensors |= {"x": self.x, **place}
+        position = {"steps": torch.tensor([self._steps]), "round": torch.tensor([self._round])}
+        tensors |= {"x": self.x, **position}
+        # The sites' figures are saved only if something depends on them: the length of a round, the
+        # penalty, or the learning rate.
         if self._sites and (self._training.passes or self._penalty or self._lr_factor != 1):
             tensors["sites"] = torch.tensor(self._sites)
         if self._ahead is not None:
@@ -433,6 +492,7 @@ class Trainer:
         return gradients
 
     def _draw(self) -> Batch:
+        """Draw each peer's next batch, and return the clipped gradients and the losses on it."""
         drawn = [next(batches) for batches in self._batches]
         gradients, losses = self.compute.gradients_and_losses(self.x, drawn)
         return Batch(clipped(gradients, self._settings.clip_norm), losses, len(drawn[0]))
@@ -468,6 +528,7 @@ class Trainer:
             self.x.copy_(x)
 
     def _decayed(self, gradients: Tensor) -> Tensor:
+        """Add weight decay to `gradients` in place, except for frozen values, and return them."""
         decay = self._settings.weight_decay
         trained = self.layout.trained
         if decay:

@@ -5,11 +5,13 @@ changed the data. A *run*, one training of a job, stores them. The *preparation*
 preprocessing of the data.
 
 Rules kept here:
-- these functions never change, because runs store the digests, and version 3 of the data
-  preparation splits the records by them;
-- a number is hashed as float32, so a record has the same digest in every file format;
-- a record's digest has two 32-bit halves, one from its even inputs and one from its odd inputs.
-  After one cell is corrected, the other half still identifies the record.
+- these functions never change, because runs store the digests. Also, version 3 of the preparation
+  chooses the held-out records by their digests, so other digests would give another test set;
+- the numbers in a record are hashed as float32, so that the record has the same digest in every
+  file format. Only `of_numbers`, which also hashes ids, keeps all digits of a float64;
+- a record's digest has two 32-bit halves. One is computed from the columns 0, 2, 4, …, and the
+  other from the columns 1, 3, 5, … If the owner corrects one cell, only one half changes, and the
+  other half still identifies the record.
 
 Each half is a sum of the numbers' bits times random factors (Lemire and Kaser, "Strongly universal
 string hashing is fast", 2014), mixed as in SplitMix64.
@@ -29,15 +31,18 @@ Digests = numpy.ndarray[Any, numpy.dtype[numpy.uint64]]
 Mask = numpy.ndarray[Any, numpy.dtype[numpy.bool_]]
 Numbers = numpy.ndarray[Any, numpy.dtype[numpy.int64]]
 
-HALF = numpy.uint64(32)
+HALF = numpy.uint64(32)  # the bits in half a digest
 LOW_HALF = numpy.uint64(2**32 - 1)
 EXACT_DIGITS = 15  # the decimal digits that a float64 holds exactly
 BLOCK = 1 << 15  # numbers that are worked on at once: they stay in the processor's cache
 
 
 def mixed(values: Any, salt: int = 0) -> Digests:
-    """Hash whole numbers with SplitMix64. Different numbers get different digests."""
+    """Hash whole numbers with SplitMix64. Different numbers get different digests. Another `salt`
+    gives other digests for the same numbers.
+    """
     hashes = numpy.array(values).astype(numpy.uint64, copy=False)
+    # The constants and shifts are those of SplitMix64. All arithmetic wraps around at 2**64.
     step = numpy.uint64((salt + 1) * 0x9E3779B97F4A7C15 % 2**64)
     for begin in range(0, len(hashes), BLOCK):
         block = hashes[begin : begin + BLOCK]
@@ -61,7 +66,8 @@ def of_texts(texts: Iterable[str]) -> Digests:
 
 
 def of_numbers(values: Any) -> Digests:
-    """A digest of each number, with all the digits of a float64."""
+    """Return a digest of each number, from all the bits of its float64."""
+    # Adding 0.0 turns -0.0 into 0.0, which has other bits.
     return mixed((numpy.asarray(values, numpy.float64) + 0.0).view(numpy.uint64))
 
 
@@ -70,6 +76,7 @@ def of_ids(texts: Sequence[str]) -> tuple[Digests, Mask]:
     "007" equals 7, because a spreadsheet may save it that way.
     """
     words = [text.strip().casefold() for text in texts]
+    # An id with more digits than a float64 holds is hashed as text, so that no digit is lost.
     is_number = numpy.array(
         [len(word) <= EXACT_DIGITS and NUMBER.fullmatch(word) is not None for word in words], bool
     )
@@ -81,23 +88,29 @@ def of_ids(texts: Sequence[str]) -> tuple[Digests, Mask]:
 
 
 def of_rows(rows: Any) -> Digests:
-    """The digests of the records in an array [n, …]."""
+    """Return the digest of each record in an array [n, …]."""
     if not len(rows):
         return numpy.empty(0, numpy.uint64)
     rows = rows.reshape(len(rows), -1)
     width = rows.shape[1]
+    # Each column has its own pseudo-random factor. The factor is odd, so that different values give
+    # different products modulo 2**64.
     factors = mixed(numpy.arange(width)) | numpy.uint64(1)
     sums = numpy.zeros((2, len(rows)), numpy.uint64)
-    step = max(1, BLOCK // width)
-    for begin in range(0, len(rows), step):
-        bits = _bits(rows[begin : begin + step])
+    rows_per_block = max(1, BLOCK // width)
+    for begin in range(0, len(rows), rows_per_block):
+        bits = _bits(rows[begin : begin + rows_per_block])
         for half in (0, 1):
-            sums[half, begin : begin + step] = bits[:, half::2] @ factors[half::2]
+            sums[half, begin : begin + rows_per_block] = bits[:, half::2] @ factors[half::2]
     return joined(mixed(sums[0]), mixed(sums[1]))
 
 
 def of_columns(columns: Mapping[str, Any]) -> Digests:
-    """The digests of the rows of a table: numbers [n] by the names of their columns."""
+    """Return the digest of each row of a table. `columns` maps a column's name to its numbers, [n].
+
+    This works like `of_rows`, but a column's factor comes from its name, and the names are sorted.
+    So the order of the columns in the file does not matter.
+    """
     names = sorted(columns)
     count = len(columns[names[0]])
     factors = of_texts(names) | numpy.uint64(1)
@@ -125,6 +138,7 @@ def halves(digests: Digests) -> tuple[Digests, Digests]:
 def total(digests: Digests) -> str:
     """Combine digests into one that does not depend on their order."""
     blocks = (digests[begin : begin + BLOCK] for begin in range(0, len(digests), BLOCK))
+    # A sum does not depend on the order. Each digest is hashed once more before it is added.
     return f"{sum(int(mixed(block, 1).sum()) for block in blocks) % 2**64:016x}"
 
 
@@ -135,6 +149,8 @@ def among(digests: Digests, known: Digests) -> Mask:
         order = numpy.argsort(digests)
         known = numpy.sort(known)
         wanted = digests[order]
+        # A binary search finds the place where each digest would be in `known`. The digest is known
+        # if it really is at that place.
         is_known[order] = (
             known[numpy.searchsorted(known, wanted).clip(max=len(known) - 1)] == wanted
         )
@@ -142,15 +158,21 @@ def among(digests: Digests, known: Digests) -> Mask:
 
 
 def numbered(digests: Digests) -> Digests:
-    """Make equal digests different, by hashing each with the number of its occurrence."""
-    counts = numpy.zeros(len(digests), numpy.uint64)
+    """Make equal digests different, so that duplicate records can be told apart.
+
+    Each digest is hashed with the number of equal digests before it. For the digests [a, b, a, a],
+    these numbers are [0, 0, 1, 2].
+    """
+    earlier_copies = numpy.zeros(len(digests), numpy.uint64)
     if not are_different(digests):
         order = numpy.argsort(digests, kind="stable")
         places = numpy.arange(len(digests))
         ordered = digests[order]
-        begins = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
-        counts[order] = places - begins
-    return mixed(mixed(digests) + counts)
+        # After sorting, equal digests are adjacent. Find for each digest the index of the first
+        # digest that equals it; the distance from there is its number of earlier copies.
+        run_starts = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
+        earlier_copies[order] = places - run_starts
+    return mixed(mixed(digests) + earlier_copies)
 
 
 def different(digests: Any) -> Any:
@@ -166,6 +188,7 @@ def are_different(digests: Digests) -> bool:
 
 
 def _bits(values: Any) -> Digests:
+    """Return the float32 bit pattern of each value, as uint64. Equal numbers get equal bits."""
     with numpy.errstate(over="ignore"):
         numbers = values.astype(numpy.float32)
     numbers += 0.0  # -0.0 becomes 0.0
