@@ -4,7 +4,8 @@ mean of these. The parameter f is the number of vectors that may be Byzantine.
 MDA and SMEA search the best subset of n − f vectors (rows). Call two rows *far* if their distance
 exceeds some D. Removing f rows so that no two of the others are far is the vertex cover problem on
 the graph of far pairs. A set of rows is stored as the bits of an integer; `far[i]` is the set of
-rows that are far from row i.
+rows that are far from row i. For example, far[0] = 0b0110 says that rows 1 and 2 are far from
+row 0. The *diameter* of a set of rows is the largest distance between two of them.
 
 Rules kept here:
 - the selection uses [n, n] distances in float64; the vectors are read once for these and once for
@@ -29,11 +30,12 @@ from learner.aggregation.aggregator import Aggregator
 from learner.aggregation.distances import gram, mean_of, norms
 from learner.errors import LearnerError
 
-# The largest f for MDA. Its search branches into f − 1 and at most f − 2. For f = 16, that visits
-# about 2,200 sets, a few dozen times.
+# The largest f for MDA. Its search (`coverable`) branches into one case with f − 1 rows left to
+# remove, and one with at most f − 2. For f = 16, one search visits about 2,200 sets, and MDA needs
+# a few dozen searches.
 MAX_LEFT_OUT = 16
 MAX_SUBSETS = 200_000  # for SMEA; the eigenvalues of one subset take 15 µs
-BATCH = 4096
+BATCH = 4096  # the number of subsets whose eigenvalues SMEA computes at once
 EQUAL = 1e-12  # eigenvalues with a smaller relative difference count as equal
 
 
@@ -139,6 +141,7 @@ class SMEA(Aggregator):
 
 
 def _krum_scores(vectors: Tensor, f: int) -> Tensor:
+    """Return each vector's Krum score, [n]: the sum of its n − f smallest squared distances."""
     return gram(vectors).squares.sort(1).values[:, : len(vectors) - f].sum(1)
 
 
@@ -150,31 +153,42 @@ def nearest(numbers: Tensor, f: int) -> Tensor:
 def least_diameter(squares: Tensor, f: int) -> list[int]:
     """The n − f rows with the smallest diameter; `squares` are squared distances [n, n]."""
     all_rows = (1 << len(squares)) - 1
+    # The smallest diameter is one of the pairwise distances. Find it by binary search: a diameter D
+    # can be reached if removing f rows leaves no pair that is further apart than D.
     diameters = sorted(set(squares.flatten().tolist()))
     low = 0
     high = len(diameters) - 1
     while low < high:
         middle = (low + high) // 2
-        if coverable(_far(squares, diameters[middle]), all_rows, f):
+        if coverable(_far_sets(squares, diameters[middle]), all_rows, f):
             high = middle
         else:
             low = middle + 1
-    return _first_apart(_far(squares, diameters[low]), len(squares), f)
+    return _first_close_subset(_far_sets(squares, diameters[low]), len(squares), f)
 
 
 def coverable(far: list[int], alive: int, budget: int) -> bool:
-    """Whether removing at most `budget` rows from the set `alive` can leave no far pair."""
+    """Return whether removing at most `budget` rows from the set `alive` can leave no far pair.
+
+    This decides whether the graph of far pairs has a vertex cover of that size.
+    """
+    # A row's degree is the number of rows that are far from it. Each far pair is counted at both of
+    # its rows, so there are sum(degrees) / 2 pairs.
     degrees = [(far[row] & alive).bit_count() for row in _members(alive)]
-    most = max(degrees, default=0)
-    # Removing a row resolves at most `most` pairs.
-    if most <= 1 or sum(degrees) > 2 * budget * most:
+    max_degree = max(degrees, default=0)
+    # Two cases need no search. If no degree exceeds 1, each pair needs its own removal. And one
+    # removal resolves at most `max_degree` pairs, so with more than budget · max_degree pairs, the
+    # answer is no. The comparison below is right in both cases.
+    if max_degree <= 1 or sum(degrees) > 2 * budget * max_degree:
         return sum(degrees) <= 2 * budget
     # Take the row with the most far pairs. Either remove it, or remove all rows that are far from
     # it.
-    row = next(row for row in _members(alive) if (far[row] & alive).bit_count() == most)
+    row = next(row for row in _members(alive) if (far[row] & alive).bit_count() == max_degree)
     if coverable(far, alive & ~(1 << row), budget - 1):
         return True
-    return most <= budget and coverable(far, alive & ~far[row] & ~(1 << row), budget - most)
+    return max_degree <= budget and coverable(
+        far, alive & ~far[row] & ~(1 << row), budget - max_degree
+    )
 
 
 def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
@@ -185,22 +199,27 @@ def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
     So a pair whose eigenvalue exceeds that of a known subset cannot be in a better one.
     """
     size = len(squares) - f
-    tries = squares.argsort(dim=1, stable=True)[:, :size].sort(1).values
-    reached = float(_spreads(products, tries).min()) * (1 + EQUAL)
-    best = math.inf
+    # Get an upper bound from n good guesses: each row with its nearest rows.
+    first_guesses = squares.argsort(dim=1, stable=True)[:, :size].sort(1).values
+    known_spread = float(_spreads(products, first_guesses).min()) * (1 + EQUAL)
+    best_spread = math.inf
     chosen = list(range(size))
-    candidates = _apart(_far(squares, 2 * reached), len(squares), f)
+    # Try only the subsets in which no squared distance exceeds twice that bound.
+    candidates = _close_subsets(_far_sets(squares, 2 * known_spread), len(squares), f)
     while batch := list(islice(candidates, BATCH)):
         spreads = _spreads(products, torch.tensor(batch))
-        least = float(spreads.min())
-        if least < best * (1 - EQUAL):
-            best = least
-            chosen = batch[int((spreads <= least * (1 + EQUAL)).nonzero()[0])]
+        batch_minimum = float(spreads.min())
+        # Among subsets that are equal up to rounding errors, keep the first one.
+        if batch_minimum < best_spread * (1 - EQUAL):
+            best_spread = batch_minimum
+            chosen = batch[int((spreads <= batch_minimum * (1 + EQUAL)).nonzero()[0])]
     return chosen
 
 
 def _spreads(products: Tensor, indices: Tensor) -> Tensor:
     """The largest eigenvalue of the scatter matrix of each subset [b, k]: float64 [b]."""
+    # Subtracting the means of the columns and of the rows gives the inner products of the centred
+    # vectors. That [k, k] matrix has the same largest eigenvalue as the scatter matrix.
     inner = products[indices[:, :, None], indices[:, None, :]]
     inner = inner - inner.mean(1, keepdim=True)
     inner = inner - inner.mean(2, keepdim=True)
@@ -208,23 +227,27 @@ def _spreads(products: Tensor, indices: Tensor) -> Tensor:
     return spreads
 
 
-def _far(squares: Tensor, limit: float) -> list[int]:
+def _far_sets(squares: Tensor, limit: float) -> list[int]:
+    """Return, for each row, the set of rows whose squared distance from it exceeds `limit`."""
     return [
         sum(1 << index for index, far in enumerate(row) if far)
         for row in (squares > limit).tolist()
     ]
 
 
-def _first_apart(far: list[int], rows: int, f: int) -> list[int]:
+def _first_close_subset(far: list[int], rows: int, f: int) -> list[int]:
     """The lexicographically first n − f rows of which no two are far apart. They must exist."""
+    # Go through the rows in order. Keeping a row means removing all rows that are far from it. Keep
+    # the row if a solution still exists after that; otherwise remove it. `alive` has the rows that
+    # are not removed, and `budget` says how many more may be removed.
     alive = (1 << rows) - 1
     budget = f
     for row in range(rows):
         if alive >> row & 1:
-            apart = alive & ~far[row]
+            alive_if_kept = alive & ~far[row]
             cost = (alive & far[row]).bit_count()
-            if cost <= budget and coverable(far, apart, budget - cost):
-                alive = apart
+            if cost <= budget and coverable(far, alive_if_kept, budget - cost):
+                alive = alive_if_kept
                 budget = budget - cost
             else:
                 alive = alive & ~(1 << row)
@@ -232,17 +255,24 @@ def _first_apart(far: list[int], rows: int, f: int) -> list[int]:
     return list(islice(_members(alive), rows - f))
 
 
-def _apart(far: list[int], rows: int, f: int) -> Iterator[list[int]]:
+def _close_subsets(far: list[int], rows: int, f: int) -> Iterator[list[int]]:
     """All subsets of n − f rows of which no two are far apart, in lexicographic order."""
 
     def extend(chosen: list[int], start: int, excluded: int) -> Iterator[list[int]]:
+        """Yield all ways to complete `chosen` with rows from `start` on. `excluded` is the set of
+        rows that are far from a chosen row.
+        """
         missing = rows - f - len(chosen)
         if not missing:
             yield chosen
         for row in range(start, rows - missing + 1) if missing else ():
             if not excluded >> row & 1:
-                left = (~excluded & ~far[row]) >> (row + 1) & ((1 << (rows - row - 1)) - 1)
-                if left.bit_count() >= missing - 1:
+                # The rows after this one that could still be chosen with it. The shift drops the
+                # rows up to `row`, and the mask drops the bits beyond the last row.
+                later_candidates = (~excluded & ~far[row]) >> (row + 1) & (
+                    (1 << (rows - row - 1)) - 1
+                )
+                if later_candidates.bit_count() >= missing - 1:
                     yield from extend([*chosen, row], row + 1, excluded | far[row])
 
     return extend([], 0, 0)
@@ -251,6 +281,6 @@ def _apart(far: list[int], rows: int, f: int) -> Iterator[list[int]]:
 def _members(rows: int) -> Iterator[int]:
     """Yield the indices of the bits that are set."""
     while rows:
-        lowest = rows & -rows
+        lowest = rows & -rows  # only the lowest bit that is set
         yield lowest.bit_length() - 1
         rows ^= lowest

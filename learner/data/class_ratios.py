@@ -11,6 +11,10 @@ count is the floor or the ceiling of the requested number. Such a rounding exist
 have enough samples for the unrounded numbers (a flow with integer bounds has an integer solution;
 Cox 1987, "controlled rounding").
 
+For example, two parts each request 1.5 samples of class A and 1.5 of class B, and each class has 3
+samples. Both parts first round A up and B down, which needs 4 samples of A. So one part moves its
+rounding to B. The counts are then (1, 2) and (2, 1).
+
 Overlapping parts do not compete for samples, so each part is rounded by itself. No class is too
 small then, because its samples can be repeated.
 
@@ -50,12 +54,15 @@ def allocate(
     go to the parts with the largest remainders, if the classes have enough. Raises LearnerError
     (data) if a class has no ratio or too few samples.
     """
-    shares, requested = _request(len(available), ratios, fractions)
-    for sizes in _sizes([fraction * sum(available) for fraction in requested], sum(available)):
-        exact = [[size * share for share in row] for size, row in zip(sizes, shares, strict=True)]
-        if not _exceeded(exact, available):
-            return _rounded(exact, sizes, available)
-    raise _too_few(shares, requested, available)
+    class_shares, size_fractions = _request(len(available), ratios, fractions)
+    # Use the first list of part sizes for which every class has enough samples.
+    for sizes in _sizes([fraction * sum(available) for fraction in size_fractions], sum(available)):
+        unrounded_counts = [
+            [size * share for share in row] for size, row in zip(sizes, class_shares, strict=True)
+        ]
+        if not _exceeded(unrounded_counts, available):
+            return _rounded(unrounded_counts, sizes, available)
+    raise _too_few(class_shares, size_fractions, available)
 
 
 def allocate_overlapping(
@@ -75,6 +82,7 @@ def allocate_overlapping(
             )
     sizes = [int(fraction * sum(available) + TOLERANCE) for fraction in requested]
     exact = [[size * share for share in row] for size, row in zip(sizes, shares, strict=True)]
+    # Samples may be repeated, so pretend that each class has enough for all parts.
     return _rounded(exact, sizes, [sum(sizes)] * len(available))
 
 
@@ -93,6 +101,7 @@ def _request(
 
 
 def _decimal(value: float) -> Fraction:
+    """Convert a float to the fraction of its decimal text, so that 0.1 is exactly 1/10."""
     return Fraction(str(float(value)))
 
 
@@ -103,8 +112,11 @@ def _normalised(row: Sequence[float]) -> list[Fraction]:
 
 
 def _sizes(wanted: list[Fraction], samples: int) -> Iterator[list[int]]:
-    """Part sizes to try: first without unused samples if the fractions sum to 1, then rounded
-    down."""
+    """Yield the lists of part sizes to try, given the unrounded sizes `wanted`.
+
+    If the parts want all samples, the first list rounds the largest remainders up, so that no
+    sample stays unused. The last list rounds every size down.
+    """
     floors = [int(size + TOLERANCE) for size in wanted]
     if sum(wanted) >= samples * (1 - TOLERANCE):
         missing = max(0, samples - sum(floors))
@@ -126,12 +138,16 @@ def _exceeded(exact: Rows, available: Sequence[int]) -> dict[int, Fraction]:
 
 def _rounded(exact: Rows, sizes: list[int], available: Sequence[int]) -> Counts:
     """Round the exact counts so that each part has its size, and no class is exceeded."""
+    # Round all counts down. Then each part rounds up its counts with the largest remainders, until
+    # it has its size. `raised` marks these counts.
     floors = numpy.array([[int(value) for value in row] for row in exact], numpy.int64)
     raised = numpy.zeros(floors.shape, bool)
     for part, row in enumerate(exact):
         missing = sizes[part] - int(floors[part].sum())
         by_remainder = sorted(range(len(row)), key=lambda c: int(row[c]) - row[c])
         raised[part, by_remainder[:missing]] = True
+    # That may exceed a class. A rounding can move to any count that is neither rounded up yet nor
+    # an integer.
     is_integer = numpy.array([[value.denominator == 1 for value in row] for row in exact])
     _move_excess(raised, ~raised & ~is_integer, numpy.array(available) - floors.sum(0))
     return floors + raised
@@ -147,6 +163,9 @@ def _move_excess(raised: numpy.ndarray, raisable: numpy.ndarray, room: Counts) -
     for label in numpy.flatnonzero(raised.sum(0) > room).tolist():
         while int(raised[:, label].sum()) > room[label]:
             path = _path_to_room(raised, raisable, room, label)
+            # At each link of the path, one part rounds the class `full` down and the class `free`
+            # up. So every part keeps its size. In total, the first class of the path gives up one
+            # sample, and the last class takes one.
             for full, free in pairwise(path):
                 part = numpy.flatnonzero(raised[:, full] & raisable[:, free])[0]
                 raised[part, [full, free]] = False, True
@@ -161,6 +180,7 @@ def _path_to_room(
     paths = {start: [start]}
     queue = [start]
     for label in queue:
+        # The classes that could be rounded up by a part that has rounded `label` up.
         reachable = raisable[raised[:, label]].any(0)
         for other in numpy.flatnonzero(reachable).tolist():
             if other not in paths:
@@ -184,6 +204,7 @@ def _too_few(shares: Rows, requested: list[Fraction], available: Sequence[int]) 
         f"class {label} has {available[label]} samples, but {-int(-needed // 1)} are requested"
         for label, needed in scarce_classes.items()
     )
+    # The factor by which all fractions must shrink, so that the scarcest class is enough.
     scale = min(available[label] / needed for label, needed in scarce_classes.items())
     if scale == 0:
         absent = next(label for label in scarce_classes if not available[label])

@@ -45,19 +45,22 @@ class Form(Protocol):
 
 
 class Pairs:
-    """The form of `topk`."""
+    """The encoding of `topk`. Each change is a pair of 16-bit numbers, in one word:
+
+    | a count for each block | (place in the block, difference) for each change |
+    """
 
     def __init__(self, values: int, count: int) -> None:
         self._values = values
         self._count = count
-        self._blocks = -(-values // BLOCK)
+        self._blocks = -(-values // BLOCK)  # rounded up
         self.words = self._blocks + count
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
         """Encode the changes; see `Form.write`."""
         counts = torch.bincount(places // BLOCK, minlength=self._blocks)
-        short = differences.to(torch.bfloat16).view(torch.int16)
-        pairs = torch.stack([(places % BLOCK).to(torch.int16), short], 1)
+        difference_bits = differences.to(torch.bfloat16).view(torch.int16)
+        pairs = torch.stack([(places % BLOCK).to(torch.int16), difference_bits], 1)
         return torch.cat([counts.int(), pairs.view(torch.int32)[:, 0]])
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
@@ -69,16 +72,24 @@ class Pairs:
         if bool((counts < 0).any()) or int(counts.sum()) != self._count:
             return None
         blocks = torch.repeat_interleave(torch.arange(self._blocks), counts)
+        # The place in the block was stored as int16. The mask makes it unsigned again.
         places = blocks * BLOCK + (pairs[:, 0].long() & (BLOCK - 1))
         return _checked(places, differences, self._values)
 
 
 class Signs:
-    """The form of `sparse`."""
+    """The encoding of `sparse`: Elias-Fano coded places, and the signs of the differences.
+
+    For example, take the places [1, 3, 9, 14] among 16 values. With 2 lower bits, a block has 4
+    values. So the places are in the blocks [0, 0, 2, 3], and their lower bits are [1, 3, 1, 2]. The
+    unary code has a 1 for each change in a block, and then a 0: 110 0 10 10.
+    """
 
     def __init__(self, values: int, count: int) -> None:
         self._values = values
         self._count = count
+        # floor(log2(values / count)) lower bits give about one change in a block, which makes the
+        # code shortest.
         self._low_bits = max(0, (values // count).bit_length() - 1)
         groups = -(-count // GROUP)
         blocks = 1 + (values - 1 >> self._low_bits)
@@ -89,35 +100,43 @@ class Signs:
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
         """Encode the changes; see `Form.write`."""
-        ends = torch.zeros(self._parts[1], dtype=torch.bool)
+        unary = torch.zeros(self._parts[1], dtype=torch.bool)
         # Unary code: change number i in block b sets bit b + i.
-        ends[(places >> self._low_bits) + torch.arange(self._count)] = True
-        low = places[:, None] >> torch.arange(self._low_bits) & 1
+        unary[(places >> self._low_bits) + torch.arange(self._count)] = True
+        # [count, low_bits] of 0 or 1, the least significant bit first.
+        lower_bits = places[:, None] >> torch.arange(self._low_bits) & 1
+        # The mean magnitude of each GROUP changes. The last group may be shorter.
         magnitudes = pad(differences.abs(), (0, -self._count % GROUP)).view(-1, GROUP).sum(1)
         magnitudes[:-1] /= GROUP
         magnitudes[-1] /= self._count - GROUP * (len(magnitudes) - 1)
-        bits = torch.cat([ends, low.flatten().bool(), differences < 0]).numpy()
+        bits = torch.cat([unary, lower_bits.flatten().bool(), differences < 0]).numpy()
         written = (
             magnitudes.bfloat16().view(torch.uint8).numpy(),
             np.packbits(bits, bitorder="little"),
         )
         data = torch.from_numpy(np.concatenate(written))
-        return pad(data, (0, -len(data) % 4)).view(torch.int32)
+        return pad(data, (0, -len(data) % 4)).view(torch.int32)  # fill up the last word
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
         """Decode the changes; see `Form.read`."""
         data = words.contiguous().view(torch.uint8)
-        start = self._parts[0] // 8
+        magnitude_bytes = self._parts[0] // 8
         magnitudes = (
-            data[:start].view(torch.bfloat16).float().repeat_interleave(GROUP)[: self._count]
+            data[:magnitude_bytes]
+            .view(torch.bfloat16)
+            .float()
+            .repeat_interleave(GROUP)[: self._count]
         )
-        bits = np.unpackbits(data[start:].numpy(), count=sum(self._parts[1:]), bitorder="little")
-        ends, low, is_negative = torch.split(torch.from_numpy(bits), self._parts[1:])
-        one_bits = ends.nonzero()[:, 0]
+        bits = np.unpackbits(
+            data[magnitude_bytes:].numpy(), count=sum(self._parts[1:]), bitorder="little"
+        )
+        unary, lower_bits, is_negative = torch.split(torch.from_numpy(bits), self._parts[1:])
+        one_bits = unary.nonzero()[:, 0]
         if len(one_bits) != self._count:
             return None
+        # Change number i in block b has set bit b + i.
         blocks = one_bits - torch.arange(self._count)
-        lower = low.view(self._count, -1).long() << torch.arange(self._low_bits)
+        lower = lower_bits.view(self._count, -1).long() << torch.arange(self._low_bits)
         places = (blocks << self._low_bits) + lower.sum(1)
         return _checked(places, magnitudes * (1 - 2 * is_negative.float()), self._values)
 

@@ -4,6 +4,10 @@ In each round, a peer replaces its model by a weighted average of its own and it
 messages (*mixing*). A neighbour's *share* is its message m together with its weight w. The mixed
 model x is compared with the same average without that share, which is x + w / (1 − w) · (x − m).
 
+A *gain* is how much better one sample is predicted with the share than without it. A *verdict* is
+what the gains of several rounds say about the neighbour. A *tail* is the probability with which a
+one-sided statistical test may be wrong. A *script* is the owner's own training program.
+
 Rules kept here:
 - the results are for the owner of this peer, and never leave it;
 - models are compared sample by sample, over several rounds. The verdict "harms" needs a difference
@@ -48,8 +52,8 @@ MIN_ROUNDS = 3  # the comparisons that are needed before a gain is shown
 # run's error rate.
 TEST_EVERY = 5
 MIN_SAMPLES = 4  # a class with fewer samples is not tested separately
-# The tail of the 95 % interval that is shown. It also suffices for the verdict "helps", even in one
-# class, because a mistake there blames no peer.
+# The tail on each side of the 95 % confidence interval that the owner sees. This weak test is also
+# enough for the verdict "helps", overall or in one class, because a mistake there blames no peer.
 TAIL = 0.025
 # If a script gives only its mean loss, the sampling error of its held-out records is unknown. A
 # relative difference below this one then counts as chance.
@@ -68,8 +72,11 @@ class Losses:
     groups: Tensor | None = None  # int64 [n]; the records of one person are in the same group
 
     def pairs_with(self, other: Losses) -> bool:
-        """Whether both are of the same records in the same order, as far as that can be seen."""
+        """Return whether both have the same records in the same order, as far as their targets and
+        groups show.
+        """
         pairs = (self.y, other.y), (self.groups, other.groups)
+        # Each field must be None in both, or equal in both.
         return all(a is b if a is None or b is None else a.equal(b) for a, b in pairs)
 
     def mean(self) -> Losses:
@@ -79,9 +86,11 @@ class Losses:
 
 @dataclass(slots=True)
 class _Neighbour:
+    """The comparisons of one neighbour."""
+
     # For each recent round: the losses without and with this neighbour's share.
     pairs: deque[tuple[Losses, Losses]] = field(default_factory=lambda: deque(maxlen=KEPT_ROUNDS))
-    comparisons: int = 0
+    comparisons: int = 0  # the number in the whole run; `pairs` keeps only the latest
     verdict: str = UNSURE  # the result of the last test
 
 
@@ -90,7 +99,7 @@ class Verdicts:
 
     def __init__(self) -> None:
         self._neighbours: dict[str, _Neighbour] = defaultdict(_Neighbour)
-        self._tests = 0
+        self._tests = 0  # the number of tests so far, of all neighbours together
 
     def add(self, peer: str, without: Losses, with_it: Losses) -> Judged:
         """Add a comparison of the model without and with a neighbour's share, and judge the
@@ -99,22 +108,29 @@ class Verdicts:
         neighbour.pairs.append((without, with_it))
         neighbour.comparisons += 1
         pairs = list(neighbour.pairs)
+        # A script may shuffle its records. Then they cannot be compared one by one across rounds,
+        # so use only the mean losses.
         if not all(with_it.pairs_with(earlier) for pair in pairs for earlier in pair):
-            pairs = [(a.mean(), b.mean()) for a, b in pairs]  # a script that shuffles its records
-        records = pairs[-1][1]
-        before, after = (torch.stack([pair[side].values for pair in pairs]) for side in (0, 1))
-        gains = _gains(before, after, records.task)
-        mean = Mean.of(gains, records.groups)
-        error = mean.bound(TAIL)
-        if len(pairs) < MIN_ROUNDS or not math.isfinite(mean.value + error):
+            pairs = [(a.mean(), b.mean()) for a, b in pairs]
+        # Compute the mean gain over [rounds, records], and its confidence margin.
+        latest = pairs[-1][1]
+        losses_without, losses_with = (
+            torch.stack([pair[side].values for pair in pairs]) for side in (0, 1)
+        )
+        gains = _gains(losses_without, losses_with, latest.task)
+        mean = Mean.of(gains, latest.groups)
+        margin = mean.bound(TAIL)
+        if len(pairs) < MIN_ROUNDS or not math.isfinite(mean.value + margin):
             neighbour.verdict = UNSURE
             return Judged(peer, rounds=len(pairs))
+        # Between two tests, the last verdict stays. Each further test of the run is stricter.
         if neighbour.comparisons % TEST_EVERY == 0:
             self._tests += 1
-            verdict = _verdict(gains, mean, records, tail_of_test(self._tests))
-            is_only_more_careful = verdict == HARMS and after.mean() <= before.mean()
+            verdict = _verdict(gains, mean, latest, tail_of_test(self._tests))
+            # Harm must also raise the mean loss (see the rules of this module).
+            is_only_more_careful = verdict == HARMS and losses_with.mean() <= losses_without.mean()
             neighbour.verdict = UNSURE if is_only_more_careful else verdict
-        return Judged(peer, neighbour.verdict, mean.value, error, len(pairs))
+        return Judged(peer, neighbour.verdict, mean.value, margin, len(pairs))
 
 
 class Influence:
@@ -124,9 +140,12 @@ class Influence:
         self._job = job
         self._algorithm = algorithm
         self._data = data
-        self._objective = Objective.of(job)
+        self._objective = Objective.of(job)  # the job's task and loss function
+        # The indices of the held-out records on which the models are compared.
         self._rows = self._choose_records(len(data.y_test))
         self._verdicts = Verdicts()
+        # What `keep` has stored for `judge`: the neighbour's name, a copy of its model, and its
+        # weight.
         self._next: tuple[str, Tensor, float] | None = None
 
     def keep(self, peer: str, share: Share | None) -> None:
@@ -135,11 +154,17 @@ class Influence:
         """
         algorithm = self._algorithm
         can_evaluate = self._job.trains_script or len(self._rows) > 0
-        is_one = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
-        has_model = algorithm.exchanged[0] == "model" and is_one and not self._job.traits.pushes
-        is_mixed = share is not None and 0 < share.weight < 1
+        # The formula needs a message that begins with the model. That holds if the first vector is
+        # the model, and either it is the only vector or the message is sent whole. The formula does
+        # not hold for push-sum, whose weights do not sum to 1.
+        is_single_or_whole = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
+        has_model = (
+            algorithm.exchanged[0] == "model" and is_single_or_whole and not self._job.traits.pushes
+        )
+        # With the weight 0 the share has no effect, and with 1 nothing remains without it.
+        has_partial_weight = share is not None and 0 < share.weight < 1
         self._next = None
-        if share and is_mixed and has_model and can_evaluate:
+        if share and has_partial_weight and has_model and can_evaluate:
             neighbour_model = stacked([share.message], algorithm.fragments.values)
             self._next = peer, neighbour_model, share.weight
 
@@ -164,6 +189,8 @@ class Influence:
         ranges = self._algorithm.exchanged_ranges
         if (with_it := self._evaluate()) is None:
             return None
+        # Remove the share from the trainer's model, piece by piece: x + w / (1 − w) · (x − m). Each
+        # piece of m is replaced by the piece of x, so that x can be put back afterwards.
         for place, x in edit_pieces(trainer, ranges):
             step = weight / (1 - weight) * (x - model[:, place.in_message])
             model[:, place.in_message] = x
@@ -185,6 +212,7 @@ class Influence:
         y = data.y_test[rows]
         portion = portion_size(x, SAMPLES)
         record_losses = losses(trainer.module(), x, y, objective=self._objective, portion=portion)
+        # Without groups, each record is its own group.
         groups = rows if data.test_groups is None else data.test_groups[rows]
         return _of_records(record_losses, self._objective.task, y, groups)
 
@@ -228,11 +256,15 @@ def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
     """Decide between HELPS, UNSURE, OTHER_CLASSES and HARMS. `tail` is the probability with which a
     verdict against the neighbour may be wrong.
     """
-    least = MIN_OF_MEAN_LOSS if records.groups is None else 0.0
-    if mean.value > least + mean.bound(TAIL):
+    # `groups` is None if only mean losses are known.
+    min_gain = MIN_OF_MEAN_LOSS if records.groups is None else 0.0
+    if mean.value > min_gain + mean.bound(TAIL):
         return HELPS
-    if -mean.value <= least + mean.bound(tail):
+    # The mean gain is not clearly negative.
+    if -mean.value <= min_gain + mean.bound(tail):
         return UNSURE
+    # The neighbour makes the model worse overall. If it improves some class, it probably just has
+    # another distribution of classes.
     return OTHER_CLASSES if any(_improved(gains, records)) else HARMS
 
 

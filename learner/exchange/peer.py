@@ -7,6 +7,11 @@ only changes and keep *copies* of each other's messages (`copies`). An *idle* se
 that is not training. An *attacker*, which exists for tests, sends forged messages but mixes like an
 honest peer.
 
+A round calls `begin_round`, `snapshot` (the local steps), `hand_over` and `apply`. In a *sync* job,
+`hand_over` sends the message, and `apply` mixes it with the neighbours' messages of the same round.
+In an *async* job, peers do not wait for each other: `apply` mixes the messages that have arrived,
+and sends the result.
+
 A round copies its message only once: it is encoded into the shared memory from which the daemon
 sends it. The neighbours' messages are read where the daemon has received them, and are mixed piece
 by piece as `apply` reads them.
@@ -62,8 +67,10 @@ class Sent:
 
     @property
     def lasting(self) -> Vector:
-        """The message in a form that `apply` does not change. A lazily computed message reads the
-        model, and so would change with it.
+        """The message in a form that stays the same when `apply` changes the model.
+
+        A message that is not a tensor is computed lazily from the model, and so would change with
+        it. In that case this is `seen`, which is read from the encoded bytes.
         """
         return self.message if self.seen is None or isinstance(self.message, Tensor) else self.seen
 
@@ -89,29 +96,37 @@ class GossipExchange:
         pool: Pool | None = None,
         attacker: Attacker | None = None,
     ) -> None:
-        """`pool` has the memory for the messages that are sent."""
+        """`part` is this peer's index in the partition of the data. `pool` has the memory for the
+        messages that are sent.
+        """
         self._pool = pool or Pool()
         self.attacker = attacker
         self._job = job
         self._algorithm = algorithm
         self._part = part
         self.is_async = job.training.mode == "async"
-        exchanged = algorithm.part(1)  # parts have the same size in all rounds
-        self._size = exchanged.values
-        self._not_additive = exchanged.not_additive
-        wire = job.gossip.wire
+        # The layout of a message. It has the same size in all rounds, so round 1 stands for all.
+        message_layout = algorithm.part(1)
+        self._size = message_layout.values  # m
+        # The ranges of a message in which the difference of two rounds has no meaning, such as
+        # gradients and BatchNorm statistics.
+        self._not_additive = message_layout.not_additive
+        wire = job.gossip.wire  # the name of the encoding, such as "fp32" or "topk"
         self.copies: Copies | None = None
         if job.gossip.sends_changes:
+            # With "sparse", the copies begin as the initial model.
             start = algorithm.as_message()[0] if wire == "sparse" else None
             fraction = job.gossip.sent_fraction
             self.copies = Copies(
-                self._size, exact=exchanged.exact, fraction=fraction, wire=wire, start=start
+                self._size, exact=message_layout.exact, fraction=fraction, wire=wire, start=start
             )
-            wire = "fp32"
-        self._wire = WireFormat(wire, exchanged, seed=job.seed)
+            wire = "fp32"  # `copies` does the compressing
+        self._wire = WireFormat(wire, message_layout, seed=job.seed)
         self._round = round_of(algorithm)
         self._mixer = Mixer(algorithm, self._size)
-        self._sent: Sent | None = None
+        self._sent: Sent | None = None  # set from `hand_over` until the round is mixed
+        # If the encoded bytes have the exact message, and are written right after the steps, they
+        # serve as this peer's own message too. Then `snapshot` need not copy the model.
         self._keeps_only_payload = self._wire.is_exact and self.copies is None and not self.is_async
 
     @property
@@ -180,6 +195,7 @@ class GossipExchange:
             rows.extend(self.attacker.forge(dense(message, self._size), lie_to, round))
         payload = self._pool.allocate(len(rows) * self._wire.size_bytes)
         self._wire.encode(rows, part=self._part, round=round, out=payload)
+        # Read this peer's own message back from the payload, as its receivers will decode it.
         seen = self._wire.messages(payload, len(rows))[0]
         self._sent = Sent(round, seen) if self._wire.is_exact else Sent(round, own, seen)
         return payload
@@ -199,6 +215,8 @@ class GossipExchange:
         reply = NO_PAYLOAD
         with on_error(self._round.savepoint(sent.lasting)):
             if self.is_async:
+                # An async peer sends its next message now. That message is the mixed vector, but
+                # with this peer's own values in the ranges that are not additive.
                 mixed = dense(mixed, self._size)[None]
                 message = offered(dense(sent.message, self._size)[None], mixed, self._not_additive)
                 reply = self.send(message, sent.round, sent.lie_to)
@@ -208,7 +226,9 @@ class GossipExchange:
         return Completed(outcome.distance, mixture.weights, mixture.rejected, outcome.judged, reply)
 
     def apply_late(self, command: Meet, payload: Received) -> bool:
-        """See `Exchange`."""
+        """Apply an exchange with one neighbour that has taken several rounds. Return False, and
+        change nothing, if one of the two messages has NaN or infinity.
+        """
         own_message: Vector
         neighbour_message: Vector
         if self.copies is None:
@@ -224,51 +244,66 @@ class GossipExchange:
 
     def _mix(self, sent: Sent, command: Mix, payload: Received) -> Outcome:
         """Check the messages, and choose their weights. This does not change the model."""
+        # 1. Decode. The first `averaged_count` senders take part in the weighted average. The
+        # remaining senders are idle.
         averaged_count = len(command.weights) - self._idle_sender_count(command)
         row_weights = command.weights[:averaged_count]
         check_weights(command.own_weight, row_weights, push=self._algorithm.traits.pushes)
         own = sent.message
         seen = sent.seen
-        received, earlier, steps = self._decode(command, payload, own)
+        received, own_earlier_messages, added_vectors = self._decode(command, payload, own)
+        # 2. Average.
         mix = partial(
             self._mixer.mix, own_weight=command.own_weight, weights=row_weights, round=sent.round
         )
         if self.copies is None:
             mixture = mix(own, received[:averaged_count], seen=seen)
+            # An idle sender adds weight · (its message − an earlier message of this peer).
             idle = zip(
-                command.weights[averaged_count:], received[averaged_count:], earlier, strict=True
+                command.weights[averaged_count:],
+                received[averaged_count:],
+                own_earlier_messages,
+                strict=True,
             )
             for weight, idle_message, own_earlier in idle:
                 difference = Difference(idle_message, own_earlier, self._not_additive)
                 mixture = with_sender(mixture, difference, weight, self._size)
         else:
             assert seen is not None
+            # With top-k, the copies are averaged, including the neighbours' copy of this peer
+            # (`seen`).
             mixture = self.copies.mix(mix(seen, received), command.senders)
             # Add the changes that compression has not sent yet.
             mixture = with_step(mixture, Difference(own, seen, ()))
-        for step in steps:
-            if is_finite(step, self._size):
-                mixture = with_step(mixture, step)
+        for added_vector in added_vectors:
+            if is_finite(added_vector, self._size):
+                mixture = with_step(mixture, added_vector)
         if mixture.rejected:
             logger.warning(
                 "round %d: %d of %d vectors hold NaN or infinity and are left out",
                 command.round, len(mixture.rejected), len(received),
             )  # fmt: skip
 
+        # 3. Collect what the caller reports. An attacker also remembers what it has received.
         if self.attacker is not None:
             senders = zip(command.senders, received, strict=True)
             self.attacker.observe({peer: dense(message, self._size) for peer, message in senders})
+        # A robust rule that works coordinate by coordinate gives no weights.
         weights = mixture.weights or command.weights
         judged = None
-        rows = [row for row in range(len(received)) if row not in mixture.rejected]
+        accepted_rows = [row for row in range(len(received)) if row not in mixture.rejected]
+        # The daemon may have named one sender, whose effect on the model is measured later
+        # (`influence`). That needs a message which is in the average and was not rejected.
         if (
             command.judged in command.senders[:averaged_count]
-            and (row := command.senders.index(command.judged)) in rows
+            and (row := command.senders.index(command.judged)) in accepted_rows
         ):
             judged = Share(received[row], weights[row])
-        if self._job.robust.active:  # a model that the rule has left out may be forged
-            rows = [row for row in rows if weights[row] > 0]
-        compared = [own if seen is None else seen, *(received[row] for row in rows)]
+        # A model to which the robust rule gave no weight may be forged. So it must not count in the
+        # distance between the models.
+        if self._job.robust.active:
+            accepted_rows = [row for row in accepted_rows if weights[row] > 0]
+        compared = [own if seen is None else seen, *(received[row] for row in accepted_rows)]
         return Outcome(mixture, self._distance(compared), judged)
 
     def _idle_sender_count(self, command: Mix) -> int:
@@ -286,15 +321,20 @@ class GossipExchange:
         """Split the payload into three lists (see `Mix`):
         - the neighbours' messages;
         - this peer's earlier messages, with which the idle senders' messages are compared;
-        - the steps that are added to the model without a weight.
+        - the vectors that are added to the model without a weight.
         """
         if self.copies is not None:
             return self.copies.receive(command, payload), (), ()
+        # The payload is | neighbours' messages | own earlier messages | added vectors |. The first
+        # list ends at `count`, and the second at `end`. An async job has an own earlier message for
+        # every sender, and a sync job for every idle sender.
         count = len(command.weights)
         end = 2 * count if self.is_async else count + self._idle_sender_count(command)
         vectors = self._wire.messages(payload, end + command.added)
         received = vectors[:count]
         if self.is_async:
+            # Each message was exchanged for an earlier message of this peer. Add this peer's
+            # progress since then to it, so that the average keeps this progress.
             pairs = zip(received, vectors[count:end], strict=True)
             received = [
                 as_if_current(message, mine=own_earlier, own=own, not_additive=self._not_additive)
@@ -304,7 +344,9 @@ class GossipExchange:
         return received, vectors[count:end], vectors[end:]
 
     def _distance(self, messages: Sequence[Vector]) -> float | None:
-        """The consensus distance of the models in these messages."""
+        """Return the consensus distance of the models in these messages: how far they are from
+        their mean, relative to its norm.
+        """
         algorithm = self._algorithm
         part = self._algorithm.part(1)
         if algorithm.only_averages or not part.is_whole:  # these messages begin with the model

@@ -6,6 +6,13 @@ the receivers have too. `joint_model` and `neighbour_copies` use this module, an
 With the algorithm `scaffold`, a message also has a *tracker*, the sender's mean gradient plus its
 correction, and ends its scalars with "has a tracker" (1 or 0) and the tracker's log norm.
 
+The algorithm's message, which is also the whole form, has these float32 values:
+
+    | weights | buffers | scalars | tracker, only with `scaffold` |
+              |<----- exact ----->|
+
+A *weight* is a parameter of the model, except in "mixing weight", a message's factor in the mean.
+
 Rules kept here:
 - buffers, such as BatchNorm statistics, and scalars are sent exactly;
 - a weight that has become zero gets a *mark*, so that it becomes exactly zero at the receivers;
@@ -66,6 +73,7 @@ class Message:
         assert isinstance(self.weights, Decoded)
         if not self.has_marks:
             return self.weights[part]
+        # A marked weight must become zero, so its change is minus the base.
         return torch.where(self.weights.marks(part), -base, self.weights[part])
 
 
@@ -74,13 +82,18 @@ class MessageCode:
 
     def __init__(self, round: JointRound) -> None:
         algorithm = round.algorithm
-        part = algorithm.part(1)
-        count = round.weight_count
-        self.sparse = SparseCode(_tensor_sizes(round))
+        layout = algorithm.part(1)
+        weight_count = round.weight_count
+        self.sparse = SparseCode(_tensor_sizes(round))  # compresses changes and trackers
         self._round = round
-        self._wire = WireFormat("fp32", part, seed=algorithm.settings.seed)
+        # Reads whole messages.
+        self._wire = WireFormat("fp32", layout, seed=algorithm.settings.seed)
         self._has_trackers = MEAN_GRADIENT in algorithm.settings.message_fields
-        self._exact = slice(count, part.values - count if self._has_trackers else part.values)
+        # Where the buffers and scalars are: after the weights, and before the tracker, which is as
+        # long as the weights.
+        self._exact = slice(
+            weight_count, layout.values - weight_count if self._has_trackers else layout.values
+        )
 
     @torch.inference_mode()
     def encode(
@@ -91,12 +104,15 @@ class MessageCode:
         """
 
         def new_zeros(part: slice, change: Floats) -> Integers:
+            """Return the indices in `part` of the weights that have become zero."""
             places = numpy.flatnonzero(message[part].numpy() == 0)
             changed: Integers = places[change[places] != 0]
             return changed
 
         exact = self._exact_of(message)
         tracker = None
+        # `exact[-2]` is the scalar "has a tracker". A run's last message needs no tracker, because
+        # no steps follow it.
         if isinstance(self._round, JointScaffoldRound) and exact[-2] and not is_last:
             tracker = self.sparse.encode(Computed(self._round.tracker), TRACKER_SHARE * bits)
             bits *= 1 - TRACKER_SHARE
@@ -110,32 +126,36 @@ class MessageCode:
         return self._read_changes(payload) if are_changes else self._read_whole(payload)
 
     def _read_whole(self, payload: Buffer) -> Message | None:
+        """Decode an uncompressed message. Return None for a wrong size, NaN or infinity."""
         if len(payload) != self._wire.size_bytes:
             return None
         message = self._wire.messages(payload, 1)[0]
         if not is_finite(message, self._round.algorithm.message_values):
             return None
         exact = self._exact_of(message)
-        if not (self._has_trackers and exact[-2]):
+        if not (self._has_trackers and exact[-2]):  # the scalar "has a tracker"
             return Message(message, exact, None)
         tracker = Computed(lambda part: message[shifted(part, self._exact.stop)])
         return Message(message, exact, tracker)
 
     def _read_changes(self, payload: Buffer) -> Message | None:
+        """Decode a compressed message. Return None if it is invalid."""
         try:
             changes = msgspec.msgpack.decode(payload, type=Changes)
             exact = _floats(changes.exact, self._exact.stop - self._exact.start)
             bounds = None
             if changes.bounds:
+                # `units` has 4 bytes for each tensor, and the bounds are 2 numbers for each tensor.
                 bounds = _floats(changes.bounds, len(changes.weights.units) // 2).reshape(2, -1)
             tracker = None if changes.tracker is None else self.sparse.decode(changes.tracker)
             weights = self.sparse.decode(changes.weights)
-        # Deep nesting causes a RecursionError.
+        # Deeply nested msgpack data cause a RecursionError.
         except (ValueError, msgspec.DecodeError, RecursionError):
             return None
         return Message(weights, torch.from_numpy(exact), tracker, bounds)
 
     def _exact_of(self, message: Vector) -> Tensor:
+        """Return a copy of a message's buffers and scalars."""
         is_empty = self._exact.start == self._exact.stop
         return torch.empty(0) if is_empty else message[self._exact].clone()
 
@@ -150,10 +170,14 @@ class Mean:
     def __init__(
         self, messages: Sequence[Message | None], weights: Sequence[float], *, own: int
     ) -> None:
+        """`messages` has None for an invalid message, and `weights` has each message's mixing
+        weight. `own` is the index of this peer's message.
+        """
         own_message = messages[own]
         assert own_message is not None, "the trainer has checked its model"
         self.own = own_message
         self.rejected = tuple(index for index, message in enumerate(messages) if message is None)
+        # Invalid messages get no weight. If no weight remains, this peer keeps its own message.
         weights = [0.0 if index in self.rejected else value for index, value in enumerate(weights)]
         if not any(weights):
             weights[own] = 1.0
@@ -167,6 +191,7 @@ class Mean:
         # A peer whose own message does not count has no new steps, and follows the others.
         self.is_own_counted = self.shares[own] > 0
         self.exact = weighted_sum((share, message.exact) for share, message in self.terms)
+        # The pairs (share, tracker) of the counted messages that have a tracker.
         self._trackers = [
             (share, message.tracker) for share, message in self.terms if message.tracker is not None
         ]
@@ -174,11 +199,13 @@ class Mean:
         self.has_own_tracker = own_message.tracker is not None
 
     def tracker(self, part: slice) -> Tensor:
-        """See `GroupMean`."""
+        """Return the slice `part` of the weighted sum of the trackers. A message without a tracker
+        adds nothing.
+        """
         return weighted_sum((share, tracker[part]) for share, tracker in self._trackers)
 
     def own_tracker(self, part: slice) -> Tensor:
-        """See `GroupMean`."""
+        """Return the slice `part` of this peer's tracker, as its receivers decode it."""
         assert self.own.tracker is not None
         return self.own.tracker[part]
 
@@ -216,6 +243,7 @@ def _tensor_sizes(round: JointRound) -> list[int]:
     """List the sizes of the parameters that are exchanged."""
     layout = round.algorithm.trainer.layout
     sizes = [entry.values for entry in layout.entries[: layout.parameters] if entry.values]
+    # The exchanged ranges consist of whole tensors, so it is enough to test where a tensor ends.
     return [
         size
         for size, end in zip(sizes, accumulate(sizes), strict=True)

@@ -6,7 +6,8 @@ step, but the pending result of one exchange.
 
 Rules kept here, as in an asynchronous job on the network:
 - after its local work, a peer adds the steps that have arrived, and offers the result as its next
-  message. Then it exchanges messages with each neighbour that has also added their last step;
+  message. Then it exchanges messages with its neighbours. A pair exchanges again only after both
+  peers have added the steps of their last exchange;
 - an exchange gives each of the two peers a step w · (theirs − mine). So the sum of all models, or
   their sum weighted by records, stays the same. Over a one-way edge, only the receiver gets a step;
 - values that are new in each round, such as gradients, are averaged as they were sent.
@@ -44,9 +45,9 @@ from learner.training.evaluation import Evaluation
 class Step:
     """An exchange that a peer has not yet added to its model."""
 
-    own_message: Tensor  # float32 [m]
-    other_message: Tensor
-    weight: float
+    own_message: Tensor  # what the peer has sent, float32 [m]
+    other_message: Tensor  # what it has received, float32 [m]
+    weight: float  # the mixing weight w
     sent: int  # the round in which the peer sent its own message
 
 
@@ -66,25 +67,31 @@ class Asynchronous:
         """`parts`: each peer's training samples, indices int64. `work`: the duration of each peer's
         local work; default 1."""
         self.dataset = dataset
-        self._weights = weights
+        self._weights = weights  # the mixing matrices
         trainers = many_peers(job, dataset, parts, singly=True, device=device)
         self.peers = [algorithms.build(trainer, job) for trainer in trainers]
-        self._sites = Sites(job, parts)
+        self._sites = Sites(job, parts)  # the peers' numbers of records
         self._sites.add(range(len(parts)), weights)
         self._mixers = [Mixer(algorithm, algorithm.message_values) for algorithm in self.peers]
         self._work = list(work) or [1.0] * len(parts)
         part = self.peers[0].part(1)
+        # The ranges of a message that are new in each round, such as gradients.
         self._not_additive = part.not_additive
         self._wire = WireFormat(job.gossip.wire, part, seed=job.seed)
         self._offered: dict[int, Tensor] = {}  # each peer's newest message, as the others see it
         # Each peer's pending steps, by neighbour.
         self._steps: list[dict[int, Step]] = [{} for _ in parts]
-        self.completed = [0] * len(parts)
+        self.completed = [0] * len(parts)  # the rounds that each peer has completed
         self.losses: list[float | None] = [None] * len(parts)
+        # If the caller sets `keeps_local`, `local` has a copy of the models after each unit of
+        # time.
         self.keeps_local = False
         self.local: Tensor | None = None
+        # For each peer, the mean age of the steps that it has last added, in its own rounds. It is
+        # 0 for a step from the round just before.
         self.staleness: list[float] = [0.0] * len(parts)
-        self.round = 0
+        self.round = 0  # the simulated time, which is not any peer's number of rounds
+        # A heap of (the time at which a peer finishes its current work, that peer).
         self._queue = [(time, peer) for peer, time in enumerate(self._work)]
         heapq.heapify(self._queue)
 
@@ -148,6 +155,7 @@ class Asynchronous:
         algorithm.trainer.begin(number, rests=algorithm.settings.rests(number))
         own = dense(round_of(algorithm).snapshot(number), algorithm.message_values)
         mixed = self._mixed(peer, number, own)
+        # The neighbours see the new message as it is after encoding and decoding.
         sent = self._wire.encode(offered(own, mixed, self._not_additive), part=peer, round=number)
         self._offered[peer] = self._wire.decode(sent, 1)[0]
         round_of(algorithm).apply(mixed)
@@ -164,19 +172,22 @@ class Asynchronous:
         """
         rows = self._weights.at(number).rows
         for other, weight in rows[peer].items():
+            # Skip a neighbour that has no message yet, or whose last step this peer has not added.
             if other not in self._offered or other in self._steps[peer]:
                 continue
             reverse_weight = rows[other].get(peer)
-            if reverse_weight is None:
+            if reverse_weight is None:  # a one-way edge
                 self._give_step(peer, other, weight)
             elif peer not in self._steps[other]:
-                # Choose the two weights so that the sum of the models, weighted by records, is
-                # preserved.
+                # The sum of the models, weighted by records, is preserved if records · weight is
+                # the same at both peers. Choose the largest two weights that meet this, and do not
+                # exceed those of the mixing matrix.
                 ratio = self._sites.of(other) / self._sites.of(peer)
                 self._give_step(peer, other, min(weight, reverse_weight * ratio))
                 self._give_step(other, peer, min(weight / ratio, reverse_weight))
 
     def _give_step(self, peer: int, other: int, weight: float) -> None:
+        """Store for `peer` a pending step with the newest messages of `peer` and `other`."""
         self._steps[peer][other] = Step(
             self._offered[peer], self._offered[other], weight, self.completed[peer]
         )
@@ -188,6 +199,8 @@ class Asynchronous:
         if not steps:
             return own
         self.staleness[peer] = sum(number - 1 - step.sent for step in steps) / len(steps)
+        # Shift each received message by this peer's progress since the exchange. The ordinary
+        # weighted average then equals own + Σ w · (theirs − mine).
         received = [
             as_if_current(
                 step.other_message,

@@ -92,27 +92,33 @@ class Lockstep:
             dataset, parts = with_flipped_labels(dataset, parts, liars.peers)
         self._job = job
         self.dataset = dataset
+        # Each peer needs its own group if the peers differ in what a group has only once: whether
+        # it is present, which total of records it knows, and how many steps it takes in a round of
+        # fixed duration.
         by_clock = bool(job.training.round_s and conditions.work)
         singly = singly or conditions.churns or (alone and are_announced(job)) or by_clock
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
         self.groups = [algorithms.build(trainer, job) for trainer in trainers]
+        # With training.round_s, this sets how many steps each peer takes.
         self.paces = Paces(job, self.groups, conditions.work, alone=alone)
         # Each peer has its own mixing rule, because a rule that a user has written may keep state.
         self._rules = [rule_of(job) for _ in parts]
-        self._inboxes = Inboxes(liars, len(parts))
+        self._inboxes = Inboxes(liars, len(parts))  # adds the forged messages
         # A matrix product cannot express robust rules or forged messages. Then each peer mixes
         # alone.
         self._mixes_per_peer = job.robust.active or liars.active
-        self._weights = weights
+        self._weights = weights  # the mixing matrices, not the models' parameters
+        # Decides who is present, and which exchanges fail.
         self._faults = Faults(conditions, len(parts), job.seed)
         self._weights.set_present(self._faults.present)
         self._slow_lines = SlowLines(conditions.slow, conditions.slow_rounds)
-        self._top_k: TopK | None = None
+        self._top_k: TopK | None = None  # the compression, once changes have been sent
         self._copies: dict[int, Copy] = {}  # each peer's public copy, if it sends changes
         if job.gossip.wire == "sparse":
             initial = torch.cat([group.as_message() for group in self.groups])
             self._copies = {peer: Copy(row, NO_PLACES) for peer, row in enumerate(initial)}
         self._samples = [len(part) for part in parts]
+        # Keeps the numbers of records that the peers know of each other.
         self._sites = Sites(job, parts, liars=liars)
         if not alone:
             self._sites.add(self.present, weights)
@@ -120,13 +126,15 @@ class Lockstep:
         # Each peer's weight in the merge, at first its number of records. Empty if all count the
         # same.
         self._masses: list[float] = []
+        # The rounds of training in each model. A joining peer takes the number from its neighbours.
         self._rounds_done = [0] * len(parts)
-        self.for_each: ForEach = map
+        self.for_each: ForEach = map  # runs a function on all groups; the caller may replace it
         self.bytes_sent = [0] * len(parts)
         self.message_bytes = 0  # the size of one message in the last exchange
         self.round = 0
-        self._number = 0  # the step of the mixing graph: the round, or the step of the merge
-        self.losses: list[float | None] = [None] * len(parts)
+        # Selects the mixing matrix: the number of the round, or of the step within the merge.
+        self._number = 0
+        self.losses: list[float | None] = [None] * len(parts)  # the last training losses
         # If the caller sets `keeps_local`, `local` has the models from before the last exchange.
         self.keeps_local = False
         self.local: Tensor | None = None
@@ -168,22 +176,28 @@ class Lockstep:
         """Do one round. Raises LearnerError (model) if training diverges."""
         self.round += 1
         self._number = self.round
+        # 1. Peers join and leave, and transfers over slow lines arrive.
         self._apply_churn()
         self._complete_exchanges()
+        # 2. The present peers train.
         self.paces.before(self.round, self._sites)
-        there = self._groups_and_presence(self.present)
-        message = self._train(there)
+        presence = self._groups_and_presence(self.present)
+        message = self._train(presence)
         self.paces.after(self.round, self.present)
         self.local = self.x.clone() if self.keeps_local else None
+        # 3. The messages are compressed and mixed.
         sent = self._as_sent(message)
         mixed = self._mixed(sent)
         # Each peer adds back what the compression has removed from its own message.
         if sent is not message:
             mixed += message - sent
         message = sent
+        # Transfers over slow lines begin now, and arrive in a later round.
         if self._job.exchanges_over_rounds:
             self._slow_lines.begin(self.round, self._weights.at(self.round), message)
-        for (group, is_there), rows in zip(there, self._by_group(mixed), strict=True):
+        # 4. The present peers apply their mixed messages. With training.delay, they first take the
+        # steps that a real peer would take during the exchange.
+        for (group, is_there), rows in zip(presence, self._by_group(mixed), strict=True):
             if is_there:
                 if self._job.runs_ahead(self.round):
                     round_of(group).overlap()
@@ -208,21 +222,26 @@ class Lockstep:
         """
         if weighs_records(self._job) and not self._mixes_per_peer:
             self._masses = [float(self._sites.of(peer)) for peer in range(self.count)]
+        # From now on the peers do not train; the algorithm `Consensus` only averages.
         job = self._job = merging_job(self._job)
         self.groups = [Consensus(group.trainer, job) for group in self.groups]
         self._top_k = None
         self._slow_lines = SlowLines((), 1)  # in the merge, peers wait for slow lines
+        # The most steps. With a robust rule or liars, the peers exchange a fixed number of times.
+        # Otherwise they switch to matrices that give the exact average after one period.
         steps = robust_exchanges(len(self.present))
         sent_models = 0
         if not self._mixes_per_peer:
             self._weights.average_exactly()
             steps = MAX_PASSES * self._weights.period
         for number in range(1, steps + 1):
+            # Stop as soon as the models are equal, up to the precision of the encoding.
             if (distance(self.shared[self.present]) or 0.0) < EQUAL[job.gossip.wire]:
                 break
             self._number = number
             message = self.shared
             sent = self._as_sent(message)
+            # As in a round, each peer adds back what the compression has removed.
             mixed = self._mixed(sent) + (message - sent)
             for group, rows in zip(self.groups, self._by_group(mixed), strict=True):
                 group.trainer.put(rows, group.shared_ranges)
@@ -265,6 +284,8 @@ class Lockstep:
         # The weight that each peer gives to its partner's message. It stays 0 without an exchange.
         shares = torch.zeros(self.count, 1)
         for exchange in done:
+            # Fill the rows of the two peers. `flip(0)` swaps them, which gives each its partner's
+            # row.
             own_messages[list(exchange.pair)] = exchange.messages
             partner_messages[list(exchange.pair)] = exchange.messages.flip(0)
             sizes = torch.tensor([[float(self._sites.of(peer))] for peer in exchange.pair])
@@ -302,6 +323,8 @@ class Lockstep:
         now.
         """
         done = self._rounds_done[peer]
+        # A *donor* is a neighbour whose model is taken. It must be at least two rounds ahead, or,
+        # if this peer has never trained, have done one round.
         min_rounds = done + 2 if done else 1
         donors = [
             other
@@ -368,17 +391,18 @@ class Lockstep:
     def _mixed(self, message: Tensor) -> Tensor:
         """Mix all messages, float32 [n, m], over the exchanges that succeed. Counts the bytes."""
         algorithm = self.groups[0]
-        # `full` has the weights of all planned exchanges, and `remaining` of those that take place.
-        full = self._weights.at(self._number)
-        for peer, row in enumerate(full.rows):
+        # `planned` has the weights of all exchanges, and `remaining` of those that take place.
+        planned = self._weights.at(self._number)
+        for peer, row in enumerate(planned.rows):
             self.bytes_sent[peer] += len(row) * self.message_bytes
+        # With push-sum, the weight of a failed exchange goes back to the sender, not the receiver.
         pushes = algorithm.traits.pushes
-        remaining = self._faults.without_failed(full, push=pushes, round=self.round)
+        remaining = self._faults.without_failed(planned, push=pushes, round=self.round)
         remaining = self._slow_lines.left_out(remaining, push=pushes)
-        if self._masses:
+        if self._masses:  # only in a merge that weighs the peers by their records
             remaining, self._masses = remaining.by_masses(self._masses)
         if self._mixes_per_peer:
-            return self._mixed_by_rows(message, full, remaining)
+            return self._mixed_by_rows(message, planned, remaining)
         matrix = remaining.matrix
         if algorithm.reweighs:
             matrix = self._weighed(matrix, message)
@@ -399,6 +423,7 @@ class Lockstep:
         inboxes = self._inboxes.of(message, full, remaining, self.round, self.present)
         mixed = message.clone()
         for peer, (received, weights) in inboxes.items():
+            # `guard` leaves out the messages with NaN or infinity.
             accepted = guard(received, weights)
             mixture = self._rules[peer](
                 message[peer], accepted.received, accepted.weights, self.round
@@ -406,8 +431,12 @@ class Lockstep:
             mixed[peer] = mixture.vector
             if self._top_k is None:
                 continue
-            assert mixture.weights is not None  # see job.combinations
-            # Liars outside the graph come last in an inbox. Here they all get the number -1.
+            # With top-k, the mean is corrected with the senders' public copies. The job's checks
+            # allow that only with rules that give each sender a weight
+            # (`learner.job.combinations`).
+            assert mixture.weights is not None
+            # Find the sender of each row of the inbox. Liars that are not peers of the graph come
+            # last, and all get the number -1.
             senders = [*remaining.rows[peer], *[-1] * len(weights)]
             copies = [self._copy_of(senders[row], received[row]) for row in accepted.passed]
             pairs = zip(mixture.weights, copies, strict=True)

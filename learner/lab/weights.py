@@ -94,6 +94,8 @@ class Round:
             torch.tensor(column) for column in zip(*entries, strict=True)
         )
         if count > DENSE_PEERS and len(entries) < SPARSE_SHARE * count**2:
+            # The entries are sorted by row, so a row starts after all entries of the rows before
+            # it.
             starts = torch.bincount(receivers + 1, minlength=count + 1).cumsum(0)
             return _sparse(starts, senders, weights.float(), count)
         dense = torch.zeros(count, count)
@@ -196,6 +198,7 @@ class Weights:
                 "job", f"gossip.edges name {len(self._names)} peers ({', '.join(self._names)}), but"
                 f" there are {count}; set partition.parts = {len(self._names)}",
             )  # fmt: skip
+        # The graph knows the peers by name, and the matrices by number.
         self._numbers = {name: number for number, name in enumerate(self._names)}
         self._present = set(self._names)
         gossip = job.gossip
@@ -221,11 +224,12 @@ class Weights:
         self._topology: Topology = make(
             choice, self._rings, self._is_present, lambda name: None, seed=seed
         )
+        # How the weights follow from the degrees: "push" for push-sum, or else "metropolis" or
+        # uniform.
         self._rule = "push" if job.traits.pushes else gossip.mixing
-        self._sizes: Mapping[int, int] = {}
-        self._cached_rounds: dict[
-            int, Round
-        ] = {}  # the matrices built so far, by their step in the period
+        self._sizes: Mapping[int, int] = {}  # each peer's records; empty if all count the same
+        # The matrices built so far, by their step in the period.
+        self._cached_rounds: dict[int, Round] = {}
 
     def set_sizes(self, sizes: Mapping[int, int]) -> None:
         self._sizes = sizes
@@ -276,33 +280,44 @@ class Weights:
             else {}
             for name in self._names
         ]
-        receivers = [0] * len(graph_rows)  # for each peer, how many peers receive its message
+        out_degrees = [0] * len(graph_rows)  # for each peer, how many peers receive its message
         for row in graph_rows:
             for other in row:
-                receivers[other] += 1
+                out_degrees[other] += 1
         if self._extra_neighbours:
             self._refuse_given_weights(graph_rows)
-            receivers = [degree + self._extra_neighbours for degree in receivers]
+            out_degrees = [degree + self._extra_neighbours for degree in out_degrees]
         if self._sizes:
             return self._by_records(graph_rows)
         rows = [
-            self._weighed(row, len(row) + self._extra_neighbours, receivers) for row in graph_rows
+            self._weighed(row, len(row) + self._extra_neighbours, out_degrees) for row in graph_rows
         ]
+        # With push-sum, a peer splits its message equally among itself and its receivers. With the
+        # other rules, its own weight is what its row lacks to 1.
         if self._rule == "push":
-            return Round(rows, [1 / (1 + degree) for degree in receivers])
+            return Round(rows, [1 / (1 + degree) for degree in out_degrees])
         return Round(rows, [1.0 - sum(row.values()) for row in rows])
 
     def _by_records(self, graph_rows: list[dict[int, float | None]]) -> Round:
         """Build the matrix that weighs each peer by its number of records (`learner.job.sizes`)."""
-        outside = dict.fromkeys(range(-self._extra_neighbours, 0), max(self._sizes.values()))
-        own = [self._sizes.get(peer, 1) for peer in range(len(graph_rows))]
-        sizes = [{other: own[other] for other in row} | outside for row in graph_rows]
-        around = list(map(records_around, own, sizes, graph_rows))
+        # Neighbours outside the graph get the numbers −1, −2, …, and the size of the largest peer.
+        outside_sizes = dict.fromkeys(range(-self._extra_neighbours, 0), max(self._sizes.values()))
+        own_sizes = [self._sizes.get(peer, 1) for peer in range(len(graph_rows))]
+        neighbour_sizes = [
+            {other: own_sizes[other] for other in row} | outside_sizes for row in graph_rows
+        ]
+        # For each peer, the records in its neighbourhood, by which its weights are normalised.
+        records_nearby = list(map(records_around, own_sizes, neighbour_sizes, graph_rows))
         rows = [
-            weights_by_records(own[peer], sizes[peer], row, {other: around[other] for other in row})
+            weights_by_records(
+                own_sizes[peer],
+                neighbour_sizes[peer],
+                row,
+                {other: records_nearby[other] for other in row},
+            )
             for peer, row in enumerate(graph_rows)
         ]
-        extra = [outside[-1] / records for records in around] if outside else []
+        extra = [outside_sizes[-1] / records for records in records_nearby] if outside_sizes else []
         return Round(rows, [1.0 - sum(row.values()) for row in rows], extra)
 
     def _refuse_given_weights(self, graph_rows: list[dict[int, float | None]]) -> None:

@@ -41,7 +41,8 @@ from learner.training.outliers import CHECK_DATA, TURN_OFF
 # How many turns a private job compares with. A guess: more than most cycles of a learning rate
 # schedule, which the learner cannot see if the script passes no optimizer.
 PRIVATE_TURNS = 200
-# A bad record can end one epoch and begin the next. This leaves one more turn.
+# The number of successive bad turns that are tolerated. One bad record can spoil two successive
+# turns, if it ends one epoch and begins the next. This allows one turn more.
 PATIENCE = 3
 # The key in a checkpoint. Release 0.4.0 wrote the second key, with two more columns after the
 # first.
@@ -53,7 +54,7 @@ REPORT_LOSS = (
     "so that the guard can judge updates better, call peer.step(loss=loss) after each step"
 )
 UPGRADE = "so that the guard can judge updates, upgrade gossipd in the script's environment"
-# By the script's `finding`.
+# The texts for the owner, by the code in `done["finding"]`. Each continues "the update of round 7".
 FINDINGS = {
     "moments": "had an extreme gradient. It was sent, and the optimizer's second moments were cut",
     "statistics": "had an extreme batch. It was sent without that batch's BatchNorm statistics",
@@ -74,14 +75,15 @@ class TurnGuard:
 
     def __init__(self, *, is_private: bool) -> None:
         self._is_private = is_private
+        # The sizes of the latest turns that were accepted.
         self._recent: deque[TurnSizes] = deque(maxlen=PRIVATE_TURNS if is_private else RECENT_TURNS)
         self._successive_outliers = 0  # counted only in a private job
-        self._successive_not_finite = 0
-        self._held_back_turns = 0
+        self._successive_not_finite = 0  # successive turns with NaN or infinity
+        self._held_back_turns = 0  # the total, for the warning
         self._unjudged_turns = 0  # large turns that were sent
         self._last_loss: float | None = None  # the previous turn's loss, even if it was held back
-        self._finding = ""
-        self._advice: tuple[str, ...] = ()
+        self._finding = ""  # the text of the next warning; '' if there is none
+        self._advice: tuple[str, ...] = ()  # its remedies; empty for the default ones
 
     @property
     def has_diverged(self) -> bool:
@@ -90,6 +92,8 @@ class TurnGuard:
 
     def note_finding(self, done: Message) -> None:
         """Keep for the owner what the script's own guard has found."""
+        # `discarded` is the number of the last step that the script has undone. If `steps` is 0, no
+        # step remains.
         if done.get("finding") in FINDINGS:
             self._finding = FINDINGS[done["finding"]]
         elif done.get("discarded") and done["steps"]:
@@ -103,10 +107,13 @@ class TurnGuard:
         """Return whether a turn must be discarded. `norm` is the norm of the parameters before the
         turn.
         """
+        # `sizes` has the script's measurements. "rate" is its learning rate, and "share" is the
+        # factor that a round of fixed duration applies to that rate.
         sizes = done["sizes"]
         effort = done["steps"] * sizes.get("rate", 0.0) * done.get("share", 1.0)
         turn = TurnSizes(sizes["change"], done["steps"], effort)
-        # The sum only serves to detect NaN or infinity in any of the values.
+        # 1. Hold back a turn that is not finite. The sum only serves to detect NaN or infinity in
+        # any of the values.
         total = sum(turn)
         if not self._is_private:  # a private job must ignore these values, which have no noise
             total += sizes.get("moments", 0.0) + sizes.get("statistics", 0.0)
@@ -115,12 +122,16 @@ class TurnGuard:
             self._hold_back("was not finite. It was held back")
             return True
         self._successive_not_finite = 0
+        # 2. If the script could not judge its own steps, hold back a turn that has an extreme loss
+        # and has also changed the model grossly.
         is_unjudged = not self._is_private and not done.get("judged")
         is_worse = is_unjudged and self._has_extreme_loss(done)
         self._last_loss = done.get("loss")
         if is_worse and turn.change > GROSS_CHANGE * norm:
             self._hold_back("was large, and had an extreme loss. It was held back")
             return True
+        # 3. A private job holds back a turn that is far larger than expected. The limit is
+        # MAX_RATIO for PATIENCE successive outliers, and then doubles in each turn.
         ratio = self._size_ratio(turn, norm)
         if self._is_private and ratio > MAX_RATIO * 2 ** max(
             0, self._successive_outliers + 1 - PATIENCE
@@ -128,6 +139,7 @@ class TurnGuard:
             self._successive_outliers += 1
             self._hold_back(f"was {ratio:,.0f} times as large as expected. It was held back")
             return True
+        # 4. The turn is accepted. Warn if it is large, and the script has not judged it.
         if ratio > MAX_RATIO and not done.get("judged"):
             self._warn_of_size(done, ratio)
         self._successive_outliers = 0
@@ -160,6 +172,7 @@ class TurnGuard:
         """
         self._recent.clear()
         if (rows := state.get(SIZES_KEY, state.get(SIZES_KEY_0_4))) is not None:
+            # The first and the last two columns are the same in both formats.
             self._recent.extend(TurnSizes(row[0], *row[-2:]) for row in rows.tolist())
 
     def _has_extreme_loss(self, done: Message) -> bool:
@@ -175,6 +188,9 @@ class TurnGuard:
         """Compute how many times larger a turn is than the recent ones predict."""
         if not any(earlier.change for earlier in self._recent):
             return 0.0
+        # Take the maximum of each measure over the recent turns. The expected change is the largest
+        # change, scaled up if this turn has more effort (or, without a known learning rate, more
+        # steps). It is at least MIN_CHANGE times the norm of the parameters.
         largest = TurnSizes(*map(max, zip(*self._recent, strict=True)))
         more_steps = max(1.0, turn.steps / largest.steps)
         more_effort = max(1.0, turn.effort / largest.effort) if largest.effort else more_steps
@@ -194,6 +210,7 @@ class TurnGuard:
                 " the new scale"
             )
         else:
+            # A script whose gossipd is too old does not send the key "judged" at all.
             self._advice = CHECK_DATA, REPORT_LOSS if "judged" in done else UPGRADE
 
     def _hold_back(self, finding: str) -> None:

@@ -11,7 +11,10 @@ The session joins these parts:
   them for a slow network;
 - the *guard* discards steps that would wreck the model.
 
-*Marks* are hashes of frozen weights, which peers compare but do not exchange.
+*Marks* are hashes of frozen weights. Peers compare the hashes, and do not exchange these weights.
+A *run* is one training of a job, and may continue from the model of an earlier run. The *merge* is
+the final averaging, which gives all peers the same model. For tests, a peer can be configured to
+*lie*: it is then an attacker that sends forged messages.
 """
 
 from __future__ import annotations
@@ -81,12 +84,14 @@ class Session:
         if command.threads > 0:
             torch.set_num_threads(command.threads)
         self._job = _job(command)
-        self._pauses = Pauses(pause)
+        self._pauses = Pauses(pause)  # calls `pause` when it is due, and measures the working time
         self._pool = pool
         self._ahead_s = 0.0  # the duration of the next round's steps that were taken early
+        # `command.earlier` lists the runs that this run may continue, best first. Guess that it
+        # will be the first one. The run's name is the name of its folder.
         self._build(command, Path(command.earlier[0][0]).name if command.earlier else "")
-        # The split of the data depends on which earlier run the model continues. That was guessed
-        # above, so build again if the guess was wrong.
+        # The split into training and held-out data depends on which earlier run the model
+        # continues. `_build` has now found that run, so build again if the guess was wrong.
         if not self._run_data.fits(self._continues):
             self._build(command, self._continues)
         self._run_data.begin(self._model.round, self._model.trained)
@@ -95,10 +100,13 @@ class Session:
         """Build all parts. `continues` names the earlier run whose model is expected to be
         continued, or is ''. The split into training and held-out data depends on it.
         """
+        # 1. The data. An attacker may train on falsified data.
         self._run_data = RunData(self._job, command, continues, self._pauses.for_features)
         self._data = self._run_data.dataset
         if command.lie and not self._job.trains_script:
             self._data = training_data(self._data, command.lie)
+        # 2. The trainer and its guard. `_script` is the same object as `_trainer` if a training
+        # script takes the steps, and None with the built-in trainer.
         self._script = self._script_trainer(command) if self._job.trains_script else None
         self._trainer: LocalTraining
         self._guard: BatchGuard | TurnGuard | None
@@ -117,19 +125,24 @@ class Session:
         if self._script is None:
             used = self._trainer.x.device
             self._device_warning = missing_gpu(command.device, used, command.last_device)
+        # 3. The algorithm. With training.round_s, a clock ends its rounds; a script has its own
+        # clock.
         self._algorithm = algorithms.build(self._trainer, self._job)
         if self._job.training.round_s and self._script is None:
             clock = RoundClock(self._trainer, self._job, lambda: self._pauses.worked_s)
             self._algorithm.clock = clock
+        # 4. The exchange, and the helpers that answer the other commands.
         folder = Path(command.checkpoint_dir)
         attacker = _attacker(self._job, command)
         self._exchange = self._new_exchange(command, attacker)
         self._merging = Merging(
             self._job, self._trainer, part=command.part, attacker=attacker, pool=self._pool
         )
+        # Measures whether a neighbour's model helps or harms this peer.
         self._influence = Influence(self._job, self._algorithm, self._data)
+        # Measures what the model reveals about the training data. It is built on first use.
         self._leaks: Leaks | None = None
-        self._part = command.part
+        self._part = command.part  # this peer's index in the partition of the data
         self._model = LocalModel(
             self._job, self._data, self._trainer, self._algorithm, self._exchange
         )
@@ -138,27 +151,38 @@ class Session:
             self._model, folder, command.posted or command.job, command.least_records
         )
         self._trainer.between_steps = self._between_steps
+        # 5. Resume from a checkpoint. The marks are computed first, from the model as its code has
+        # built it; a script reports its own marks. `_continues` names the earlier run that the
+        # checkpoint comes from, or is ''.
         self._marks = () if self._script else assembly.frozen_marks(self._job, self._trainer)
         self._continues = self._files.resume(command.earlier) if command.resume else ""
         if self._model.trained:
             self._exchange.on_model_replaced()
         if self._marks and self._model.trained and self._job.sends_trained_part:
-            # A checkpoint has its own frozen weights. They differ if a bootstrap has rounded them,
-            # or if the model's code has loaded other ones since.
-            restored = assembly.frozen_marks(self._job, self._trainer)
-            self._marks = self._marks if frozen.are_near(self._marks, restored) else restored
+            # The checkpoint has brought its own frozen weights. They differ from the freshly built
+            # ones if they were rounded when this peer joined (a *bootstrap*), or if the model's
+            # code now loads other weights. Keep the first marks unless the difference is more than
+            # rounding.
+            restored_marks = assembly.frozen_marks(self._job, self._trainer)
+            self._marks = (
+                self._marks if frozen.are_near(self._marks, restored_marks) else restored_marks
+            )
 
     def _new_exchange(self, command: messages.Configure, attacker: Attacker | None) -> Exchange:
+        """Build the kind of exchange that the job needs: secure aggregation, gossip with a plan, or
+        plain gossip.
+        """
         job = self._job
         algorithm = self._algorithm
         pool = self._pool
         if job.privacy.secure_aggregation:
             return SumExchange(job, algorithm, folder=Path(command.checkpoint_dir), pool=pool)
-        exchange = PlannedExchange if may_have_plan(job) else GossipExchange
-        return exchange(job, algorithm, part=command.part, pool=pool, attacker=attacker)
+        exchange_class = PlannedExchange if may_have_plan(job) else GossipExchange
+        return exchange_class(job, algorithm, part=command.part, pool=pool, attacker=attacker)
 
     @property
     def _planned(self) -> PlannedExchange | None:
+        """The exchange if this job can have a plan, else None."""
         return self._exchange if isinstance(self._exchange, PlannedExchange) else None
 
     def serving(self, command: messages.Message) -> AbstractContextManager[None]:
@@ -214,14 +238,18 @@ class Session:
             meaning=tensors.meaning(self._facts, marks) if self._script else "",
             resumed_span=self._script.resumed_span if self._script else 1,
         )
-        described = {"classes": self._data.class_names, **self._facts}
-        if self._data.depends_on_preparation:  # so that older peers can name the mismatch
-            described["data.preparation"] = (f"version {self._data.preparation}",)
+        # The payload has the tensors' shapes and these facts. If two peers' hashes differ, they
+        # compare these descriptions to tell their owners why (`learner.protocol.tensors`).
+        described_facts = {"classes": self._data.class_names, **self._facts}
+        # The next two facts are versions that may differ between releases. They are listed so that
+        # a peer with an older release can name the mismatch.
+        if self._data.depends_on_preparation:
+            described_facts["data.preparation"] = (f"version {self._data.preparation}",)
         is_as_released = self._job.model.freezes_as_released
         if self._job.depends_on_freezing and not (self._script or is_as_released):
-            described["model.freezing"] = ("version 2 (gossipd 0.2)",)  # for older peers, too
-        described[frozen.HASHES_PROPERTY] = marks
-        return reply, memoryview(tensors.encode(self._layout.shapes, described))
+            described_facts["model.freezing"] = ("version 2 (gossipd 0.2)",)
+        described_facts[frozen.HASHES_PROPERTY] = marks
+        return reply, memoryview(tensors.encode(self._layout.shapes, described_facts))
 
     @property
     def _facts(self) -> dict[str, tuple[str, ...]]:
@@ -233,11 +261,15 @@ class Session:
         """Take the local steps of a round, and return the message for the neighbours."""
         self._pauses.begin_work()
         self._run_data.write()
+        # Drop what is left of earlier commands, including a round that was begun but not mixed.
         self._joining.drop_unused_copy()
         self._exchange.forget()
+        # With training.round_s, peers take different numbers of steps. The clock scales this peer's
+        # update as if it had taken `effective_steps`, the number that the daemon has chosen.
         clock = self._algorithm.clock if self._script is None else self._script.clock
         if clock is not None:
             clock.effective = command.effective_steps
+        # Take the local steps. `begin_round` returns the function that undoes them after an error.
         with on_error(self._exchange.begin_round()):
             if command.restart:
                 self._algorithm.restart()
@@ -251,6 +283,8 @@ class Session:
             message = self._exchange.snapshot(command.round)
             self._trainer.check()
         progress, loss = self._take_progress()
+        # Encode the message, and report the round. Its time includes the steps that were taken
+        # early.
         sent = self._exchange.hand_over(message, command, progress.steps)
         seconds = self._pauses.worked_s + self._ahead_s
         self._ahead_s = 0.0
@@ -277,6 +311,7 @@ class Session:
         return reply, sent
 
     def encode(self, command: messages.Encode, payload: Received) -> Answer:
+        """Encode the round's message as the command asks, in a job that can have a plan."""
         if self._planned is None:
             raise LearnerError("job", "Encode needs a job that can have a plan")
         self._pauses.begin_work()
@@ -285,10 +320,12 @@ class Session:
 
     @property
     def _base(self) -> str:
+        """With a plan, the hash of the weights that the next changes refer to; else ''."""
         return "" if self._planned is None else self._planned.base
 
     @property
     def _copy_names(self) -> dict[str, str]:
+        """With a plan, the names of the kept copies of the neighbours' weights, by sender."""
         return {} if self._planned is None else self._planned.copy_names
 
     def run_ahead(self, command: messages.RunAhead, payload: Received) -> Answer:
@@ -307,11 +344,15 @@ class Session:
     def mix(self, command: messages.Mix, payload: Received) -> Answer:
         """Average the received messages with this peer's message, and update the model."""
         self._pauses.begin_work()
-        done = self._exchange.apply(command, payload)
-        self._influence.keep(command.judged, done.judged)
+        completed = self._exchange.apply(command, payload)
+        # A following Judge command evaluates the neighbour that `command.judged` names.
+        self._influence.keep(command.judged, completed.judged)
         if self._script is not None and isinstance(self._algorithm, Scaffold):
             self._script.note_incomplete_rounds(self._algorithm.incomplete_rounds)
+        # If the algorithm has a `finish` hook, the hook must run if this was the last round.
         self._model.awaits_finish = isinstance(self._algorithm, Finishes)
+        # A round does not count if, for example, this peer is cut off from the others. Then the
+        # round's work is done again.
         if command.counts:
             self._model.round = command.round
         else:
@@ -325,13 +366,13 @@ class Session:
             loss,
             change,
             seconds,
-            done.distance,
-            done.weights,
-            done.rejected,
+            completed.distance,
+            completed.weights,
+            completed.rejected,
             base,
             self._copy_names,
         )
-        return reply, done.payload
+        return reply, completed.payload
 
     def exchange(self, command: SumCommand, payload: Received) -> Answer:
         """Answer a command of secure aggregation."""
@@ -342,9 +383,13 @@ class Session:
         return messages.Met(rejected=not self._exchange.apply_late(command, payload)), NO_PAYLOAD
 
     def finish(self, command: messages.Finish, payload: Received) -> Answer:
+        """Call the algorithm's `finish` hook, if it has one and a round was mixed since the last
+        call.
+        """
         was_called = self._model.awaits_finish
         if was_called:
-            self._trainer.between_steps = lambda: None  # no checkpoint may hold half of this work
+            # Allow no other command during the hook, so that no checkpoint holds half of its work.
+            self._trainer.between_steps = lambda: None
             try:
                 finish(self._algorithm, self.round)
             finally:
@@ -359,17 +404,22 @@ class Session:
         return self._merging.merge(command, payload), NO_PAYLOAD
 
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> Answer:
+        """Start from the average of other peers' models, as a peer does that joins or is behind."""
         return self._joining.bootstrap(command, payload), NO_PAYLOAD
 
     def snapshot(self, command: messages.Snapshot, payload: Received) -> Answer:
+        """Return the current model, for example for a peer that joins."""
         self._run_data.write()  # other processes evaluate this model on the same split
         weights = None if self._planned is None else self._planned.weights_before_turn
         return self._joining.snapshot(command, weights)
 
     def evaluate(self, command: messages.Evaluate, payload: Received) -> Answer:
+        """Evaluate the current model on the held-out data."""
         started = time.perf_counter()
         model = self._model
-        if command.is_brief and self._script is None:  # a script's accuracy may need its scores
+        # A brief evaluation needs only the accuracy and the loss. A script always gets the full
+        # evaluation, because its accuracy may be computed from its scores.
+        if command.is_brief and self._script is None:
             evaluation = next(iter(self._trainer.evaluate(self._data)), None)
         else:
             evaluation = model.evaluate_if_changed() if command.if_changed else model.evaluate()
@@ -399,16 +449,20 @@ class Session:
         return self._data.records
 
     def judge(self, command: messages.Judge, payload: Received) -> Answer:
+        """Test whether the neighbour named by the last Mix helps or harms this peer's model."""
         return self._influence.judge(), NO_PAYLOAD
 
     def plan_privacy(self, command: messages.PlanPrivacy, payload: Received) -> Answer:
+        """Choose the noise multiplier for differential privacy."""
         return choose_noise(self._trainer, self._job, command), NO_PAYLOAD
 
     def count_privacy(self, command: messages.CountPrivacy, payload: Received) -> Answer:
+        """Compute the privacy budget ε that the listed steps have spent."""
         steps = [budget.Steps(*entry) for entry in command.steps]
         return messages.PrivacyCounted(budget.epsilon(steps, self._job.privacy.delta)), NO_PAYLOAD
 
     def attack(self, command: messages.Attack, payload: Received) -> Answer:
+        """Attack this peer's own model, to measure what it reveals about the training data."""
         if self._leaks is None:
             self._leaks = Leaks(self._job, self._data, self._part)
         guesses = self._leaks.measure(self._trainer.module(), is_mixed=command.is_mixed)
@@ -419,6 +473,7 @@ class Session:
         return self._files.export(command.path, command.chosen_on), NO_PAYLOAD
 
     def hash_model(self, command: messages.HashModel, payload: Received) -> Answer:
+        """Hash the whole model, and separately the part that the peers share."""
         whole = checkpoint.sha256(self._trainer.module())
         ranges = tuple((part.start, part.stop) for part in self._merging.shared_ranges)
         return messages.ModelHashed(whole, self._merging.shared_sha256(), ranges), NO_PAYLOAD
@@ -445,6 +500,9 @@ class Session:
         return messages.ScriptAttached(self._trainer.samples[0]), NO_PAYLOAD
 
     def tell_script(self, command: messages.TellScript, payload: Received) -> Answer:
+        """Pass a message such as `pause` or `finish` to the training script. A command without a
+        `word` only asks whether a script is attached.
+        """
         if self._script is None:
             return messages.ScriptTold(), NO_PAYLOAD
         if not command.word:
@@ -480,12 +538,18 @@ class Session:
         return progress, None if progress.losses is None else float(progress.losses[0])
 
     def _between_steps(self) -> None:
+        """Called by the trainer between two steps: report the progress, and let other commands run
+        if a pause is due. `self.round` counts completed rounds, so the current round is one higher.
+        """
         trainer = self._trainer
         clock = self._algorithm.clock
         steps = trainer.round_steps if clock is None else clock.expected_steps
         self._pauses.pause_if_due(self.round + 1, trainer.steps_done, steps)
 
     def _between_steps_ahead(self) -> None:
+        """Like `_between_steps`, for the steps of `run_ahead`. They belong to the round after the
+        current one, but the trainer counts them on from the end of the current round.
+        """
         steps = self._trainer.round_steps
         self._pauses.pause_if_due(self.round + 2, self._trainer.steps_done - steps, steps)
 
@@ -496,6 +560,7 @@ def _attacker(job: Job, command: messages.Configure) -> Attacker | None:
     """
     if not command.lie:
         return None
+    # Each branch finds a reason why this job allows no attacker. The last one may find none.
     if job.privacy.secure_aggregation:
         reason = "a peer cannot lie with privacy.secure_aggregation"
     elif (job.gossip.wire, job.gossip.fragments) != ("fp32", 1):

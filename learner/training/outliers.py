@@ -7,6 +7,10 @@ Theory of operation. A gradient far larger than the recent ones is suspicious. T
 *rehearses* its next steps twice, with and without that batch, and undoes both tries. The batch
 is replaced only if the model is worse with it, or if a value is not finite.
 
+"Far larger" always means by more than the factor JUMP. *Running statistics* are the means and
+variances that layers such as BatchNorm update in each forward pass. An *accident* is a batch that
+was replaced, or whose effect was limited. A *private* job is one with differential privacy.
+
 Rules kept here:
 - a suspicion costs only time: without evidence of harm, training gives the same bits;
 - the clipped gradient is judged, because clipping has already made an extreme one harmless;
@@ -73,11 +77,12 @@ class BatchGuard:
 
     def __init__(self, trainer: Trainer) -> None:
         self._trainer = trainer
+        # The module's running statistics. `_buffers` uses them if `x` has no buffers.
         self._statistics = running_statistics([trainer.module()])
         self._recent: deque[float] = deque(maxlen=RECENT_STEPS)  # norms of gradients
-        self._replaced = 0
-        self._limited = 0
-        self._reported = 0
+        self._replaced = 0  # the number of batches that were replaced
+        self._limited = 0  # the number of batches that were used with a limited effect
+        self._reported = 0  # the sum of both at the last warning
 
     def sound_batch(self, draw: Callable[[], Batch]) -> Batch:
         """Call `draw` until it gives a batch that does no harm."""
@@ -86,7 +91,10 @@ class BatchGuard:
             if (batch := self._judge(draw(), draw, before)) is not None:
                 self._replaced += attempt
                 return batch
+            # The batch is dropped, so undo what its forward pass did to the running statistics.
             _put_back(self._buffers(), before)
+        # So many bad batches in succession are no accident. Use the next one, and take its norm as
+        # normal.
         batch = draw()
         if math.isfinite(gradient := _gradient_norm(batch)):  # otherwise the trainer will fail
             self._replaced += MAX_REPLACED
@@ -117,37 +125,50 @@ class BatchGuard:
         """Return the batch to use, or None if it must be replaced. `before` has the running
         statistics from before the batch's forward pass.
         """
-        gradient = _gradient_norm(batch)
-        statistics = _norm(self._buffers())
-        if not math.isfinite(gradient + statistics):
+        gradient_norm = _gradient_norm(batch)
+        statistics_norm = _norm(self._buffers())
+        if not math.isfinite(gradient_norm + statistics_norm):
             return None
-        usual = max(self._recent, default=MIN_SCALE)
-        usual_statistics = _norm(before)
-        statistics_jumped = statistics > JUMP * usual_statistics
-        if gradient <= JUMP * usual and not statistics_jumped:
-            self._recent.append(gradient)
+        # 1. The normal case: neither the gradient nor the running statistics have jumped.
+        reference_norm = max(self._recent, default=MIN_SCALE)
+        statistics_norm_before = _norm(before)
+        statistics_jumped = statistics_norm > JUMP * statistics_norm_before
+        if gradient_norm <= JUMP * reference_norm and not statistics_jumped:
+            self._recent.append(gradient_norm)
             return batch
 
-        without_batch = self._rehearse(None, draw, before, limit=JUMP * usual)
+        # 2. The batch is suspicious, so try the next steps without it. At the start of training
+        # there are no recent norms; then the gradients of these steps are the reference.
+        without_batch = self._rehearse(None, draw, before, limit=JUMP * reference_norm)
         if not self._recent and math.isfinite(without_batch.gradient):
-            usual = without_batch.gradient
+            reference_norm = without_batch.gradient
         is_limited = False
-        if gradient > JUMP * usual:
-            with_batch = self._rehearse(batch, draw, before, limit=JUMP * usual)
+        # 3. The gradient has jumped. Try the same steps with the batch, and replace the batch if
+        # the losses are worse.
+        if gradient_norm > JUMP * reference_norm:
+            with_batch = self._rehearse(batch, draw, before, limit=JUMP * reference_norm)
             if _is_worse(with_batch.losses, without_batch.losses, float(batch.losses)):
                 return None
-            # The next gradients are large too: the data have changed.
-            if gradient <= JUMP * without_batch.gradient:
-                usual = gradient
+            # The losses are not worse. If the next gradients are large too, the data have changed,
+            # and this norm is the new reference.
+            if gradient_norm <= JUMP * without_batch.gradient:
+                reference_norm = gradient_norm
             elif with_batch.moment > max(JUMP * without_batch.moment, MIN_SCALE):
-                batch = replace(batch, gradients=batch.gradients * (usual / gradient))
+                # The batch would inflate Adam's second moments, and so shrink later steps. Use it,
+                # but scale its gradient down to the reference.
+                batch = replace(batch, gradients=batch.gradients * (reference_norm / gradient_norm))
                 is_limited = True
-        # Undo the batch's effect on the statistics if normal batches leave them nearer to the old
-        # norm than to the new norm, on a logarithmic scale.
-        if statistics_jumped and without_batch.statistics**2 < statistics * usual_statistics:
+        # 4. The statistics have jumped. Undo the batch's effect on them if normal batches leave
+        # them nearer to the old norm than to the new norm. On a logarithmic scale, that is normal²
+        # < new · old.
+        if (
+            statistics_jumped
+            and without_batch.statistics**2 < statistics_norm * statistics_norm_before
+        ):
             _put_back(self._buffers(), before)
             is_limited = True
-        self._recent.append(min(gradient, usual))
+        # A single large batch must not raise the reference.
+        self._recent.append(min(gradient_norm, reference_norm))
         if is_limited:
             self._limited += 1
         return batch
@@ -169,6 +190,7 @@ class BatchGuard:
             if first is not None:
                 trainer.apply(first.gradients.clone())
             for _ in range(WATCHED_STEPS):
+                # Each step starts from the same statistics, so that their norms can be compared.
                 _put_back(buffers, before)
                 batch = draw()
                 losses.append(float(batch.losses.nan_to_num(math.inf, math.inf)))
@@ -176,12 +198,16 @@ class BatchGuard:
                 statistics.append(_norm(buffers))
                 if gradients[-1] <= limit:
                     trainer.apply(batch.gradients)
+            # "exp_avg_sq" is Adam's second moment. SGD has none.
             states = [state for state in optimizer.state.values() if "exp_avg_sq" in state]
             moment = max((float(state["exp_avg_sq"].max()) for state in states), default=0.0)
         _put_back(buffers, after)
         return Rehearsal(losses, median(gradients), median(statistics), math.sqrt(moment))
 
     def _buffers(self) -> list[Tensor]:
+        """Return the tensors with the running statistics. If the job averages buffers, they follow
+        the parameters in `x`. Otherwise they are only in the module.
+        """
         averaged = self._trainer.x[0, self._trainer.layout.trained :]
         return [averaged] if len(averaged) else self._statistics
 

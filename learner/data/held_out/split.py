@@ -6,6 +6,11 @@ without the records' hashes, and `Past` is what the run's folder has of both (se
 *unit* is a set of records that stay together, such as one patient's records. The *preparation* is
 the versioned preprocessing of the data. A message's `page=` wording is for the browser page.
 
+A history has two hashes. Its `reading` covers all that goes into the split, including the order of
+the records; while it stays the same, the stored sides are used again. Its `fingerprint` covers the
+records with their sides, in any order; if it changes, the owner is told. A *doubt* is a stored
+warning that held-out records may have been trained on. A *private* job has differential privacy.
+
 Rules kept here:
 - a record that a run has trained on is never held out in that run, or in a run that continues it;
 - a peer's own data are split by the records' hashes (`drawing`), and then keep their sides
@@ -32,6 +37,7 @@ from learner.data.held_out.records import Records, Units, units_of
 from learner.errors import LearnerError
 from learner.metadata.fingerprints import one_way
 
+# Texts for the owner.
 ANEW = 'for an honest split of all records, submit the job with training.start = "fresh"'
 ANEW_ON_PAGE = "for an honest split of all records, the model has to be trained anew"
 DOUBT_ON_PAGE = (
@@ -64,7 +70,9 @@ class Wanted:
 
     @property
     def share(self) -> float:
-        """The share of the records that is held out."""
+        """The fraction of the records that is held out: `holdout`, or less if that would exceed
+        `most` records.
+        """
         # With differential privacy, one more record must not change the share, so the count is
         # rounded up to a power of two below.
         count = len(self.strata)
@@ -86,55 +94,67 @@ class Split:
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     """Split the records. `past` is None outside a run. Raises LearnerError (data) if nothing can be
     held out."""
+    # 1. Prepare the records. If records can be equal by chance, `counted` gives equal records
+    # different hashes. A run keeps the choice that it has stored.
     before = past.history if past is not None else None
     summary = past.summary if past is not None else None
-    last = before or summary
-    is_counted = last.is_counted if last is not None else records.are_equal_by_chance()
+    stored = before or summary
+    is_counted = stored.is_counted if stored is not None else records.are_equal_by_chance()
     if is_counted:
         records = records.counted(wanted.is_test)
     units = units_of(records)
-    is_own = past is not None and not past.is_shared
+    # True for a run on this peer's own data, as opposed to a data set that all peers share.
+    is_own_data = past is not None and not past.is_shared
     # The held-out mask, if the source or the job alone decides it. Otherwise it is None.
-    fixed = wanted.is_test
-    if fixed is None and not is_own:
-        fixed = _draw_held_out(units, wanted)
-    reading = _hash_of_inputs(records, fixed, wanted.share)
+    fixed_held_out = wanted.is_test
+    if fixed_held_out is None and not is_own_data:
+        fixed_held_out = _draw_held_out(units, wanted)
+    reading = _hash_of_inputs(records, fixed_held_out, wanted.share)
+    # 2. Find out what the run has trained on. If there is no stored history, reconstruct it: for a
+    # run of an earlier release, or from the summary.
     if past is not None and past.by_position is not None:
         before = _of_earlier_release(records, wanted, past, reading)
     if summary is not None:
-        before = _from_summary(records, fixed, summary)
+        before = _from_summary(records, fixed_held_out, summary)
     is_lost = past is not None and past.is_lost
     doubt = before.doubt if before else LOST if is_lost else ""
 
-    # Four cases: unchanged data, a fixed split, a first reading of own data, and changed own data.
+    # 3. Choose the sides. There are four cases. In the first, nothing has changed since this very
+    # run stored its history.
     if before is not None and before.reading == reading and not (past and past.is_inherited):
         sides = before.sides
-    elif fixed is not None:
+    elif fixed_held_out is not None:
+        # The source or the job decides the split.
         sides = _without_trained(
-            records, units, fixed, before, is_strict=wanted.by_record or is_own
+            records, units, fixed_held_out, before, is_strict=wanted.by_record or is_own_data
         )
     elif before is None:
+        # The peer's own data are read for the first time. The mask becomes the sides, because
+        # TRAINING is 0 and HELD_OUT is 1.
         sides = _draw_held_out(units, replace(wanted, by_record=True)).astype(numpy.uint8)
     else:
-        known = changes.recognised(records, before)
+        # The peer's own data have changed, or the history comes from an earlier run. Records that
+        # are recognised keep their sides where possible.
+        recognised = changes.recognised(records, before)
         classes = units.classes(wanted.strata)
-        held, new_doubt = changes.held_out_now(
+        held_units, new_doubt = changes.held_out_now(
             units,
             classes,
-            known,
+            recognised,
             share=wanted.share,
             share_before=before.share,
             is_private=wanted.is_private,
         )
-        sides = units.for_records(held).astype(numpy.uint8)
+        sides = units.for_records(held_units).astype(numpy.uint8)
         doubt = new_doubt or doubt
 
+    # 4. Build the new history, and the messages for the owner.
     now = replace(
         _next_history(records, sides, before),
         share=wanted.share,
         is_counted=is_counted,
-        is_shared=not is_own,
-        held_out_by=_decided_by(wanted, before if is_own else None, is_own=is_own),
+        is_shared=not is_own_data,
+        held_out_by=_decided_by(wanted, before if is_own_data else None, is_own=is_own_data),
         reading=reading,
         doubt=doubt,
     )
@@ -147,6 +167,9 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
 
 
 def _decided_by(wanted: Wanted, before: History | None, *, is_own: bool) -> str:
+    """Name what has chosen the held-out records: the "source" with its own test set, the records'
+    "position" (row number), or their "digest" (hash). A split by position keeps that name.
+    """
     if wanted.is_test is not None:
         return "source"
     if before is not None and before.held_out_by == "position":
@@ -187,7 +210,9 @@ def _without_trained(
     trained = numpy.zeros(len(records), numpy.bool_)
     if is_strict:
         trained = units.for_records(units.having(~held))
-        if trained.all():  # this is the owner's choice, and a note warns of it
+        # Every held-out record also occurs in training. That is the owner's choice, and a note
+        # warns of it, so the records stay held out.
+        if trained.all():
             return held.astype(numpy.uint8)
     if before is not None:
         trained |= units.for_records(units.having(changes.recognised(records, before).trained))
@@ -198,32 +223,47 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
     """Reconstruct the history of a run from an earlier release, which stored none. Only the number
     of its training records shows whether the data are still the same."""
     assert past.by_position is not None
-    run = past.by_position
+    old_run = past.by_position
     count = len(records)
 
     def held_of(first: int) -> Mask:
-        share = min(run.holdout, wanted.most / first)
-        return drawing.by_position(wanted.strata[:first], share, run.seed)
+        """Return the records that the earlier release held out if the data had `first` rows."""
+        share = min(old_run.holdout, wanted.most / first)
+        return drawing.by_position(wanted.strata[:first], share, old_run.seed)
 
     held = held_of(count) if wanted.is_test is None else wanted.is_test
     history = _next_history(records, held.astype(numpy.uint8), None)
-    history = replace(history, share=min(run.holdout, wanted.most / count), held_out_by="position")
-    if run.samples in (0, count - int(held.sum())):
+    history = replace(
+        history, share=min(old_run.holdout, wanted.most / count), held_out_by="position"
+    )
+    # `samples` is the number of training records that the run had, or 0 if that is unknown. If it
+    # fits, assume that the data are the same.
+    if old_run.samples in (0, count - int(held.sum())):
         return replace(history, reading=reading)
+    # The data have changed, which the empty fingerprint says. The source still decides the sides.
     if wanted.is_test is not None:
         return replace(history, fingerprint="")
-    # The data have changed. Assume that rows were appended, and find the few earlier sizes that
-    # give the known number of training records.
-    guess = int(min(run.samples / (1 - run.holdout), run.samples + wanted.most))
-    near = range(max(guess - 1, run.samples + 1), min(count, guess + 12))
-    sizes = [
-        n for n in near if n - math.ceil(min(run.holdout * n, wanted.most) - 1e-9) == run.samples
+    # The data have changed. Assume that rows were appended, and find the earlier numbers of rows
+    # that give the known number of training records. Because of rounding, there may be several.
+    estimated_size = int(
+        min(old_run.samples / (1 - old_run.holdout), old_run.samples + wanted.most)
+    )
+    candidate_sizes = range(
+        max(estimated_size - 1, old_run.samples + 1), min(count, estimated_size + 12)
+    )
+    matching_sizes = [
+        n
+        for n in candidate_sizes
+        if n - math.ceil(min(old_run.holdout * n, wanted.most) - 1e-9) == old_run.samples
     ]
-    if not sizes or records.names is not None:  # new pictures can be anywhere in a folder's order
+    # If no size fits, any record may have been trained on. The same holds for pictures (`names`),
+    # because new files can be anywhere in a folder's order.
+    if not matching_sizes or records.names is not None:
         sides = numpy.full(count, TRAINING, numpy.uint8)
         return replace(history, sides=sides, fingerprint="")
-    sides = numpy.full(sizes[-1], HELD_OUT, numpy.uint8)
-    for size in sizes:
+    # A record counts as trained on if it was a training record with any of these sizes.
+    sides = numpy.full(matching_sizes[-1], HELD_OUT, numpy.uint8)
+    for size in matching_sizes:
         sides[:size][~held_of(size)] = TRAINING
     keys = history.keys[: len(sides)]
     groups = history.groups[: len(sides)]
@@ -247,6 +287,9 @@ def _from_summary(records: Records, fixed: Mask | None, summary: History) -> His
 
 
 def _shown_fingerprint(now: History, before: History | None) -> str:
+    """Return the fingerprint in the form that may be shown to others, which is hashed once more.
+    While the data stay the same, the run keeps the form that it has shown before.
+    """
     if before is not None and before.fingerprint == now.fingerprint and before.shown_fingerprint:
         return before.shown_fingerprint
     return one_way(now.fingerprint)
@@ -254,6 +297,8 @@ def _shown_fingerprint(now: History, before: History | None) -> str:
 
 def _hash_of_inputs(records: Records, fixed: Mask | None, share: float) -> str:
     """Hash all that decides a split, including the order of the records."""
+    # `digests.total` ignores the order. So add 2 · (row number) to each record's hash, and 1 more
+    # if the record is in `fixed`.
     places = numpy.arange(0, 2 * len(records), 2, dtype=numpy.uint64)
     places += numpy.uint64(0) if fixed is None else fixed
     places += records.contents
@@ -261,6 +306,9 @@ def _hash_of_inputs(records: Records, fixed: Mask | None, share: float) -> str:
 
 
 def _next_history(records: Records, sides: Sides, before: History | None) -> History:
+    """Build the history for these records and sides. From the history `before`, it keeps the hashes
+    of records and groups that were trained on, but are no training records now (`former_…`).
+    """
     none = numpy.empty(0, numpy.uint64)
     history = History(
         sides,
@@ -282,6 +330,7 @@ def _next_history(records: Records, sides: Sides, before: History | None) -> His
 
 
 def _without(some: Digests, others: Digests) -> Digests:
+    """Return the distinct hashes that are in `some` but not in `others`."""
     remaining: Digests = digests.different(some[~among(some, others)])
     return remaining
 
@@ -289,6 +338,7 @@ def _without(some: Digests, others: Digests) -> Digests:
 def _describe_change(before: History, now: History) -> str:
     """Describe for the owner how the data or their split have changed."""
     new, gone = (int((~among(a.keys, b.keys)).sum()) for a, b in ((now, before), (before, now)))
+    # A corrected record shows as one hash that is gone and one that is new.
     corrected = min(new, gone)
     counts = {"more": len(now.keys) - len(before.keys), "fewer": len(before.keys) - len(now.keys)}
     words = [f"{count:,} {word}" for word, count in counts.items() if count > 0]
@@ -302,23 +352,24 @@ def _describe_change(before: History, now: History) -> str:
 
 
 def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
+    """Return the warnings for the owner about a split."""
     held = now.sides == HELD_OUT
     notes = []
     if now.doubt:  # the run stores only the terminal's wording
         notes.append(Message(now.doubt, page=DOUBT_ON_PAGE))
-    count = int(held.sum())
+    held_count = int(held.sum())
     unused = int((now.sides == UNUSED).sum())
     if unused:
         notes.append(
             Message(
-                f"{unused:,} of {unused + count:,} held-out records are not used: they, equal ones"
-                " or"
-                " others of their group are or were trained on"
+                f"{unused:,} of {unused + held_count:,} held-out records are not used: they,"
+                " equal ones or others of their group are or were trained on"
             )
         )
     expected_count = wanted.share * len(units) if wanted.is_test is None else 0
-    if not count or (units.having(held).sum() < expected_count / 3 and expected_count >= 3):
-        how_many = f"only {count:,} records are" if count else "nothing is"
+    # Warn if nothing is held out, or less than a third of the expected number of units.
+    if not held_count or (units.having(held).sum() < expected_count / 3 and expected_count >= 3):
+        how_many = f"only {held_count:,} records are" if held_count else "nothing is"
         notes.append(
             Message(
                 f"{how_many} held out, because the others may have been trained on",
@@ -326,15 +377,15 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
             )
         )
     elif units.of_record is not None:
-        both = units.for_records(units.having(now.sides == TRAINING)) & held
-        if both.sum() == count and wanted.is_test is not None:
+        # The held-out records whose unit also has a training record.
+        leaked = units.for_records(units.having(now.sides == TRAINING)) & held
+        if leaked.sum() == held_count and wanted.is_test is not None:
             notes.append(Message(ALL_EQUAL))
-        elif both.any():
+        elif leaked.any():
             notes.append(
                 Message(
-                    f"{int(both.sum()):,} of {count:,} held-out records have equal ones, or others"
-                    " of"
-                    " their group, in training, so their figures are too good",
+                    f"{int(leaked.sum()):,} of {held_count:,} held-out records have equal ones,"
+                    " or others of their group, in training, so their figures are too good",
                     Remedy(
                         'submit the job with data.preparation = 3 and training.start = "fresh"',
                         page=ANEW_ON_PAGE,

@@ -6,6 +6,15 @@ which say what to do. A message's `page=` wording is for the browser page. The o
 the table's own spellings of the job's values. A column's *levels* are its numbers, if the job lists
 them. *Odd* cells are neither empty nor of the column's kind.
 
+The job describes a numeric column by its `typical` value and its `spread` (standard deviation); a
+spread of 0 gives no scale to compare with. A category may have hash *buckets*, which take the
+values that the job does not list. The column that the model learns to predict has `predict` set.
+MOSTLY is the fraction that counts as nearly all rows, so `1 - MOSTLY` means "a few rows".
+
+For example, the job lists the values "female" and "male", and the owner's table has "f" and "m".
+The owner then writes `sex = {female = "f", male = "m"}` under [data.values]. An empty entry,
+`sex = {}`, confirms the table's values as they are.
+
 Rules kept here:
 - a column is checked in the same way whether its cells came as numbers or as texts;
 - every problem names a next step. Only the owner knows which word means which value, so hints do
@@ -102,6 +111,7 @@ class Conversion:
             return cells
         is_category = self.column.kind == "category"
         cells = in_jobs_words(cells, words) if is_category else self._in_jobs_words(cells)
+        # The words are applied now. An empty entry keeps them from being applied again.
         self.own = replace(self.own, values={self.name: {}})
         return cells
 
@@ -110,7 +120,8 @@ class Conversion:
         rows without a value.
         """
         self._check_brackets()
-        # `cells.texts` may also list texts that occur only in other parts of a long file.
+        # Report spreadsheet errors such as #DIV/0!. `cells.texts` may also list texts that occur
+        # only in other parts of a long file, so check that some row has the text.
         listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
         if errors := [text for text in listed if cells.rows_with([text]).any()]:
             places = self.table.places(cells.rows_with(errors))
@@ -120,7 +131,7 @@ class Conversion:
             return self._category(cells)
         if empty.all():
             return numpy.full(len(empty), numpy.nan)
-        if self.column.kind in rules.WRITTEN:
+        if self.column.kind in rules.WRITTEN:  # free text
             return self._text(cells, empty)
         if self.own.values.get(self.name):
             cells = self._in_jobs_words(cells)
@@ -128,9 +139,11 @@ class Conversion:
         return (convert or self._numbers)(cells, empty)
 
     def _note(self, text: str, *remedies: Remedy | str, page: str | None = None) -> None:
+        """Add a note about this column."""
         self.notes.append(Note(self.name, Message(text, *remedies, page=page)))
 
     def _refuse(self, message: Message, code: str, *, is_guess: bool = False) -> None:
+        """Add a problem with the reason `code`. This does not raise: the conversion goes on."""
         self.problems.append(Problem(self.name, message, code, is_guess))
 
     def _setting(
@@ -164,9 +177,14 @@ class Conversion:
         )
 
     def _check_brackets(self) -> None:
-        """Add a note if the heading equals the job's name only when their brackets are ignored."""
+        """Add a note if the heading equals the job's name only when their brackets are ignored. For
+        example, 'pressure (left)' may not mean the same as 'pressure (right)'.
+        """
+        # The owner has chosen this column, or its heading is exactly the name.
         if self.name in self.own.names or self.here == self.name:
             return
+        # Collect what the brackets of both headings say. In a numeric column, a unit is no remark,
+        # because `_numbers` compares the units.
         remarks = {remark_in(self.name), remark_in(self.here)} - {"", self.column.unit}
         if self.column.kind != "number":
             remarks |= {
@@ -174,8 +192,10 @@ class Conversion:
                 for heading in (self.name, self.here)
                 if (brackets := BRACKETS.search(heading))
             }
-        letters = {rules.plain(f"{heading}_") for heading in (self.name, self.here)}
-        if remarks and len(letters) == 2:
+        # Two entries mean that the headings differ in more than their spelling. With the
+        # underscore, the brackets are no longer at the end, and so their text is compared too.
+        plain_headings = {rules.plain(f"{heading}_") for heading in (self.name, self.here)}
+        if remarks and len(plain_headings) == 2:
             confirm = self._setting(
                 "if it means the same, ", "names", toml_value(self.here), page="choose that column"
             )
@@ -185,9 +205,11 @@ class Conversion:
         """Replace the owner's words by the job's values, and refuse a mapping that is ambiguous."""
         words = self.own.values[self.name]
         own_words = {rules.folded(here) for here in all_words(words)}
-        read = rules.yes_or_no if self.column.kind == "yes/no" else rules.number
-        meant = {read(value) for value in words}
-        if self.column.kind != "date" and None in meant:
+        parse = rules.yes_or_no if self.column.kind == "yes/no" else rules.number
+        # The keys of `words` are the job's values. None in this set stands for a key that is not
+        # valid for the column's kind.
+        job_values = {parse(value) for value in words}
+        if self.column.kind != "date" and None in job_values:
             wanted = "yes and no" if self.column.kind == "yes/no" else "the job's numbers"
             self._refuse(
                 Message(
@@ -197,13 +219,17 @@ class Conversion:
                 ),
                 reasons.UNCLEAR,
             )
+        # In a measurement, the owner may map a code to a number that also occurs in the table. So
+        # the check below is skipped.
         if self.column.kind == "number" and len(cells.counts) >= suspicions.MEASURED:
-            return in_jobs_words(cells, words)  # a code may stand for a number that also occurs
-        for text in cells.counts:  # for example, {yes = "2"} alone would leave 1 as yes, too
+            return in_jobs_words(cells, words)
+        # Refuse a number that the owner has not mapped, if it already means one of the mapped
+        # values. For example, with only {yes = "2"}, both 1 and 2 would mean yes.
+        for text in cells.counts:
             if (
                 rules.number(text) is not None
                 and rules.folded(text) not in own_words
-                and read(text) in meant
+                and parse(text) in job_values
             ):
                 hint = Remedy(
                     f"add what your {text} means to data.values", page=f"say what your {text} means"
@@ -214,6 +240,7 @@ class Conversion:
         return in_jobs_words(cells, words)
 
     def _text(self, cells: Cells, empty: Mask) -> Numbers:
+        """Convert free text to a hash of each cell, or NaN for an empty cell."""
         if cells.numbers is not None:
             self._note(
                 "has only numbers, and is free text in the job",
@@ -234,32 +261,38 @@ class Conversion:
         column = self.column
         words = self.own.values.get(self.name, {})
         folded = partial(rules.folded, exact=column.exact)
-        places = {folded(value): float(place) for place, value in enumerate(column.values)}
-        further = self.further_values()
-        if further:
-            cells = in_jobs_words(cells, further)
-        places |= {
-            folded(here): places[folded(value)]
+        # Map each of the job's values to its index. `folded` normalises a text's spelling.
+        index_by_word = {folded(value): float(place) for place, value in enumerate(column.values)}
+        unlisted_words = self.further_values()
+        if unlisted_words:
+            cells = in_jobs_words(cells, unlisted_words)
+        # The owner's word for a listed value gets the index of that value.
+        index_by_word |= {
+            folded(here): index_by_word[folded(value)]
             for value, here in word_pairs(words)
-            if value not in further
+            if value not in unlisted_words
         }
 
         def place(text: str) -> float:
-            if (known := places.get(word := folded(text))) is not None:
+            if (known := index_by_word.get(word := folded(text))) is not None:
                 return known
             if rules.is_missing(text):
                 return math.nan
             return len(column.values) + bucket(word, column.buckets) if column.buckets else -1.0
 
+        # Convert each distinct text once. Then report the texts that are neither missing nor
+        # listed.
         place_of = {text: place(text) for text in cells.as_texts.texts}
         counts = {
             text: rows for text, rows in cells.counts.items() if not math.isnan(place_of[text])
         }
-        others = {text: rows for text, rows in counts.items() if folded(text) not in places}
-        if others:
-            seen = {place_of[text] for text in counts}
-            absent = [value for at, value in enumerate(column.values) if at not in seen]
-            self._report_unlisted_values(counts, others, absent)
+        unlisted = {
+            text: rows for text, rows in counts.items() if folded(text) not in index_by_word
+        }
+        if unlisted:
+            seen_indices = {place_of[text] for text in counts}
+            absent = [value for at, value in enumerate(column.values) if at not in seen_indices]
+            self._report_unlisted_values(counts, unlisted, absent)
         return cells.converted(place_of.get)
 
     def _report_unlisted_values(
@@ -271,12 +304,20 @@ class Conversion:
         them. `absent` are the job's values that the table lacks.
         """
         column = self.column
-        rows = sum(others.values())
-        known = sum(counts.values())
+        unlisted_rows = sum(others.values())
+        filled_rows = sum(counts.values())
+        # The owner has answered already: by an empty entry in data.values, or by mapping words to
+        # all of the unlisted values.
         is_answered = self.name in self.own.values and not self.own.values[self.name]
         is_answered = is_answered or others.keys() <= self.further_values().keys()
+        # 1. A column with many buckets expects unlisted values. Add a note only if the job lists
+        # many values, and still hardly any row has one of them.
         if column.buckets >= rules.MANY_BUCKETS:
-            if rows > MOSTLY * known and len(column.values) >= MAX_HINTED and not is_answered:
+            if (
+                unlisted_rows > MOSTLY * filled_rows
+                and len(column.values) >= MAX_HINTED
+                and not is_answered
+            ):
                 few = f"few of yours ({named([*others], 3)}) are among"
                 examples = named(column.values, 3)
                 self._note(
@@ -285,38 +326,45 @@ class Conversion:
                     page=f"{few} the study's values ({examples})",
                 )
             return
-        shown = named([f"{text} ({counted(count, 'row')})" for text, count in others.items()])
-        shown += " is not" if len(others) == 1 else " are not"
-        are_codes = self.name not in self.own.values and suspicions.is_other_coding(
+        # 2. Guess the cause, to offer the right remedy: other numeric codes (1/2 for 0/1), or other
+        # words for the values that the table lacks.
+        subject = named([f"{text} ({counted(count, 'row')})" for text, count in others.items()])
+        subject += " is not" if len(others) == 1 else " are not"
+        seems_other_coding = self.name not in self.own.values and suspicions.is_other_coding(
             _sorted_numbers(counts), _sorted_numbers(column.values)
         )
         remedies = []
-        if are_codes:
+        if seems_other_coding:
             remedies.append(self._own_words("if only the codes differ, ", column.values))
         elif absent:
             remedies.append(self._own_words("if only the words differ, ", absent))
         # Without any value in common, the whole column may be coded in another way.
-        are_all = rows == known and len(column.values) > 1
-        if column.buckets and not absent and rows <= (1 - MOSTLY) * known:
+        are_all_unlisted = unlisted_rows == filled_rows and len(column.values) > 1
+        # 3. Decide. A few unlisted rows are normal if the column has buckets, and the table has all
+        # listed values.
+        if column.buckets and not absent and unlisted_rows <= (1 - MOSTLY) * filled_rows:
             return
-        if not column.predict and (is_answered or not (are_all or are_codes)):
+        # An input column only gets a note, unless it seems to be coded in another way and the owner
+        # has not answered.
+        if not column.predict and (is_answered or not (are_all_unlisted or seems_other_coding)):
             if is_answered:
                 remedies = []
             self._note(
-                f"{shown} in the job, and kept apart from its values",
+                f"{subject} in the job, and kept apart from its values",
                 *remedies,
-                page=f"{shown} in the study, and kept apart from its values",
+                page=f"{subject} in the study, and kept apart from its values",
             )
             return
+        # Everything else is a problem, including an unlisted value in the predicted column.
         if not remedies:
             remedies.append(CORRECT_OR_ADD)
-        elif column.predict and not are_codes:
+        elif column.predict and not seems_other_coding:
             remedies.insert(0, ADD_CLASSES)
         if not column.predict:
             remedies.insert(0, self._confirm_values("to take them as other values, "))
         listed = named(column.values)
         message = Message(
-            f"{shown} in the job ({listed})", *remedies, page=f"{shown} in the study ({listed})"
+            f"{subject} in the job ({listed})", *remedies, page=f"{subject} in the study ({listed})"
         )
         self._refuse(message, reasons.VALUES)
 
@@ -324,9 +372,11 @@ class Conversion:
         """Convert a yes/no column."""
         values = cells.converted(rules.yes_or_no)
         if (odd := numpy.isnan(values) & ~empty).any():
-            own = _sorted_numbers(text for text in cells.counts if not rules.is_missing(text))
+            own_numbers = _sorted_numbers(
+                text for text in cells.counts if not rules.is_missing(text)
+            )
             # Refuse this even if few rows have a 2, because all rows with a 1 would be read as yes.
-            if own[:2] == [1, 2] and self.name not in self.own.values:
+            if own_numbers[:2] == [1, 2] and self.name not in self.own.values:
                 message = Message(
                     "has 1 and 2, and the job reads 1 as yes and 0 as no",
                     self._own_words("", YES_OR_NO),
@@ -336,7 +386,8 @@ class Conversion:
                 values[:] = numpy.nan
             else:
                 remedy = self._own_words("", YES_OR_NO)
-                if own:
+                # The column has only numbers, so it may really be a count.
+                if own_numbers:
                     remedy = OwnSetting(
                         'for counts, ask the job\'s author for kind = "number", or'
                         f" {remedy.terminal}",
@@ -347,29 +398,40 @@ class Conversion:
         return values
 
     def _dates(self, cells: Cells, empty: Mask) -> Numbers:
+        """Convert a date column to days since 2000."""
         values = cells.converted(rules.days)
+        # The cells that are plain numbers. A compact date such as 20240321 does not count as a
+        # number.
         numbers = cells.converted(
             lambda text: None if rules.COMPACT_DATE.fullmatch(text) else rules.number(text)
         )
         odd = numpy.isnan(values) & ~empty
         known = suspicions.known_sample(values)
         median = float(numpy.median(known)) if len(known) else math.nan
+        # If most cells are numbers, they count days or seconds from some origin. `rules.days` has
+        # read them as a spreadsheet's days. Ask the owner if that gives dates far from the job's,
+        # or fails for more than a few cells.
         if (~numpy.isnan(numbers)).sum() > (~empty).sum() / 2 and self.column.spread:
-            counted = suspicions.known_sample(numbers)
-            likely = suspicions.likely_count(counted, self.column) if len(counted) else ""
+            number_sample = suspicions.known_sample(numbers)
+            likely_convention = (
+                suspicions.likely_count(number_sample, self.column) if len(number_sample) else ""
+            )
             # Use a strict limit: birthdays spread so widely that 60 years are only a few spreads.
-            is_far = likely != SPREADSHEET and suspicions.are_far(median, self.column, 2.0)
+            is_far = likely_convention != SPREADSHEET and suspicions.are_far(
+                median, self.column, 2.0
+            )
             if is_far or odd.sum() > (1 - MOSTLY) * (~empty).sum():
-                self._ask_for_count(float(numbers[~numpy.isnan(numbers)][0]), likely)
+                self._ask_for_count(float(numbers[~numpy.isnan(numbers)][0]), likely_convention)
                 return numpy.full(len(values), numpy.nan)
         if odd.any():
             self._report_odd_cells(cells, odd, empty, "write dates as 2024-03-21")
+        # Ask about days that may stand for "no date", such as 1900-01-01.
         if codes := suspicions.date_codes(cells, explained=self.own.values.get(self.name, {})):
             question = suspicions.code_question(self.name, codes, are_numbers=False)
             self.notes.append(Note(self.name, question))
         if self.column.spread and suspicions.are_far(median, self.column):
-            jobs = date_text(round(self.column.typical))
-            both = f"about {date_text(round(median))} here, {jobs}"
+            typical_date = date_text(round(self.column.typical))
+            both = f"about {date_text(round(median))} here, {typical_date}"
             self._note(f"{both} in the job", "check the years", page=f"{both} in the study")
         return values
 
@@ -390,34 +452,51 @@ class Conversion:
         self._refuse(Message(f"{finding} ({how})", remedy, page=finding), reasons.UNCLEAR)
 
     def _numbers(self, cells: Cells, empty: Mask) -> Numbers:
+        """Convert a numeric column, and check its unit, its coding and its codes for missing
+        values.
+        """
         column = self.column
         factor = self.own.factors.get(self.name)
-        unit = brackets[1] if (brackets := BRACKETS.search(self.here)) else ""
+        # 1. Parse the cells, unless the file has stored them as numbers. The heading may name a
+        # unit in brackets, as in "weight (kg)".
+        heading_unit = brackets[1] if (brackets := BRACKETS.search(self.here)) else ""
         if cells.numbers is not None:
             values = numpy.where(empty, numpy.nan, cells.numbers) if empty.any() else cells.numbers
         else:
-            values = cells.converted(lambda text: _number(text, column.unit, unit))
-            values = self._with_spaced_numbers(cells, values, empty, unit)
+            values = cells.converted(lambda text: _number(text, column.unit, heading_unit))
+            values = self._with_spaced_numbers(cells, values, empty, heading_unit)
             if (odd := numpy.isnan(values) & ~empty).any():
                 levels = [*map(number_text, column.levels)]
                 hint = self._own_words("", levels) if len(levels) > 1 else "correct these cells"
                 self._report_odd_cells(cells, odd, empty, hint)
+        # 2. Look for numbers such as 999 that may stand for a missing value, except those that the
+        # owner has explained in data.values.
         known = suspicions.known_sample(values)
-        before = len(self.problems)
+        earlier_problem_count = len(self.problems)
         explained = {rules.number(value) for value in self.own.values.get(self.name, {})}
         codes = [code for code in suspicions.missing_codes(known, column) if code not in explained]
-        on_codes = self._question_about_codes(codes, values) if codes else NO_MESSAGE
+        code_question = self._question_about_codes(codes, values) if codes else NO_MESSAGE
+        # 3. Check the unit. The evidence is the owner's conversion factor, or else the unit in the
+        # heading, or else the size of the numbers.
         if factor is not None:
             self._check_factor(known, factor)
-        elif unit and column.unit and self.here != self.name and _differ(unit, column.unit):
-            units = f"in {unit} here, in {column.unit}"
+        elif (
+            heading_unit
+            and column.unit
+            and self.here != self.name
+            and _differ(heading_unit, column.unit)
+        ):
+            units = f"in {heading_unit} here, in {column.unit}"
             self._ask_for_factor(
                 Message(f"{units} in the job", page=f"{units} in the study"), is_guess=False
             )
-        elif not self._has_other_coding(known) and (times := suspicions.other_unit(known, column)):
-            self._refuse_far_numbers(known, times, on_codes)
-        if on_codes and len(self.problems) == before:
-            self.notes.append(Note(self.name, on_codes))
+        elif not self._has_other_coding(known) and (
+            ratio_text := suspicions.other_unit(known, column)
+        ):
+            self._refuse_far_numbers(known, ratio_text, code_question)
+        # If step 3 has found a problem, that comes first, and may include the question already.
+        if code_question and len(self.problems) == earlier_problem_count:
+            self.notes.append(Note(self.name, code_question))
         return values if factor is None else values * factor
 
     def _with_spaced_numbers(
@@ -451,17 +530,25 @@ class Conversion:
         return suspicions.code_question(self.name, counts, are_numbers=True)
 
     def _refuse_far_numbers(self, known: Numbers, times: str, on_codes: Message) -> None:
-        """Refuse numbers that are far from the job's, and name the likely cause."""
+        """Refuse numbers that are far from the job's, and name the likely cause.
+
+        `times` is the text from `suspicions.other_unit`. `on_codes` is the question about codes for
+        missing values, or is empty.
+        """
         median, typical = suspicions.middle(known, self.column)
         both = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)}"
         text = f"{both} in the job{times.rstrip()}:"
         page = f"{both} in the study{times.rstrip()}:"
+        # With a median of 0, the zeros may stand for missing values.
         if not on_codes and median == 0:
             on_codes = self._question_about_codes([0.0], known)
         has_one_level = len(self.column.levels) == 1
         if has_one_level:
             text += " the job's author had no other number, and can write its typical and spread."
             page += " the founder had no other number."
+        # Name the first cause that applies: codes for missing values, a unit that changes within
+        # the table, a job that knows only one number, or another unit. Each message ends by asking
+        # for a conversion factor.
         if on_codes:
             cause = suffixed(on_codes, ".")
         elif end := suspicions.fitting_end(known, self.column):
@@ -478,6 +565,7 @@ class Conversion:
         self._ask_for_factor(cause.prefixed(f"{text} ", page=f"{page} "), lead="Else ")
 
     def _ask_for_factor(self, finding: Message, *, lead: str = "", is_guess: bool = True) -> None:
+        """Add the problem `finding`, with the remedy to set a factor in data.factors."""
         factor = "what yours are multiplied by, 1 for none"
         remedy = OwnSetting(
             f"{lead}write under [data.factors] {factor}: {toml_value(self.name)} = …",
@@ -508,6 +596,7 @@ class Conversion:
             text = f"{here}, unlike the job's {usual}"
             page = f"{here}, unlike the study's {usual}"
         match_codes = self._own_words("if only the codes differ, ", levels or ["the job's code"])
+        # Strong evidence is a problem. Weaker evidence, below, is only a note.
         if suspicions.is_other_coding(own, jobs):
             confirm = self._confirm_values("if they mean what they say, ")
             message = Message(text, confirm, match_codes, page=page)
@@ -528,6 +617,8 @@ class Conversion:
         far = f"multiplied by {factor:g}, the numbers are far from those"
         text = f"{far} of the job{times.rstrip()}"
         page = f"{far} of the study{times.rstrip()}"
+        # If dividing by the factor would fit, the owner has probably given its inverse, and that is
+        # refused. If neither fits, add only a note.
         if suspicions.other_unit(known / factor, self.column):
             self._note(text, Remedy("check data.factors", page="check the factor"), page=page)
         else:
@@ -540,12 +631,16 @@ class Conversion:
     def _report_odd_cells(
         self, cells: Cells, odd: Mask, empty: Mask, otherwise: Remedy | str
     ) -> None:
-        """Report the `odd` cells, which are neither missing nor of the column's kind."""
+        """Report the `odd` cells, which are neither missing nor of the column's kind. `otherwise`
+        is the remedy for the case that these cells do not mean "unknown".
+        """
         texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
         kind = {"yes/no": "neither yes nor no"}.get(self.column.kind, f"no {self.column.kind}")
         count = int(odd.sum())
         finding = f"{count} cell{'s are' if count > 1 else ' is'} {kind}: {named(texts)}"
         finding += f" ({self.table.places(odd)})"
+        # A few odd cells become missing values, with a note. So do any number of them in a column
+        # without a spread. Otherwise they are a problem.
         if count <= (1 - MOSTLY) * int((~empty).sum()) or not self.column.spread:
             message = Message(finding, "missing values for the model")
             self.notes.append(Note(self.name, message, names_lines=True))
@@ -562,6 +657,7 @@ class Conversion:
 
 
 def _number(text: str, *units: str) -> float | None:
+    """Parse a number that may be followed by one of these units. Return None if that fails."""
     return next(
         (parsed for unit in units if (parsed := rules.number(text, unit)) is not None), None
     )

@@ -4,7 +4,9 @@ another coding of the answers, days counted from another year, or a code for mis
 The owner's numbers are compared with what the job says about the column: its `typical` value and
 `spread` (standard deviation), its `levels` if it has only a few numbers, and its `log_around` if it
 is a skewed amount. `known` is always the numbers that are not missing. A *heap* is a repeated value
-far from the others (`heaps`).
+far from the others (`heaps`). A *missing code* is a number such as 999 or -9 that stands for a
+missing value. An *answer code* is a small integer for an answer on a form, such as 1 = male. A
+*site* is one owner's peer.
 
 Rules kept here:
 - a site may simply have other patients, so a shifted mean alone raises no suspicion;
@@ -32,24 +34,29 @@ from learner.data.tables.unread_amounts import MAX_NUMBER
 from learner.job.columns import DATE_NUMBERS, Column
 from learner.schema import toml_value
 
-# The numbers seem to have another unit in two cases. Either their median is FAR_SPREADS spreads and
-# a FACTOR away from the typical value. Or both their mean and their spread differ from the job's by
-# a factor of FAR_TIMES, and these two factors agree within SIMILAR_TIMES. A ward of old patients
-# fits neither case.
+# The numbers seem to have another unit in two cases:
+# - their median is more than FAR_SPREADS spreads from the typical value, and also differs from it
+#   by a factor of FACTOR;
+# - their mean and their spread both differ from the job's by a factor of FAR_TIMES, and these two
+#   factors agree within a factor of SIMILAR_TIMES. Another unit scales both alike.
+# The ages in a ward of old patients fit neither case.
 FAR_SPREADS = 3.0
 FACTOR = 2.0
 FAR_TIMES = 5.0
 SIMILAR_TIMES = 3.0
-# The limit for the median of a skewed amount: a factor of 10, divided by the 1.5 that the rounding
-# of `log_around` may cause.
+# The median of a skewed amount may differ from `log_around` by this factor. The aim is to catch a
+# factor of 10. But `log_around` is rounded, and may itself be off by a factor of 1.5.
 SKEWED_TIMES = 6.5
 MIN_COMPARED_ROWS = 20  # with fewer rows, only the median is compared
 ENOUGH = 100_000  # no comparison uses more rows
 LARGEST_CODE = 10  # the largest code of an answer, such as 1 = male, 2 = female
-# The numbers that forms and statistics programs use for "unknown", "refused" and "does not apply".
-_HIGH = {nines - less for nines in (99, 999, 9999, 99999, 999999) for less in (0, 1, 2)}
-_HIGH |= {int(digit * count) for digit in "78" for count in (2, 3, 4, 5)}
-CODES = frozenset({*_HIGH, *(-code for code in _HIGH), 999.9, -999.9, 9, 0, -1, -7, -8, -9})
+# The missing codes that forms and statistics programs use for "unknown", "refused" and "does not
+# apply": 97, 98, 99, 997, 998, 999, …, and 77, 88, 777, 888, …
+_HIGH_CODES = {nines - less for nines in (99, 999, 9999, 99999, 999999) for less in (0, 1, 2)}
+_HIGH_CODES |= {int(digit * count) for digit in "78" for count in (2, 3, 4, 5)}
+CODES = frozenset(
+    {*_HIGH_CODES, *(-code for code in _HIGH_CODES), 999.9, -999.9, 9, 0, -1, -7, -8, -9}
+)
 MEASURED = 10  # a column with at least this many distinct numbers is a measurement
 # Ten years. Dates of one study are rarely further apart, and the closest origins in DATE_NUMBERS
 # differ by that much.
@@ -78,15 +85,19 @@ def known_sample(values: Numbers) -> Numbers:
 
 
 def middle(known: Numbers, column: Column) -> tuple[float, float]:
-    """Return the owner's median, and the job's value to compare it with."""
+    """Return the owner's median, and the job's value to compare it with. For a skewed amount, the
+    median is that of the positive numbers.
+    """
     if column.log_around and (known > 0).any():
         return float(numpy.median(known[known > 0])), column.log_around
     return float(numpy.median(known)), column.log_around or column.typical
 
 
 def other_unit(known: Numbers, column: Column) -> str:
-    """If the numbers probably have another unit than the job's, return their ratio as a text, such
-    as ' (81 times)', or ' ' if there is no positive ratio. Otherwise return ''.
+    """Test whether the numbers probably have another unit than the job's. Return '' if they do not.
+
+    Otherwise return a text for the owner with the ratio of the medians, such as ' (81 times)'. If
+    that ratio is not positive and finite, the text is ' ', which is still true in a condition.
     """
     if not len(known) or not column.spread:
         return ""
@@ -94,22 +105,31 @@ def other_unit(known: Numbers, column: Column) -> str:
     spread = column.spread
     ratio = median / typical if typical else math.inf
     if column.log_around:
+        # A skewed amount is judged by the ratio alone. With few rows, the limit is much wider.
         times = SKEWED_TIMES if (known > 0).sum() >= MIN_COMPARED_ROWS else SKEWED_TIMES**2
         is_far = median > 0 and not 1 / times < ratio < times
-        if is_far:  # the median of amounts over several powers of ten moves far by chance
+        # If the amounts span several powers of ten, their median moves far by chance. So the
+        # typical value must also lie outside the middle 60% of the numbers.
+        if is_far:
             low, high = numpy.quantile(known[known > 0], [0.2, 0.8])
             is_far = not low <= typical <= high
     else:
+        # The first case described at FAR_SPREADS: the median is far off.
         is_far = abs(median - typical) > FAR_SPREADS * spread and not 1 / FACTOR < ratio < FACTOR
         mean = float(known.mean())
         own_spread = float(known.std())
+        # The second case: mean and spread are scaled alike. This needs enough rows, numbers that
+        # vary, and a mean with the sign of the typical value.
         if not is_far and len(known) >= MIN_COMPARED_ROWS and own_spread and mean * typical > 0:
             times = mean / typical
-            wider = own_spread / spread
-            both = max(times, wider) < 1 / FAR_TIMES or min(times, wider) > FAR_TIMES
-            is_far = both and 1 / SIMILAR_TIMES < times / wider < SIMILAR_TIMES
+            spread_ratio = own_spread / spread
+            are_both_far = (
+                max(times, spread_ratio) < 1 / FAR_TIMES or min(times, spread_ratio) > FAR_TIMES
+            )
+            is_far = are_both_far and 1 / SIMILAR_TIMES < times / spread_ratio < SIMILAR_TIMES
     if not is_far:
         return ""
+    # Show the ratio with two significant digits, and without an exponent.
     if 0 < ratio < 1:
         return f" ({float(f'{1 / ratio:.2g}'):,.12g} times smaller)"
     return f" ({float(f'{ratio:.2g}'):,.12g} times)" if 0 < ratio < math.inf else " "
@@ -119,24 +139,31 @@ def fitting_end(known: Numbers, column: Column) -> str:
     """Return 'first' or 'last' if only the rows at that end of the table seem to have the job's
     unit, as after a change of the unit. Otherwise return ''.
     """
-    if (count := max(MIN_COMPARED_ROWS, len(known) // 10)) > len(known) / 2:
+    # Each end is a tenth of the rows, but at least MIN_COMPARED_ROWS. The ends must not overlap.
+    if (end_rows := max(MIN_COMPARED_ROWS, len(known) // 10)) > len(known) / 2:
         return ""
-    # In a table that is sorted by this column, the ends differ anyway.
-    if (steps := numpy.diff(known)).min() >= 0 or steps.max() <= 0:
-        inner = numpy.sort(abs(known))[count - 1 : 1 - count]
-        if not ((inner[:-1] > 0) & (inner[1:] > FACTOR * inner[:-1])).any():  # so require a jump
+    # In a table that is sorted by this column, the ends differ anyway. So require a jump by more
+    # than FACTOR between two successive numbers, somewhere between the ends.
+    if (differences := numpy.diff(known)).min() >= 0 or differences.max() <= 0:
+        middle_magnitudes = numpy.sort(abs(known))[end_rows - 1 : 1 - end_rows]
+        if not (
+            (middle_magnitudes[:-1] > 0) & (middle_magnitudes[1:] > FACTOR * middle_magnitudes[:-1])
+        ).any():
             return ""
-    ends = {"first": known[:count], "last": known[-count:]}
+    ends = {"first": known[:end_rows], "last": known[-end_rows:]}
     fitting = [end for end, some in ends.items() if not other_unit(some, column)]
     low, high = sorted(abs(middle(some, column)[0]) for some in ends.values())
+    # Exactly one end must fit, and the two ends' medians must differ by more than FACTOR.
     return fitting[0] if len(fitting) == 1 and high > FACTOR * low else ""
 
 
 def is_other_coding(own: Sequence[float], jobs: Sequence[float]) -> bool:
     """Whether two sorted lists of different numbers seem to be codes of the same answers: 0 and 1
     beside 1 and 2, or 0 to 3 beside 1 to 4."""
+    # Both lists must have equally many answer codes, at least two, and must differ.
     if not 2 <= len(own) == len(jobs) or [*own] == [*jobs] or not are_answers([*own, *jobs]):
         return False
+    # Any two different pairs are suspicious. Longer lists must be shifted by exactly 1.
     return len(own) == 2 or {a - b for a, b in zip(own, jobs, strict=True)} in ({1}, {-1})
 
 
@@ -149,17 +176,21 @@ def may_be_other_coding(own: Sequence[float], column: Column) -> bool:
     """Like `is_other_coding`, with less evidence, as when an owner lacks one of the answers."""
     if not own or not are_answers(own) or not column.spread:
         return False
-    if not (jobs := sorted(column.levels)):  # two answers, where the job has others or an amount
+    # The job lists no levels. Then suspect only a column with two answers, if the job's typical
+    # value does not lie between them.
+    if not (jobs := sorted(column.levels)):
         return len(own) == 2 and not column.log_around and not own[0] <= column.typical <= own[1]
     if len(jobs) < 2 or not are_answers(jobs):
         return False
+    # The owner's codes seem shifted by 1: they begin one below the job's and end earlier, or they
+    # end one above the job's and begin later.
     is_lower = own[0] == jobs[0] - 1 and own[-1] < jobs[-1]
     return is_lower or (own[-1] == jobs[-1] + 1 and own[0] > jobs[0])
 
 
 def likely_count(numbers: Numbers, column: Column) -> str:
-    """Guess how dates that are stored as numbers count: return the key of DATE_NUMBERS that brings
-    them near the job's dates, or ''.
+    """Guess the convention of dates that are stored as numbers, such as 'days from 1970'. Return
+    the key of DATE_NUMBERS that brings the dates near the job's dates, or '' if none does.
     """
     median = numpy.median(numbers, keepdims=True)
     days = {count: float(counted_days(median, count)[0]) for count in DATE_NUMBERS}
@@ -169,7 +200,9 @@ def likely_count(numbers: Numbers, column: Column) -> str:
 
 
 def are_far(days: float, column: Column, spreads: float = UNUSUAL) -> bool:
-    """Whether dates with this median are of another time than the job's."""
+    """Return whether dates with the median `days` are far from the job's dates: by more than ten
+    years, and by more than `spreads` spreads.
+    """
     return abs(days - column.typical) > max(NEAR_DAYS, spreads * column.spread)
 
 
@@ -211,68 +244,92 @@ def usual_codes(known: Numbers, column: Column | None = None) -> dict[float, int
 
     One row is enough. Stored jobs read their survival times by this rule, so it must not change.
     """
+    # Missing codes lie at the ends, so the smallest or the largest number must be one.
     if not len(known) or not {float(known.min()), float(known.max())} & CODES:
         return {}
-    different, counts = numpy.unique(known, return_counts=True)
-    if len(different) == 1:
-        code = float(different[0])
+    distinct, counts = numpy.unique(known, return_counts=True)
+    if len(distinct) == 1:
+        code = float(distinct[0])
         return (
             {code: len(known)} if column and _is_constant_a_code(code, len(known), column) else {}
         )
     rows_by_code: dict[float, int] = {}
     low = 0
-    high = len(different)
-    # Test from the inside outwards, so that -9 is found beside -8, and 99 beside 999.
-    while high - low > 1 and different[high - 1] in CODES and different[high - 1] >= 9:
+    high = len(distinct)
+    # 1. Set the possible codes at both ends aside. `distinct[low:high]` is what remains, at least
+    # one number. For [-9, -8, 20, 35, 99, 999], that is [20, 35].
+    while high - low > 1 and distinct[high - 1] in CODES and distinct[high - 1] >= 9:
         high -= 1
-    while high - low > 1 and different[low] in CODES and different[low] < 0:
+    while high - low > 1 and distinct[low] in CODES and distinct[low] < 0:
         low += 1
-    for end in range(high, len(different)):
-        if _is_above(float(different[end]), int(counts[end]), different[low:end], counts[low:end]):
-            rows_by_code |= dict(zip(different[end:].tolist(), counts[end:].tolist(), strict=True))
+    # 2. Test the high candidates from the inside outwards. The first one that lies apart from the
+    # numbers below it is a code, and so are all above it. In this way, 99 is found beside 999. If
+    # none lies apart, they all count as real numbers again.
+    for end in range(high, len(distinct)):
+        if _is_above(float(distinct[end]), int(counts[end]), distinct[low:end], counts[low:end]):
+            rows_by_code |= dict(zip(distinct[end:].tolist(), counts[end:].tolist(), strict=True))
             high = end
             break
     else:
-        high = len(different)
+        high = len(distinct)
+    # 3. Do the same at the low end, so that -8 is found beside -9.
     for end in range(low, 0, -1):
         rest = slice(end, high)
-        if _is_below(
-            float(different[end - 1]), int(counts[end - 1]), different[rest], counts[rest]
-        ):
-            rows_by_code |= dict(zip(different[:end].tolist(), counts[:end].tolist(), strict=True))
+        if _is_below(float(distinct[end - 1]), int(counts[end - 1]), distinct[rest], counts[rest]):
+            rows_by_code |= dict(zip(distinct[:end].tolist(), counts[:end].tolist(), strict=True))
             break
-    if different[low] == 0 and _are_zeros_codes(
-        int(counts[low]), different[low + 1 : high], counts[low + 1 : high]
+    # 4. Zero may be a code too, if it is the smallest number apart from negative codes.
+    if distinct[low] == 0 and _are_zeros_codes(
+        int(counts[low]), distinct[low + 1 : high], counts[low + 1 : high]
     ):
         rows_by_code[0.0] = int(counts[low])
     return dict(sorted(rows_by_code.items()))
 
 
 def _is_constant_a_code(code: float, rows: int, column: Column) -> bool:
-    """Whether a number that fills every row is probably a code,
-    in a column that varies in the job."""
+    """Return whether `code`, the only number in a column of `rows` rows, is probably a missing
+    code.
+    """
+    # With few rows, or if the job expects few or constant numbers, a constant is not surprising.
+    # Then only a number of magnitude 9 or more, which the job does not list, is a code.
     if rows < MIN_COMPARED_ROWS or column.levels or not column.spread:
         return code not in column.levels and abs(code) > LARGEST_CODE - 2
+    # The column should vary, so any of the CODES is suspicious. Zero is suspicious only if it is
+    # more than one spread below the typical value, and the amount is not skewed.
     return code != 0 or (not column.log_around and column.typical > column.spread)
 
 
 def _is_above(code: float, count: int, rest: Numbers, counts: Places) -> bool:
-    """Whether a code is further above the other numbers than a long tail explains."""
+    """Return whether `code` is further above the other numbers than a long tail explains.
+
+    `count` is its number of rows. `rest` has the distinct numbers below it, sorted, and `counts`
+    has the rows of each.
+    """
     gap = code - rest[-1]
     span = rest[-1] - rest[0]
-    if code < min(_HIGH):
+    # This is the code 9. It counts only if it is in several rows, well above small answer codes.
+    if code < min(_HIGH_CODES):
         return bool(count >= 3 and gap > max(span, 3) and are_answers(rest.tolist()))
-    if len(rest) < MEASURED:  # a few doses or shares may be far apart
+    # A column with few distinct numbers, such as doses, may have large gaps anyway.
+    if len(rest) < MEASURED:
         return bool(gap > 3 * span and gap > code / 2)
+    # In a measurement, the gap must exceed the range of the other numbers. A tenth of that is
+    # enough if the code has more rows than the three largest other numbers together.
     return bool(gap > span or (count >= 3 and gap > span / 10 and count > counts[-3:].sum()))
 
 
 def _is_below(code: float, count: int, rest: Numbers, counts: Places) -> bool:
+    """Return whether the negative `code` lies apart from the numbers above it. The arguments are as
+    in `_is_above`.
+    """
     gap = rest[0] - code
     span = rest[-1] - rest[0]
+    # Other numbers are negative too, so only a code such as -99, far below them, counts.
     if rest[0] < 0:
         return bool(code < -LARGEST_CODE and gap > span)
-    if code == -1:  # also a step of scales and differences
+    # -1 also occurs in scales and differences. So it counts only in a measurement, and only after a
+    # gap or in far more rows than the next number.
+    if code == -1:
         return bool(len(rest) >= MEASURED and (gap > 2 or count > 3 * counts[0]))
     return bool(gap > 1)
 
@@ -280,6 +337,8 @@ def _is_below(code: float, count: int, rest: Numbers, counts: Places) -> bool:
 def _are_zeros_codes(count: int, rest: Numbers, counts: Places) -> bool:
     """Whether zeros stand for missing values: there are more than a few, and the other values stay
     far from 0, as a blood pressure does."""
+    # The column must be a measurement, with zeros in at least 3 rows, and in at least 1 row for
+    # every 200 other rows.
     if len(rest) < MEASURED or count < max(3, counts.sum() / 200):
         return False
     mean = numpy.average(rest, weights=counts)
@@ -291,6 +350,8 @@ def code_question(name: str, codes: Mapping[str, int], *, are_numbers: bool) -> 
     """Ask an owner whether the `codes` are missing values. `codes` has the number of rows of
     each.
     """
+    # The question has two answers. Each is worded three times: for the configuration file, for the
+    # browser page, and as flags of the command line. First answer: the codes are missing values.
     column = toml_value(name)
     listed = f"[{', '.join(codes)}]" if are_numbers else toml_value(list(codes))
     as_missing = FlagAnswer(
@@ -299,6 +360,7 @@ def code_question(name: str, codes: Mapping[str, int], *, are_numbers: bool) -> 
         field="missing",
         flags="if so, give " + shell.join(["--missing", f"{name}={','.join(codes)}"]),
     )
+    # Second answer: the values are real. The owner says so by mapping each to itself.
     pairs = ", ".join(f"{toml_value(code)} = {toml_value(code)}" for code in codes)
     recodings = []
     for code in codes:

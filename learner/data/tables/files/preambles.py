@@ -25,11 +25,12 @@ from learner.data.tables.files.quotes import Row
 
 JUDGED_ROWS = 20  # this many rows below a line show what its columns hold
 ROWS_ABOVE = 3  # a data row among this many lines above a line shows that it is inside a table
-MIN_ROWS = 2
+MIN_ROWS = 2  # the fewest data rows that make a table
 MAX_FOOTER_LINES = 20
 # The search stops within a table of this length, because a sheet may be long.
 LARGE_TABLE_ROWS = 1000
 PAIR = 2  # the number of filled cells in a line with a name and a value
+# An *amount* is a number in any notation, perhaps with a sign or a comparison: 1.234,5 or <0.1.
 AMOUNT = re.compile(r"[<>≤≥=+-]*\d[\d.,]*")
 
 
@@ -52,6 +53,8 @@ def find_header(rows: Sequence[Row]) -> Header | None:
     """Return the header of the largest table among rows that are not empty; None if no line fits.
 
     Of several lines of names in direct succession, this is the first."""
+    # Collect all rows that fit as a header. Stop early once a table with more than two columns has
+    # reached LARGE_TABLE_ROWS rows.
     places: list[int] = []
     end = len(rows)
     for place in range(len(rows)):
@@ -60,9 +63,10 @@ def find_header(rows: Sequence[Row]) -> Header | None:
         elif places and place == places[-1] + LARGE_TABLE_ROWS and _filled(rows[places[-1]]) > PAIR:
             end = place
             break
+    # Each candidate's table reaches down to the next candidate.
     headers = []
-    for place, following in itertools.pairwise([*places, end]):
-        table = _same_width(rows[place + 1 : following])
+    for place, next_place in itertools.pairwise([*places, end]):
+        table = _same_width(rows[place + 1 : next_place])
         headers.append(Header(_first_of_names(rows, place), _filled(rows[place]), len(table)))
     return max(headers, key=lambda header: header.rank, default=None)
 
@@ -78,6 +82,7 @@ def is_inside_table(rows: Sequence[Row], place: int, *, names_at: int) -> bool:
         return False
     if names == cells:
         return True
+    # Of the two lines, the header is the one that names more of the columns which have values.
     body = _same_width(rows[place + 1 : place + 1 + JUDGED_ROWS])
     columns = zip(*(record.cells for record in body), strict=True)
     has_values = [any(map(str.strip, column)) for column in columns]
@@ -85,11 +90,15 @@ def is_inside_table(rows: Sequence[Row], place: int, *, names_at: int) -> bool:
     named_here = sum(map(bool, itertools.compress(cells, has_values)))
     if named_above != named_here:
         return named_above > named_here
+    # Both name equally many. The line begins a new table if an empty line is above it, or if an
+    # earlier line has a label and a value, as in a preamble.
     return not _follows_gap(rows, place) and not any(map(_is_labelled, rows[:place]))
 
 
 def footer_length(rows: Sequence[Row]) -> int:
     """Count the last rows that follow an empty line, and have only a remark or a labelled value."""
+    # Go up from the last row while the rows are short. The footer begins at the highest of these
+    # rows that has an empty line above it.
     length = 0
     for count in range(1, min(MAX_FOOTER_LINES, len(rows) - 1) + 1):
         row = rows[-count]
@@ -109,12 +118,16 @@ def has_numbers(cells: Sequence[str]) -> bool:
 def _fits(rows: Sequence[Row], place: int) -> bool:
     """Whether the row at `place` is the header of those below it."""
     row = rows[place]
+    # 1. The row itself. It has no numbers, is no "label: value" line, and has rows below it.
     if has_numbers(row.cells) or place + MIN_ROWS >= len(rows) or _is_labelled(row):
         return False
     width = len(rows[place + 1].cells)
-    # A separator may follow the last name, or the last cell of each row.
+    # It names more than half of the columns, and at least two. Its width may be off by one, because
+    # a separator may follow the last name, or the last cell of each row.
     if abs(len(row.cells) - width) > 1 or _filled(row) < PAIR or 2 * _filled(row) <= width:
         return False
+    # If the next row has no numbers either, this row must stand out: it follows an empty line or a
+    # shorter row, and has more filled cells than all rows above it.
     is_set_off = _follows_gap(rows, place) or _filled(rows[place - 1]) < _filled(row)
     if not has_numbers(rows[place + 1].cells) and not (is_set_off and _is_widest(rows, place)):
         return False
@@ -122,6 +135,8 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
     if len(body) < MIN_ROWS:
         return False
 
+    # 2. The rows below. A name that occurs again in its column, or that means "missing", shows that
+    # the row is data.
     columns = [[tidy(record.cells[index]) for record in body] for index in range(width)]
     for name, cells in zip(map(tidy, row.cells), columns, strict=False):
         if name and (name in cells or is_missing_word(name)):
@@ -132,9 +147,11 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
         return has_category and is_set_off and _is_widest(rows, place)
     if not has_numbers(body[0].cells):
         return False
+    # 3. The rows above. If they look like data rows, this row is inside a table. After an empty
+    # line, that needs all ROWS_ABOVE rows; otherwise one is enough.
     above = rows[max(0, place - ROWS_ABOVE) : place]
-    records = sum(_is_record(line, width, numeric) for line in above)
-    return records < (ROWS_ABOVE if _follows_gap(rows, place) else 1)
+    data_rows_above = sum(_is_record(line, width, numeric) for line in above)
+    return data_rows_above < (ROWS_ABOVE if _follows_gap(rows, place) else 1)
 
 
 def _is_widest(rows: Sequence[Row], place: int) -> bool:
@@ -163,6 +180,7 @@ def _same_width(rows: Sequence[Row]) -> list[Row]:
 
 
 def _are_amounts(cells: Sequence[str]) -> bool:
+    """Return whether most cells of a column that are not missing are amounts."""
     known = [cell for cell in cells if not is_missing(cell)]
     amounts = sum(AMOUNT.fullmatch(cell) is not None for cell in known)
     return amounts >= max(MIN_ROWS, MOSTLY * len(known))
@@ -184,6 +202,7 @@ def _is_labelled(row: Row) -> bool:
 
 
 def _filled(row: Row) -> int:
+    """Count a row's cells that are not empty."""
     return sum(bool(cell.strip()) for cell in row.cells)
 
 

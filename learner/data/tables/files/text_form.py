@@ -6,6 +6,13 @@ A *preamble* is the lines above the column names (`preambles`). The *preparation
 the preprocessing that the job uses. Older versions must keep finding the same column names, because
 stored jobs refer to them. `Packed` is the file, which may be compressed. `Unclear` is the error for
 a file that cannot be read, with a message for its owner.
+
+The *header* is the row of column names, and a `place` is an index into the list of rows. A row's
+*width* is its number of cells. For example:
+
+    Export of ward 3        a title, which is a preamble
+    age;weight;sex          the header; the separator is ";", and the width is 3
+    71;80,5;m               the first data row; the decimal mark is ","
 """
 
 from __future__ import annotations
@@ -46,6 +53,7 @@ from learner.data.tables.files.preambles import (
 )
 from learner.data.tables.files.quotes import Row, rows_in
 
+# The sample has SAMPLE_BYTES. It grows, up to MAX_BYTES, until it has SAMPLE_LINES lines.
 SAMPLE_BYTES = 1 << 18
 SAMPLE_LINES = 20
 MAX_BYTES = 1 << 26
@@ -54,18 +62,22 @@ MAX_LINE_BYTES = 32 << 20  # a million numbers as numpy.savetxt writes them
 TELLING_CELLS = 400_000
 LINE_END = re.compile(rb"\r\n|\r|\n")
 csv.field_size_limit(MAX_BYTES)  # with a wrong separator, a long line is one cell
+# The separators that are tried, in order of preference. The last one is the space.
 SEPARATORS = ";\t|, "
+# pyarrow reads the file in blocks. A block has room for LINES_IN_BLOCK of the longest lines, but is
+# at least BLOCK_BYTES and at most MAX_BLOCK_BYTES.
 BLOCK_BYTES = 1 << 20
 LINES_IN_BLOCK = 64
 MAX_BLOCK_BYTES = 1 << 28
 # Windows' encoding for most of Europe and America, if a file is not Unicode.
 WINDOWS = "cp1252"
-MAX_TITLES = 50
+MAX_TITLES = 50  # the number of rows that are tried as the header
 NO_TEXT = "is not a text file with a table"
 LONG_LINE = (
     f"has a line of more than {amount(MAX_LINE_BYTES)}, which is the limit; check its line breaks,"
     " or save the numbers as an .npz file"
 )
+# Control characters that show that a file is not text. Tabs and line breaks are not among them.
 CONTROL = re.compile(r"[\x00-\x08\x0e-\x1a]")
 
 
@@ -80,53 +92,73 @@ class Form:
     decimal: str  # the decimal mark; '' if the sample does not show it
     types: tuple[str, ...]  # for each column: "int64", "double" or "text"
     block_bytes: int  # the size of pyarrow's blocks; a line must fit into one
-    notes: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()  # tell the owner how the file was read
     codes: frozenset[int] = frozenset()  # the indices of numeric columns with leading zeros
-    expected_rows: int = 0  # 0 if the size of the file does not tell
+    expected_rows: int = 0  # the estimated number of rows; 0 for a compressed file
     has_stray_quotes: bool = False  # whether some quotation marks must be read as plain text
 
 
 def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
-    """How the file is written, from its beginning. Raises Unclear, OSError."""
+    """Detect how the file is written, from its beginning. `decimal` is the decimal mark that the
+    owner has set, or '' to detect it. Raises Unclear, OSError.
+    """
     packed.check_beginning()
-    raw, is_whole, longest = _sample(packed)
+    # 1. The encoding.
+    raw, is_whole, longest_line = _sample(packed)
     text, encoding = _decoded(raw)
     notes = [] if encoding != WINDOWS else [
         f"line {_line_of_other_text(raw)} is not UTF-8: read as Windows text; check its accents"
     ]  # fmt: skip
-    # Excel may write a first line that names the separator.
-    chosen = re.match(r'"?sep=(.)"?\s*\n', text)
-    separator = chosen[1] if chosen else _table_separator(text, is_whole)
-    rows = _rows(text, separator, is_whole)[1 if chosen else 0 :]
+    # 2. The separator. Excel may write a first line that names it, such as "sep=;".
+    sep_line = re.match(r'"?sep=(.)"?\s*\n', text)
+    separator = sep_line[1] if sep_line else _table_separator(text, is_whole)
+    rows = _rows(text, separator, is_whole)[1 if sep_line else 0 :]
     if not rows:
         raise Unclear("the file is empty")
+    # 3. The header.
     place, names = _header(rows, preparation)
     if separator != ",":
         notes.append(f"cells separated by {separator!r}")
-    if place > (1 if chosen else 0) or rows[place].begin > rows[0].begin:
+    if place > (1 if sep_line else 0) or rows[place].begin > rows[0].begin:
         notes.append(
             LossNote(f"the column names are in line {rows[place].begin}; what is above is left out")
         )
-    body = [row.cells for row in rows[place + 1 :] if len(row.cells) == len(names)]
-    expected = 0 if packed.codec else len(body) * packed.size_bytes // len(raw)
-    sizes.check_cells(expected * len(names))
-    body = body[: max(SAMPLE_LINES, TELLING_CELLS // len(names))]
-    cells = [tidy(cell) for row in body for cell in row]
+    # 4. The size. Extrapolate the number of rows from the sample, and refuse a table that is too
+    # large. That is not possible if the file is compressed.
+    data_rows = [row.cells for row in rows[place + 1 :] if len(row.cells) == len(names)]
+    expected_rows = 0 if packed.codec else len(data_rows) * packed.size_bytes // len(raw)
+    sizes.check_cells(expected_rows * len(names))
+    # 5. The decimal mark and the types of the columns, from the first rows.
+    data_rows = data_rows[: max(SAMPLE_LINES, TELLING_CELLS // len(names))]
+    cells = [tidy(cell) for row in data_rows for cell in row]
     try:
-        mark = decimal or decimal_mark(cells, separator)
-        is_sure = bool(decimal) or _is_sure(cells)
+        decimal_sign = decimal or decimal_mark(cells, separator)
+        is_decimal_sure = bool(decimal) or _is_sure(cells)
     except Unclear:  # the rest of the file may decide it
-        mark = ""
-        is_sure = False
-    types = tuple(_type([tidy(row[n]) for row in body], mark, is_sure=is_sure)
-                  for n in range(len(names)))  # fmt: skip
-    block = min(max(BLOCK_BYTES, LINES_IN_BLOCK * longest), MAX_BLOCK_BYTES)
+        decimal_sign = ""
+        is_decimal_sure = False
+    types = tuple(
+        _type([tidy(row[n]) for row in data_rows], decimal_sign, is_sure=is_decimal_sure)
+        for n in range(len(names))
+    )
+    block_bytes = min(max(BLOCK_BYTES, LINES_IN_BLOCK * longest_line), MAX_BLOCK_BYTES)
     codes = frozenset(
-        n for n, kind in enumerate(types) if kind != "text" and _has_codes(row[n] for row in body)
+        n
+        for n, kind in enumerate(types)
+        if kind != "text" and _has_codes(row[n] for row in data_rows)
     )
     begin = rows[place].end
     return Form(
-        encoding, separator, names, begin, mark, types, block, tuple(notes), codes, expected
+        encoding,
+        separator,
+        names,
+        begin,
+        decimal_sign,
+        types,
+        block_bytes,
+        tuple(notes),
+        codes,
+        expected_rows,
     )
 
 
@@ -144,38 +176,51 @@ def _sample(packed: Packed) -> tuple[bytes, bool, int]:
     """
     with packed.opened() as file:
         pieces: list[bytes] = []
-        wanted = 1
+        wanted_pieces = 1
         lines = 0
         longest = 0
-        # The length and the separators of the line that is not complete yet.
-        length = 0
-        marks = Counter[int]()
-        while len(pieces) < wanted and lines < SAMPLE_BYTES:
+        # The length of the last line, which may continue in the next piece, and how often each
+        # separator occurs in it.
+        line_length = 0
+        separator_counts = Counter[int]()
+        # Read piece by piece, so that a line which is too long or has too many columns is refused
+        # before all of it is in memory.
+        while len(pieces) < wanted_pieces and lines < SAMPLE_BYTES:
             pieces.append(file.read(SAMPLE_BYTES))
-            first, *others = pieces[-1].replace(b"\r\n", b"\n").replace(b"\r", b"\n").split(b"\n")
-            length += len(first)
-            marks += _separators(first)
-            longest = max([longest, length, *map(len, others)])
+            # `line_rest` continues the last line of the previous piece.
+            line_rest, *new_lines = (
+                pieces[-1].replace(b"\r\n", b"\n").replace(b"\r", b"\n").split(b"\n")
+            )
+            line_length += len(line_rest)
+            separator_counts += _separators(line_rest)
+            longest = max([longest, line_length, *map(len, new_lines)])
             if longest > MAX_LINE_BYTES:
                 raise Unclear(LONG_LINE)
-            sizes.check_columns(1 + max(marks.values(), default=0))
-            if others:
-                lines += len(others)
-                length = len(others[-1])
-                marks = _separators(others[-1])
-            if len(pieces[-1]) < SAMPLE_BYTES:
+            sizes.check_columns(1 + max(separator_counts.values(), default=0))
+            if new_lines:
+                lines += len(new_lines)
+                line_length = len(new_lines[-1])
+                separator_counts = _separators(new_lines[-1])
+            if len(pieces[-1]) < SAMPLE_BYTES:  # the end of the file
                 return b"".join(pieces), True, longest
-            if len(pieces) == wanted < MAX_BYTES // SAMPLE_BYTES and lines < SAMPLE_LINES:
-                wanted *= 2  # thousands of columns make long lines
+            # With thousands of columns, lines are so long that the sample has too few of them. Then
+            # double its size, up to MAX_BYTES.
+            if len(pieces) == wanted_pieces < MAX_BYTES // SAMPLE_BYTES and lines < SAMPLE_LINES:
+                wanted_pieces *= 2
     return b"".join(pieces), False, longest
 
 
 def _separators(line: bytes) -> Counter[int]:
+    """Count how often each possible separator occurs in a line."""
     return Counter({mark: line.count(mark) for mark in SEPARATORS.encode()})
 
 
 def _decoded(raw: bytes) -> tuple[str, str]:
-    """The text and its encoding. The end of `raw` may be in the middle of a character."""
+    """Detect the encoding, and return the text and the encoding. The end of `raw` may be in the
+    middle of a character. Raises Unclear if the bytes are not text.
+    """
+    # UTF-16 without a byte order mark shows in its zeros: in an ASCII character, one of the two
+    # bytes is zero.
     half = len(raw) // 2
     if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         encoding = "utf-16"
@@ -197,6 +242,7 @@ def _decoded(raw: bytes) -> tuple[str, str]:
 
 
 def _line_of_other_text(raw: bytes) -> int:
+    """Return the number of the first line that is not valid UTF-8."""
     try:
         codecs.getincrementaldecoder("utf-8")().decode(raw)
     except UnicodeDecodeError as error:
@@ -208,40 +254,48 @@ def _table_separator(text: str, is_whole: bool) -> str:
     """Find the table's separator. It is the separator of most lines, unless those lines are a
     preamble above a table with another separator.
     """
-    usual = _separator(text, is_whole)
-    header = find_header(_rows(text, usual, is_whole))
-    if header is not None and header.names > PAIR and usual != " ":
-        return usual
-    for mark in SEPARATORS.strip(" "):
-        if mark == usual or mark not in text:
+    most_common = _separator(text, is_whole)
+    header = find_header(_rows(text, most_common, is_whole))
+    # Accept it if it gives a header with more than two names. Lines with two cells may be a
+    # preamble of names and values, and spaces also separate the words of any text.
+    if header is not None and header.names > PAIR and most_common != " ":
+        return most_common
+    # Otherwise try the other separators, except the space. One of them wins if it finds a header
+    # below the first row, and is the best separator for the text from that header on.
+    for candidate in SEPARATORS.strip(" "):
+        if candidate == most_common or candidate not in text:
             continue
         with contextlib.suppress(Unclear):
-            rows = _rows(text, mark, is_whole)
+            rows = _rows(text, candidate, is_whole)
             if (header := find_header(rows)) is not None and header.place:
-                table = text.split("\n", rows[header.place].begin - 1)[-1]
-                if _separator(table, is_whole) == mark:
-                    return mark
-    return usual
+                text_from_header = text.split("\n", rows[header.place].begin - 1)[-1]
+                if _separator(text_from_header, is_whole) == candidate:
+                    return candidate
+    return most_common
 
 
 def _separator(text: str, is_whole: bool) -> str:
     """Find the separator with which most rows have the same number of cells."""
-    best_share = 0.0
-    best_mark = ","
-    for mark in (mark for mark in SEPARATORS if mark in text):
+    best_fraction = 0.0
+    best_separator = ","
+    for candidate in (candidate for candidate in SEPARATORS if candidate in text):
         try:
-            widths = Counter(len(row.cells) for row in _rows(text, mark, is_whole))
+            widths = Counter(len(row.cells) for row in _rows(text, candidate, is_whole))
         except Unclear:  # with this separator, the quotation marks make no sense
             continue
         width, count = widths.most_common(1)[0] if widths else (0, 0)
-        if width > 1 and count / widths.total() > best_share + 0.02:
-            best_share = count / widths.total()
-            best_mark = mark
-    return best_mark
+        # `count` rows have the most common width. A later candidate must be better by 2% of the
+        # rows, so that the order of SEPARATORS decides close cases.
+        if width > 1 and count / widths.total() > best_fraction + 0.02:
+            best_fraction = count / widths.total()
+            best_separator = candidate
+    return best_separator
 
 
 def _rows(text: str, separator: str, is_whole: bool) -> list[Row]:
-    """The rows that are not empty, without the last one if the sample may end in it."""
+    """Split the text into rows, and return those that are not empty. Unless the text is the whole
+    file (`is_whole`), the last row may be cut off, and is left out.
+    """
     all_rows = rows_in(io.StringIO(text), separator, longest=len(text), is_whole=is_whole)
     rows = [row for row in all_rows if any(map(str.strip, row.cells))]
     return rows if is_whole or len(rows) < 2 else rows[:-1]
@@ -254,48 +308,68 @@ def _header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]
 
 
 def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
-    """Count the rows above the header; 0 if there are none, or only titles and comments."""
+    """Return the number of rows in the preamble. Return 0 if there is none, or if the simpler
+    search `_first_header`, which skips only titles and comments, should decide.
+    """
     header = find_header(rows)
     if header is None or not header.place:
         return 0
     with contextlib.suppress(Unclear):
         place, _ = _first_header(rows, preparation)
-        # Stored jobs may have their names from a line with #.
+        # `place` is the result of the simpler search. It stands if it is not above the other
+        # header. It also stands if its line begins with #, because stored jobs may have their names
+        # from such a line.
         if place >= header.place or rows[place].cells[0].startswith("#"):
             return 0
+        # It stands, too, if the other header is really a row of its table.
         if is_inside_table(rows, header.place, names_at=place):
             return 0
     return header.place
 
 
 def _first_header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
-    """Like `_header`, for a table that has only titles and comments above it."""
-    if preparation < WHOLE:  # an older job may have taken its names from the first line with #
+    """Return the place of the header and the column names, for a table that has only titles and
+    comments above it. Raises Unclear.
+    """
+    # A job with a preparation below version WHOLE may have taken its names from the first line with
+    # #. So try that first, without skipping comments.
+    if preparation < WHOLE:
         with contextlib.suppress(Unclear):
             return _header_from(rows, 0)
     return _header_from(rows, _comments(rows))
 
 
 def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]:
-    """Like `_header`, but ignore the rows before `first`."""
+    """Return the place of the header and the column names. The header is the first row, from the
+    index `first` on, that has a name for most columns. Raises Unclear.
+    """
+    # The table's width is the most common width of the rows.
     width = Counter(len(row.cells) for row in rows[first:]).most_common(1)[0][0]
     for place, row in enumerate(rows[first : first + MAX_TITLES], first):
         names = [tidy(cell) for cell in row.cells]
-        body = rows[place + 1 :]
-        following = [other.cells for other in body if len(other.cells) == width]
-        are_names = not has_numbers(names) and bool(body) and has_numbers(body[0].cells)
+        rows_below = rows[place + 1 :]
+        full_rows = [other.cells for other in rows_below if len(other.cells) == width]
+        # This row has no numbers, and the next row has some.
+        looks_like_header = (
+            not has_numbers(names) and bool(rows_below) and has_numbers(rows_below[0].cells)
+        )
         if len(names) == width and 2 * sum(map(bool, names)) <= width:
             continue  # a title with empty cells beside it
+        # Repair a header that is one cell too long or too short. It is too long if a separator
+        # follows the last name.
         if len(names) == width + 1 and not names[-1]:
             names.pop()
-        elif len(names) == width - 1 and following and are_names:
-            # A separator after the last cell of each row, or R's column of row names.
-            if not any(cells[-1].strip() for cells in following):
+        elif len(names) == width - 1 and full_rows and looks_like_header:
+            # It is too short if a separator follows the last cell of each data row, or if the first
+            # column has row names, which R writes without a column name.
+            if not any(cells[-1].strip() for cells in full_rows):
                 names.append("")
-            elif _are_row_names([cells[0] for cells in following]):
+            elif _are_row_names([cells[0] for cells in full_rows]):
                 names.insert(0, "")
+        # A row of another width is skipped as a title. But if it looks like the header of most rows
+        # below it, the widths are the problem, and the owner must know.
         if len(names) != width:
-            if len(names) > 1 and are_names and len(following) > len(body) / 2:
+            if len(names) > 1 and looks_like_header and len(full_rows) > len(rows_below) / 2:
                 raise Unclear(
                     Message(
                         f"line {row.begin} has {len(names)} column names, the rows have {width}"
@@ -306,13 +380,19 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
             continue
         names[0] = names[0].removeprefix("#").strip()
         _check_names(names, row.begin)
-        if following and len(following) > 2 and not has_numbers(following[0]):
-            numbers = [sum(map(has_numbers, zip(cells, strict=True))) for cells in following[1:]]
-            is_record = any(has_spaced_number(tidy(cell)) for cell in following[0])
-            if min(numbers) and not has_numbers(names) and not is_record:
+        # Refuse a second line of names, such as a line of units. The sign is that neither this row
+        # nor the next has numbers, while all later rows have some. A next row with a number such as
+        # 1 234 is data.
+        if full_rows and len(full_rows) > 2 and not has_numbers(full_rows[0]):
+            # Count the numbers in each later row. `zip` wraps each cell into a tuple of its own.
+            number_counts = [
+                sum(map(has_numbers, zip(cells, strict=True))) for cells in full_rows[1:]
+            ]
+            next_is_data = any(has_spaced_number(tidy(cell)) for cell in full_rows[0])
+            if min(number_counts) and not has_numbers(names) and not next_is_data:
                 raise Unclear(
                     Message(
-                        f"lines {row.begin} and {body[0].begin} both look like column names",
+                        f"lines {row.begin} and {rows_below[0].begin} both look like column names",
                         "delete one",
                     )
                 )
@@ -323,29 +403,44 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
 
 
 def _comments(rows: Sequence[Row]) -> int:
-    """How many rows above the column names begin with #. The names may begin with # too (numpy,
-    VCF), or follow such rows of the same width (cBioPortal)."""
-    count = next((n for n, row in enumerate(rows) if not row.cells[0].startswith("#")), 0)
-    if not count or has_numbers(rows[count].cells):
-        widths = [len(row.cells) for row in rows[: count + 1]]
+    """Return how many rows to skip as comments, which begin with #.
+
+    The difficulty is that the header may begin with # too, as numpy and VCF write it. But a header
+    without # may also follow comments of its own width, as cBioPortal writes them.
+    """
+    # The number of leading rows with #, which is also the index of the first row without #.
+    hash_rows = next((n for n, row in enumerate(rows) if not row.cells[0].startswith("#")), 0)
+    if not hash_rows or has_numbers(rows[hash_rows].cells):
+        # If that row has numbers, it is data. Then the header is the first row with # that has the
+        # same width. If there is none, skip nothing.
+        widths = [len(row.cells) for row in rows[: hash_rows + 1]]
         return widths.index(widths[-1]) if widths[-1] in widths[:-1] else 0
-    names = [tidy(cell) for cell in rows[count].cells]
-    wide = [n for n in range(count) if len(rows[n].cells) == len(names)]
-    below = [row.cells for row in rows[count + 1 :][:MAX_TITLES] if len(row.cells) == len(names)]
-    if not wide or not below:
-        return count if below else 0
+    # The row has no numbers, so it is either the header or a data row of texts.
+    names = [tidy(cell) for cell in rows[hash_rows].cells]
+    same_width_comments = [n for n in range(hash_rows) if len(rows[n].cells) == len(names)]
+    below = [
+        row.cells for row in rows[hash_rows + 1 :][:MAX_TITLES] if len(row.cells) == len(names)
+    ]
+    # If no comment has its width, it is the header, provided that rows of its width follow.
+    if not same_width_comments or not below:
+        return hash_rows if below else 0
+    # It is a data row if one of its cells is a missing value, or occurs again in its column.
     columns = [[tidy(cell) for cell in cells] for cells in zip(*below, strict=True)]
-    is_record = any(
+    is_data_row = any(
         is_missing(name) or is_missing_word(name) or name in cells
         for name, cells in zip(names, columns, strict=True)
     )
-    are_names = not is_record and (len(wide) > 1 or any(map(has_numbers, columns)))
-    return count if are_names else wide[0]
+    # Otherwise it is the header if several comments have its width, or if the rows below it have
+    # numbers. In all other cases, the first comment of that width is the header.
+    are_names = not is_data_row and (len(same_width_comments) > 1 or any(map(has_numbers, columns)))
+    return hash_rows if are_names else same_width_comments[0]
 
 
 @dataclass(frozen=True, slots=True)
 class SheetRows:
-    """Of a sheet: the column names, and the numbers (from 1) of the rows below them."""
+    """The table in a workbook's sheet: the column names, the numbers (from 1) of the data rows, and
+    notes for the owner about the rows that are left out.
+    """
 
     names: tuple[str, ...]
     lines: tuple[int, ...]
@@ -364,7 +459,8 @@ def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> 
     if place:
         line = rows[place].begin
         notes.append(LossNote(f"the column names are in line {line}; what is above is left out"))
-    # Without a preamble, such lines have always been rows, and stored jobs count them.
+    # Leave out a footer only if the table also has a preamble. Without a preamble, such lines have
+    # always been read as rows, and stored jobs count them.
     if first and (count := footer_length(rows[place + 1 :])):
         lines = in_lines(below[-count:][:SHOWN_LINES], count)
         notes.append(LossNote(f"what is below the table is left out ({lines})"))
@@ -373,6 +469,7 @@ def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> 
 
 
 def _are_row_names(cells: Sequence[str]) -> bool:
+    """Return whether a column looks like R's row names: consecutive integers, or distinct texts."""
     numbers = [cell for cell in cells if cell.isdecimal()]
     if len(numbers) == len(cells):
         return all(int(b) == int(a) + 1 for a, b in itertools.pairwise(cells))
@@ -386,9 +483,12 @@ def _check_names(names: Sequence[str], line: int) -> None:
     numbers = [name for name in names if NUMBER.fullmatch(name)]
     values = [float(name) for name in numbers]
     steps = {round(b - a, 6) for a, b in itertools.pairwise(values)}
+    # A series has equal steps. Two numbers are enough only if they differ by 1.
     is_series = len(steps) == 1 and (len(values) > 2 or steps == {1.0})
     is_year = len(values) == 1 and 1900 <= values[0] <= 2100
-    if len(numbers) == len(names):  # pandas numbers unnamed columns from 0
+    # If all names are numbers, accept only a series that begins with 0, because pandas numbers
+    # unnamed columns in that way.
+    if len(numbers) == len(names):
         is_series = is_series and len(values) > 2 and values[0] == 0
         is_year = False
     if numbers and not is_series and not is_year:
@@ -401,6 +501,7 @@ def _check_names(names: Sequence[str], line: int) -> None:
 
 
 def _has_codes(cells: Iterable[str]) -> bool:
+    """Return whether a cell has digits with a leading zero, such as the postal code 01234."""
     return any(cell[:1] == "0" and cell[1:].isdecimal() for cell in cells)
 
 
@@ -417,10 +518,12 @@ def _type(cells: Sequence[str], mark: str, *, is_sure: bool) -> str:
     fractions only once the decimal mark is certain.
     """
     known = [cell for cell in cells if not is_missing(cell) and cell.lower() != NONE]
+    # Only whole numbers, without leading zeros.
     if known and all(cell.isdecimal() and (cell == "0" or cell[0] != "0") for cell in known):
         return "double" if is_sure else "int64"
     plain = [cell.replace(",", ".") if mark == "," else cell for cell in known]
     is_number = is_sure and known and all(map(NUMBER.fullmatch, plain))
+    # With a decimal comma, a point may separate thousands, so such a column is read as text.
     return "double" if is_number and not any(mark == "," and "." in cell for cell in known) else (
         "text"
     )  # fmt: skip
