@@ -56,12 +56,14 @@ from learner.algorithms.scaffold_evidence import (
     update_sparse_gain,
 )
 
+# The name of the joint weights z in the algorithm's memory, float32 [1, w].
 START = "start"
 # The decay λ of the correction when changes are compressed. Most values of a tracker are not sent
 # in a round, and with the usual λ their corrections would fade meanwhile. It stays below 1, to
 # forget a member that has left.
 KEPT_WITH_CHANGES = 0.98
-# What `scaffold` remembers of its own gradients. The rest of its memory is the same at all members.
+# The entries of `scaffold`'s memory that come from this peer's own gradients. The rest of the
+# memory is the same at all members. `learner.algorithms.scaffold` lists all entries.
 OWN = ("correction", "gain", "capped", "norm")
 
 
@@ -75,6 +77,7 @@ class GroupMean(Protocol):
     gradient_count: int
     """How many of the messages that count have a tracker."""
     has_own_tracker: bool
+    """Whether this peer's message has a tracker."""
 
     def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
         """Return one piece of the new joint weights, and the same piece of the remainder: the part
@@ -108,11 +111,13 @@ class JointRound(Round):
             for place, x in self._weight_pieces(mean):
                 part = place.in_message
                 joint, unsent = mean.weights(part, start[part], x)
+                # z becomes the mean. The model is z plus what this peer has not sent yet.
                 start[part] = joint
                 torch.add(joint, unsent, out=x)
         self.algorithm.memory = {START: start[None]}
 
     def _writable_start(self) -> Tensor:
+        """Return the joint weights z, float32 [w], for overwriting; zeros if there are none."""
         memory = self.algorithm.memory
         return memory[START][0] if START in memory else torch.zeros(self.weight_count)
 
@@ -125,6 +130,7 @@ class JointRound(Round):
             if part.start < count:
                 yield place, x[0]
             else:
+                # The buffers follow the weights in a message, and `mean.exact` begins with them.
                 x.copy_(mean.exact[part.start - count : part.stop - count])
 
 
@@ -132,6 +138,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
     """The joint rounds of `scaffold`, for one peer."""
 
     def base(self, part: slice) -> Tensor:
+        """Return a piece of the base, z + beta · momentum. Before the first exchange, it is z."""
         memory = self.algorithm.memory
         start = memory[START][0, part]
         if "beta" not in memory:
@@ -139,30 +146,40 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         return (memory["beta"][0, part] * memory["momentum"][0, part]).float().add_(start)
 
     def tracker(self, part: slice) -> Tensor:
-        """Return a piece of the tracker that goes with changes, float32 [k]."""
+        """Return a piece of this peer's tracker d + λc for a compressed message, float32 [k]."""
         correction = self._history()["correction"][0, part].float()
         return correction.mul_(KEPT_WITH_CHANGES).add_(self.algorithm.memory["gradient"][0, part])
 
     def apply_joint(self, mean: GroupMean, round: int) -> None:
         algorithm = self.algorithm
         history = self._writable_history()
-        kept = algorithm.memory
+        kept_memory = algorithm.memory
+        # Whole models make a new joint model. The members' shared state may have differed, so it
+        # begins anew. Only what belongs to this peer and to this round is kept.
         if not mean.is_of_changes:
-            kept = {name: kept[name] for name in (*OWN, START, *OF_THE_MESSAGE) if name in kept}
+            kept_memory = {
+                name: kept_memory[name]
+                for name in (*OWN, START, *OF_THE_MESSAGE)
+                if name in kept_memory
+            }
             history["momentum"].zero_()
             history["beta"].zero_()
-        algorithm.memory = kept | history | {"round": torch.tensor([[round]])}
+        algorithm.memory = kept_memory | history | {"round": torch.tensor([[round]])}
         has_tracker = mean.has_own_tracker
         # The last two scalars are the means of "has a tracker" (1 or 0) and of the tracker's log
-        # norm.
-        share = float(mean.exact[-2])
-        is_used, limits = self._survey_joint(mean, share, has_tracker=has_tracker)
-        self._update_joint(mean, limits, share=share if is_used and has_tracker else 0.0)
+        # norm. So the first of them is the weighted fraction of the members that have a tracker.
+        tracker_share = float(mean.exact[-2])
+        is_used, limits = self._survey_joint(mean, tracker_share, has_tracker=has_tracker)
+        self._update_joint(mean, limits, share=tracker_share if is_used and has_tracker else 0.0)
 
-        is_incomplete = has_tracker and share < 1 - SHARE_ERROR
+        # Count the successive rounds in which this peer has sent a tracker, and some member has
+        # not.
+        is_incomplete = has_tracker and tracker_share < 1 - SHARE_ERROR
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
         algorithm.memory = without(algorithm.memory, *OF_THE_MESSAGE)
-        if mean.is_of_changes:  # otherwise the limits come from this peer's own weights
+        # Keep the state of the whole-model tests only if it is the same at all members. After whole
+        # models, it was computed from this peer's own weights.
+        if mean.is_of_changes:
             algorithm.memory |= limits.memory
 
     def _survey_joint(
@@ -183,11 +200,15 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
                 tracker[:, place.in_model] = piece
                 yield piece
 
+        # The mean tracker is used if at least two members have sent one, and if no tracker is huge.
+        # A huge tracker raises the norm of the mean far above the geometric mean of the norms.
         geometric_norm = (mean.exact[-1] / (share + TINY)).exp()
         is_used = mean.gradient_count > 1
         is_used = is_used and bool(norm_of(mix_trackers()) <= MAX_JUMP * geometric_norm)
         if not is_used:
             tracker.zero_()
+        # The tests of the whole model need only a sample of the weights. Estimate the next
+        # correction for them: c ← λc + mean t − share · (d + λc).
         mean_gradient = sample_of(self._weights_in(tracker))
         correction = KEPT * sample_of(memory["correction"])
         if is_used and has_tracker:
@@ -208,12 +229,14 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         """
         memory: Memory = self.algorithm.memory
         trackers = self._corrected.correction_buffers().lookahead[0]
-        kept = KEPT_WITH_CHANGES if mean.is_of_changes else KEPT
+        decay = KEPT_WITH_CHANGES if mean.is_of_changes else KEPT
         for place, x in self._weight_pieces(mean):
             part = place.in_message
+            # 1. The model becomes the new joint weights, plus what this peer has not sent yet.
             joint, unsent = mean.weights(part, self.base(part), x)
             torch.add(joint, unsent, out=x)
             mean_gradient = trackers[place.in_model].float()
+            # 2. The move of the joint weights becomes the next momentum.
             if mean.is_of_changes:
                 beta = memory["beta"][0, part].float()
                 momentum = memory["momentum"][0, part]
@@ -222,6 +245,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
                 momentum.copy_(joint - memory[START][0, part])
             memory[START][0, part] = joint
 
+            # 3. The correction: c ← λc + mean t − share · t, with its gain.
             if not share:
                 memory["correction"][0, part].mul_(KEPT)
                 memory["capped"][0, place.in_model].mul_(KEPT)
@@ -229,7 +253,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
             gradient = memory["gradient"][0, part]
             gain = memory["gain"][0, part].float()
             correction = memory["correction"][0, part].float()
-            next_correction = torch.add(mean_gradient, correction, alpha=kept)
+            next_correction = torch.add(mean_gradient, correction, alpha=decay)
             next_correction.sub_(mean.own_tracker(part), alpha=share)
             update_sparse_gain(
                 gain,
@@ -240,6 +264,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
             )
             memory["gain"][0, part] = gain.mul_(limits.gain_factor[0])
             memory["correction"][0, part] = next_correction
+            # 4. The next steps get the correction, limited to ±CAP·|d| and multiplied by the gain.
             cap = gradient.abs().mul_(CAP)
             memory["capped"][0, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
 

@@ -5,9 +5,6 @@ that message as the neighbours know it. The peer sends only the largest changes 
 (`top_k`). Each peer holds its own copy and the copies of its neighbours, and averages (*mixes*)
 these. Encoded data are vectors of 32-bit *words*.
 
-A public copy is a peer's message as its neighbours know it. The peer sends only changes of that
-copy (`top_k`). Each peer holds its own copy, and those of its neighbours.
-
 Rules kept here:
 - all holders of a copy add the same changes in the same order, so their copies are equal in every
   bit. Therefore the mean of all models stays the same;
@@ -50,10 +47,13 @@ class Copies:
         self._values = values
         self._top_k = TopK(values, exact=exact, fraction=fraction, wire=wire)
         self._start = start
+        # This peer's own public copy. It is None until the first message of a model, which is sent
+        # whole.
         self._own = None if start is None else Copy(start.clone(), NO_PLACES)
         self._sent = torch.empty(0)  # the last changes, int32 [words]
-        self._sent_round = 0
-        self._theirs: dict[str, tuple[int, Copy]] = {}  # by peer, with the round of the copy
+        self._sent_round = 0  # the round of those changes
+        # For each neighbour, the last round whose changes its copy includes, and that copy.
+        self._theirs: dict[str, tuple[int, Copy]] = {}
 
     @property
     def changes_bytes(self) -> int:
@@ -94,6 +94,7 @@ class Copies:
             raise LearnerError("job", f"{command.sizes} are not the sizes of {command.senders}")
         parts = split(payload, command.sizes)
         for peer, part in zip(command.senders, map(_words, parts), strict=True):
+            # The size tells a whole copy from changes.
             if part.nbytes == self._top_k.copy_bytes:
                 is_valid = self._hold(peer, command.round, part)
             else:
@@ -101,6 +102,7 @@ class Copies:
             if not is_valid:
                 invalid = Copy(torch.full((self._values,), math.nan), NO_PLACES)
                 self._theirs[peer] = command.round, invalid
+        # Keep only the copies of the senders, and of the other neighbours that the daemon names.
         wanted = {*command.copies, *command.senders}
         self._theirs = {peer: held for peer, held in self._theirs.items() if peer in wanted}
         return [self._theirs[peer][1].values for peer in command.senders]
@@ -137,15 +139,21 @@ class Copies:
         return copy is not None
 
     def _add(self, peer: str, round: int, part: Tensor) -> bool:
-        """Add the changes of the rounds up to `round` to a neighbour's copy. Returns False if there
-        is no copy for them, or if they are invalid."""
+        """Add a neighbour's changes to its copy. `part` has the changes of one or more successive
+        rounds, of which `round` is the last. Return False if they do not fit the copy that this
+        peer has, or are invalid.
+        """
         changes = part.view(-1, self.changes_bytes // 4)
-        # The changes of all rounds have arrived.
+        # If these are the changes of all rounds from 1 on, the copy can be built from the initial
+        # model.
         if self._start is not None and len(changes) == round:
             self._theirs[peer] = 0, Copy(self._start.clone(), NO_PLACES)
         if peer not in self._theirs:
             return False
         copy_round, copy = self._theirs[peer]
+        # The changes apply to the copy as it was after `start_round`. For example, 3 changes up to
+        # round 7 apply to the copy of round 4. A copy of round 5 has the first of them already. A
+        # copy of round 3 has missed a round, and cannot be updated.
         start_round = round - len(changes)
         already_applied = copy_round - start_round
         if already_applied < 0:

@@ -9,7 +9,8 @@ restart, a network split, or a message that has reached only some members.
 
 Rules kept here:
 - all members add the same messages in the same order, and so get the same bits;
-- a weight that no member has changed stays as it is, and one that is zero at all becomes zero;
+- a weight that no member has changed stays as it is. A weight that is zero at every member becomes
+  exactly zero;
 - after the run's last changes, each member has the joint model itself. Each tensor is clamped to
   the smallest and largest value that any member has in it, so the bounds that scripts clamp to
   still hold.
@@ -45,15 +46,17 @@ class JointModel:
     """One member's part in the joint rounds of `dpsgd` or `scaffold`."""
 
     def __init__(self, algorithm: Algorithm) -> None:
-        self.round = joint_round_of(algorithm)
-        self.code = MessageCode(self.round)
+        self.round = joint_round_of(algorithm)  # does the arithmetic; not a round number
+        self.code = MessageCode(self.round)  # encodes and decodes messages
         self._algorithm = algorithm
-        self._count = self.round.weight_count
+        self._count = self.round.weight_count  # the number of exchanged weights
         # The cached digest, with the joint weights for which it was computed.
         self._digest: tuple[Tensor | None, str] = None, ""
 
     def keep_start(self) -> None:
-        """Before a round's steps: if there is no joint model, make the own model the joint one."""
+        """Before a round's steps: if there is no joint model, make this peer's model the joint one.
+        The joint weights are the entry START of the algorithm's memory.
+        """
         algorithm = self._algorithm
         if START not in algorithm.memory:
             start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._count]
@@ -77,6 +80,8 @@ class JointModel:
         """
         if (start := self._algorithm.memory.get(START)) is None:
             return ""
+        # The cache is valid while the memory has the same tensor. `take_in` changes that tensor in
+        # place, and so clears the cache itself.
         if start is not self._digest[0]:
             checksum = 0
             for part in pieces(0, self._count):
@@ -109,7 +114,7 @@ class JointModel:
         models = [self._model_of(message) for message in messages if message is not None]
         distance = consensus_distance(models, self._count)
         self.take_in(mean, round)
-        # Only the run's last message has bounds.
+        # Only the run's last message has bounds. After it, no joint model is needed.
         if mean.own.bounds is not None:
             self.drop_start()
         share = None
@@ -118,6 +123,9 @@ class JointModel:
         return Completed(distance, mean.shares, mean.rejected, share)
 
     def _model_of(self, message: Message) -> Vector:
+        """Return the sender's weights as the message shows them: the base plus the changes, or the
+        whole weights.
+        """
         if isinstance(message.weights, Decoded):
             return Computed(lambda part: self.round.base(part) + message.weights[part])
         return message.weights
@@ -151,11 +159,16 @@ class _JointMean(Mean):
         self.is_of_changes = isinstance(self.own.weights, Decoded)
         self._code = code
         all_bounds = [term.bounds for _, term in self.terms if term.bounds is not None]
+        # If all counted messages have bounds, keep for each tensor the smallest minimum and the
+        # largest maximum.
         self._bounds = None
         if len(all_bounds) == len(self.terms):
             self._bounds = numpy.min(all_bounds, 0)[0], numpy.max(all_bounds, 0)[1]
 
     def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the slice `part` of the new joint weights, and what compression has not sent of
+        this peer's weights `own`. The caller adds the two to get this peer's new weights.
+        """
         if not self.is_of_changes:
             models = [(share, message.weights[part]) for share, message in self.terms]
             return weighted_mean(models), torch.zeros_like(own)
@@ -168,8 +181,11 @@ class _JointMean(Mean):
             joint.mul_(is_nonzero)
         if self._bounds is not None:
             joint.clamp_(*(self._code.spread(bound, part) for bound in self._bounds))
+        # After the last message, or if this peer's message does not count, the peer takes the joint
+        # weights as they are.
         if self.own.bounds is not None or not self.is_own_counted:
             return joint, torch.zeros_like(own)
+        # The unsent part is this peer's true change, own − base, minus its change as it was sent.
         pairs = zip(changes, self.terms, strict=True)
         own_change = next(change for (_, change), (_, term) in pairs if term is self.own)
         return joint, (own - base).sub_(own_change)

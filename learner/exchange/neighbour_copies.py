@@ -58,10 +58,10 @@ class NeighbourCopies:
     '' if there is no such model."""
 
     def __init__(self, joint: JointModel) -> None:
-        self._joint = joint
+        self._joint = joint  # runs the rest of a round, also without a joint model
         self._code = joint.code
-        self._count = joint.round.weight_count
-        self._copies: dict[str, _Copy] = {}
+        self._count = joint.round.weight_count  # k, the number of exchanged weights
+        self._copies: dict[str, _Copy] = {}  # by sender; this peer is OWN_COPY
 
     @property
     def names(self) -> dict[str, str]:
@@ -92,25 +92,30 @@ class NeighbourCopies:
         `judged` is the index of the message whose effect will be measured, if any. Changes of a
         copy that this peer does not have get no weight.
         """
+        # 1. Decode each message, and apply it to its sender's copy. The three lists have one entry
+        # for each message, with None or 0 where that has failed.
         messages: list[Message | None] = []
-        weights: list[float] = []
-        models: list[Tensor | None] = []
-        copies = {}
+        mixing_weights: list[float] = []
+        copied_models: list[Tensor | None] = []
+        new_copies = {}
         for arrival in sent:
             message = self._code.read(arrival.payload, are_changes=bool(arrival.base))
             copy = None if message is None else self._updated(arrival, message, joint_base)
             messages.append(message)
-            weights.append(0.0 if copy is None else arrival.weight)
-            models.append(None if copy is None else copy.weights)
+            mixing_weights.append(0.0 if copy is None else arrival.weight)
+            copied_models.append(None if copy is None else copy.weights)
             if copy is not None:
-                copies[arrival.sender] = copy
-        self._copies = copies
+                new_copies[arrival.sender] = copy
+        self._copies = new_copies
 
-        mean = _MeanOfCopies(messages, weights, models)
-        distance = consensus_distance([copy.weights for copy in copies.values()], self._count)
+        # 2. Update this peer's model from the mean of the copies.
+        mean = _MeanOfCopies(messages, mixing_weights, copied_models)
+        distance = consensus_distance([copy.weights for copy in new_copies.values()], self._count)
         self._joint.take_in(mean, round)
+        # 3. Return the judged sender's model, which is its copy followed by its buffers, with its
+        # mixing weight (`learner.exchange.influence`).
         share = None
-        if judged is not None and (model := models[judged]) is not None:
+        if judged is not None and (model := copied_models[judged]) is not None:
             message = messages[judged]
             assert message is not None
             buffers = message.exact[: self._joint.round.algorithm.fragments.exact]
@@ -132,6 +137,8 @@ class NeighbourCopies:
         """Apply a message to its sender's copy, perhaps in place, and return the new copy. Return
         None if the changes refer to a copy that this peer does not have.
         """
+        # The new name is a checksum of the old name and this message. So two peers have the same
+        # name only if they have applied the same messages.
         name = f"{zlib.crc32(sent.payload, zlib.crc32(sent.base.encode())):08x}"
         if not sent.base:
             self._copies.pop(sent.sender, None)  # to free its memory first
@@ -144,6 +151,7 @@ class NeighbourCopies:
 
     @torch.inference_mode()
     def _to_tensor(self, vector: Vector) -> Tensor:
+        """Copy the first k values of a lazy vector, its weights, into a new tensor."""
         weights = torch.empty(self._count)
         for part in pieces(0, self._count):
             weights[part] = vector[part]
@@ -170,6 +178,9 @@ class _MeanOfCopies(Mean):
         ]
 
     def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the slice `part` of the mean of the copies, and what compression has not sent of
+        this peer's weights `own`: their difference from this peer's copy.
+        """
         models = [(share, model[part]) for share, model in self._models]
         unsent = own - models[0][1] if self.is_own_counted else torch.zeros_like(own)
         return weighted_mean(models), unsent

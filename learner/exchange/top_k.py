@@ -57,8 +57,10 @@ class TopK:
         "sparse".
         """
         self._values = values
-        self.compared = values - exact
+        self.compared = values - exact  # the first values, among which the top k are chosen
+        # k, the number of changes in a round.
         self._count = min(self.compared, max(1, round(fraction * self.compared)))
+        # The small step size, for values that neither of two neighbours has sent in this round.
         self._old_step = OLD_STEP[wire] * fraction
         form = Signs if wire == "sparse" else Pairs
         self._form: Form = form(self.compared, self._count)
@@ -107,19 +109,28 @@ class TopK:
         values = whole[: self._values]
         changes = whole[self._values :]
         copy = Copy(torch.zeros(self._values), NO_PLACES)
+        # The values include the last changes already. The changes are added to a copy of zeros only
+        # to check them and to set `places`. Then the real values replace the result.
         is_valid = self.add(changes, copy)
         copy.values = values.clone().view(torch.float32)
         return copy if is_valid else None
 
     def mix(self, mean: Tensor, own: Copy, neighbours: Iterable[tuple[float, Copy]]) -> Tensor:
-        """The mixed copy, float32 [m]. `mean` is the weighted mean of all copies, float32 [m],
-        `neighbours` their copies with their weights."""
+        """Move this peer's copy `own` towards the mean of the copies, and return the result,
+        float32 [m].
+
+        `mean` is the weighted mean of all copies, float32 [m]. `neighbours` has each neighbour's
+        mixing weight and copy.
+        """
+        # All values first take the small step towards the mean.
         mixed = own.values.lerp(mean, self._old_step)
+        # The exact values, and the values that this peer has just sent, are mixed fully.
         mixed[self.compared :] = mean[self.compared :]
         mixed[own.places] = mean[own.places]
         is_mixed = torch.zeros(self._values, dtype=torch.bool)
         is_mixed[own.places] = True
-        # Values that only a neighbour has sent: complete the small step towards that neighbour.
+        # A value that only a neighbour has sent is mixed fully with that neighbour. It has taken
+        # the small step already, so add the rest.
         for weight, copy in neighbours:
             places = copy.places[~is_mixed[copy.places]]
             difference = copy.values[places] - own.values[places]

@@ -250,6 +250,7 @@ def _train(
     """Do the rounds, and add their measurements and snapshots to `outcome`."""
     evaluate_every = outcome.job.training.evaluate_every or 1
     rounds = outcome.job.training.rounds
+    # For example, 4 snapshots of 10 rounds are in the rounds 3, 5, 8 and 10.
     snapshot_rounds = {math.ceil(rounds * part / snapshots) for part in range(1, snapshots + 1)}
     for number in range(1, rounds + 1):
         start = peers.x.clone() if number in snapshot_rounds else None
@@ -257,6 +258,8 @@ def _train(
         try:
             peers.step()
         except LearnerError as error:
+            # The kind "model" means that training has diverged, which is a result. Any other error
+            # is raised.
             if error.kind != "model":
                 raise
             outcome.error = str(error)
@@ -289,6 +292,7 @@ def _finish(peers: Peers, outcome: Outcome) -> None:
 def _merge(peers: Peers, outcome: Outcome) -> None:
     """Average the peers' models into one. The result is recorded as a further round."""
     assert isinstance(peers, Lockstep)
+    # `merge` returns the number of models that a peer has sent; 0 if the models were equal already.
     if exchanges := peers.merge():
         outcome.models_sent += exchanges
         merged = replace(measure(peers), round=peers.round + exchanges)
@@ -300,21 +304,25 @@ def _score(peers: Peers, outcome: Outcome, scoring: Scoring) -> None:
 
     This is done only at the end, because it costs more than a round of a small model.
     """
-    seen = peers.evaluate(keeps=True)
-    if not seen or not (measured := sorted(peers.measured, key=lambda i: seen[i].loss or 0.0)):
+    evaluations = peers.evaluate(keeps=True)
+    # The measured peers are sorted by their loss, so that the median peer can be picked below.
+    if not evaluations or not (
+        measured := sorted(peers.measured, key=lambda i: evaluations[i].loss or 0.0)
+    ):
         return
     by_peer = [
         scoring.figures(predictions)
         for i in measured
-        if (predictions := seen[i].predictions) is not None
+        if (predictions := evaluations[i].predictions) is not None
     ]
+    # Average the metrics that all peers have.
     outcome.metrics = {
         name: _mean([figures[name] for figures in by_peer])
         for name in by_peer[0]
         if all(name in figures for figures in by_peer)
     }
     median = measured[len(measured) // 2]
-    scores = scored(seen[median], scoring, peers.dataset).scores
+    scores = scored(evaluations[median], scoring, peers.dataset).scores
     assert scores is not None
     outcome.constant = scores.constant
     outcome.main = scores.main
@@ -380,6 +388,9 @@ def mixing_peers(
             "training.round_s needs the speeds of the simulated peers; give conditions.work"
             " the seconds of a step for each peer, as in [0.01, 0.01, 0.04]",
         )
+    # The first class that fits is used: MaskedSums for secure aggregation, PlannedPeers for a fixed
+    # plan, Asynchronous for an async job, and otherwise Lockstep. Conditions that a class cannot
+    # simulate are refused before it.
     if job.privacy.secure_aggregation and kind == "gossip":
         check_simulated(conditions, liars)
         return MaskedSums(job, dataset, parts, conditions=conditions, device=device)
@@ -387,6 +398,7 @@ def mixing_peers(
     liars = Liars() if alone else liars
     weights: Mixing = NoMixing(len(parts))
     if not alone:
+        # `liars.each` attackers are added to every peer, as further neighbours outside the graph.
         added = liars.each if liars.active else 0
         weights = Weights(job, len(parts), seed=str(job.seed), extra_neighbours=added)
     _check_liars(job, liars)
@@ -404,12 +416,15 @@ def mixing_peers(
             device=device,
             trainers=trainers,
         )
+    # Exchanges over slow lines cannot carry forged messages. Liars that only flip their labels are
+    # allowed, because they forge no message.
     if conditions.slow and job.exchanges_over_rounds and liars.active and not liars.flip_labels:
         raise LearnerError(
             "job", "liars on slow lines are not simulated; leave out conditions.slow or [liars], or"
             " use a robust rule, with which peers on slow lines do not mix",
         )  # fmt: skip
     if job.training.mode == "async" and kind == "gossip":
+        # All conditions except `work` must have their defaults.
         if conditions != replace(Conditions(), work=conditions.work):
             raise LearnerError(
                 "job", "an asynchronous job supports only the condition `work`; leave out the"
@@ -461,9 +476,9 @@ shares = peer_samples  # the former name, for programs that import it
 
 def measure(peers: Peers) -> Figures:
     """Evaluate the current models of the present, honest peers."""
-    seen = peers.evaluate()
+    evaluations = peers.evaluate()
     measured = peers.measured
-    chosen = [seen[peer] for peer in measured] if seen else []
+    chosen = [evaluations[peer] for peer in measured] if evaluations else []
     return Figures(
         peers.round,
         measured,

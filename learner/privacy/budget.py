@@ -81,19 +81,22 @@ def epsilon(taken: Iterable[Steps], delta: float) -> float:
 
 @functools.lru_cache(1024)
 def _epsilon(history: tuple[tuple[float, float, int], ...], delta: float) -> float:
+    """Return ε at `delta` for a `history` of (noise, rate, number of steps), as opacus takes it."""
     try:
         from opacus.accountants import PRVAccountant, RDPAccountant
     except ImportError:
         raise LearnerError("job", not_installed()) from None
-    loose = RDPAccountant()
-    exact = PRVAccountant()
-    loose.history = exact.history = list(history)
+    renyi_accountant = RDPAccountant()
+    numerical_accountant = PRVAccountant()
+    renyi_accountant.history = numerical_accountant.history = list(history)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # it advises to change its own parameters
-        bound = float(loose.get_epsilon(delta=delta))
+        # The Rényi bound is cheap, but loose. The numerical bound is tighter, and is computed only
+        # where its memory stays small.
+        bound = float(renyi_accountant.get_epsilon(delta=delta))
         if sum(count for *_, count in history) > MAX_STEPS or bound > MAX_EPSILON:
             return bound
-        return min(bound, float(exact.get_epsilon(delta=delta)))
+        return min(bound, float(numerical_accountant.get_epsilon(delta=delta)))
 
 
 def plan(
@@ -115,20 +118,25 @@ def plan(
     """
 
     def fits(noise: float, count: int) -> bool:
+        """Return whether `count` more steps with this noise stay within both budgets."""
         run = [*of_run, Steps(noise, rate, count)]
         if epsilon(run, privacy.delta) > privacy.epsilon:
             return False
         return owner is None or epsilon([*of_others, *run], owner.delta) <= owner.epsilon
 
+    # The run has begun, so its noise is fixed. Find how many steps are left.
     if of_run:
         noise = of_run[-1].noise
         if fits(noise, steps):
             return Plan(noise, rate, steps)
         rounds = most(lambda count: fits(noise, every * count), steps // every)
         return Plan(noise, rate, every * rounds)
+    # A new run. If even the largest noise does not fit, no step is affordable.
     if not fits(MAX_NOISE, steps):
         return Plan(MAX_NOISE, rate, 0)
-    high = MAX_NOISE  # search from above, because small noise for many steps takes much memory
+    # Halve the noise while it still fits, and then bisect on a logarithmic scale. The search comes
+    # from above, because computing ε for small noise and many steps takes much memory.
+    high = MAX_NOISE
     while high > 2 * MIN_NOISE and fits(high / 2, steps):
         high /= 2
     low = max(MIN_NOISE, high / 2)
@@ -142,7 +150,9 @@ def planned(job: Job, records: int) -> Plan:
     """Plan a whole job for a peer with this number of records. Raises LearnerError (job)."""
     training = job.training
     rate = min(1.0, training.batch_size / records)
+    # An epoch has about 1 / rate steps. Without `local_epochs`, a round has `local_steps`.
     per_round = training.local_epochs * max(1, round(1 / rate)) or training.local_steps
+    # The last `settle` rounds only average the models, and take no steps.
     rounds = training.rounds - job.privacy.settle
     return plan(job.privacy, rate=rate, steps=rounds * per_round)
 
@@ -152,8 +162,11 @@ def noise_of_one_step(epsilon: float, delta: float) -> float:
     "Improving the Gaussian mechanism for differential privacy", ICML 2018, Theorem 8."""
 
     def tail(z: float) -> float:
+        """Return the probability that a standard normal variable exceeds z."""
         return math.erfc(z / math.sqrt(2)) / 2
 
+    # Bisect on a logarithmic scale. With the noise σ, the theorem gives δ = tail(εσ − 1/(2σ)) − e^ε
+    # · tail(εσ + 1/(2σ)).
     low = 1e-3
     high = 1e6
     while high / low > PRECISION:

@@ -16,15 +16,17 @@ Terms:
 
 A sum of n members has four steps:
 1. Each member rounds its weighted update to words. All members derive the same unit from the
-group's exponents.
+   group's exponents.
 2. Each pair of members derives a *mask*, a stream of random words, from X25519. One of the two adds
-the mask to its words and the other subtracts it, modulo 2**bits (`Update.mask`).
+   the mask to its words and the other subtracts it, modulo 2**bits (`Update.mask`).
 3. Each member cuts its masked words into n *shares*, and sends share j to member j. Member j adds
-up the n shares that it then has, and the masks cancel. The result is *slice* j (`add_shares`).
+   up the n shares that it then has, and the masks cancel. The result is *slice* j (`add_shares`).
 4. The members exchange their slices. The n slices together are the mean update (`add_mean`).
 
-For example, members A, B and C with the words a, b and c send a + AB + AC, b − AB + BC and c − AC −
-BC, where AB is the mask of A and B. Each of these looks random, but their sum is a + b + c.
+For example, take members A, B and C with the words a, b and c, and write AB for the mask of A and
+B. Each of the three masked words looks random, but their sum is a + b + c:
+
+    A sends a + AB + AC,    B sends b − AB + BC,    C sends c − AC − BC
 
 The words form up to three *sections*, each with its own exponent and unit. Each section is padded
 with zeros to a multiple of 4 bytes. The bytes are then cut into n equal parts, regardless of the
@@ -166,9 +168,8 @@ class Words:
                 if section is sections[-1]
                 else min(part_bytes, section.place.stop - part_start)
             )
-            # Byte b of the share belongs to the message's value `value_at_byte_0 + b //
-            # word_bytes`. This holds for the bytes of this section, also if the section begins
-            # after byte 0.
+            # Within this section, byte b of the share belongs to the value with the index
+            # `value_at_byte_0 + b // word_bytes`, also if the section begins after byte 0.
             value_at_byte_0 = (
                 section.values.start + (part_start - section.place.start) // word_bytes
             )

@@ -2,8 +2,10 @@
 needs only numpy.
 
 The *values* are the caller's tensors concatenated as bytes, and `runs` lists their types and
-counts. Each of n members cuts its values into n *shares*. Member j averages the j-th share of all
-members, which gives its *slice* of the mean. `learner.protocol.means` defines the commands.
+counts: [("F32", 3), ("I64", 1)] means three floats and then one integer. A `place` is a member's
+index in the group. Each of n members cuts its values into n *shares*. Member j averages the j-th
+share of all members, which gives its *slice* of the mean. `learner.protocol.means` defines the
+commands.
 
 Without secure aggregation, numbers travel in their own types. The member that owns a slice computes
 its mean in float64 and rounds once, so all members get the same bits. With secure aggregation
@@ -30,7 +32,8 @@ from learner.protocol.shared_memory import Pool
 from learner.sums import masked_sum
 from learner.sums.masked_sum import PIECE, Bytes, SumFailed, Update, Words
 
-# numpy has no bfloat16, which is the upper half of a float32.
+# numpy's type for each of the caller's types. numpy has no bfloat16, so it is stored as uint16: the
+# upper half of a float32.
 FLOATS = {"F64": "<f8", "F32": "<f4", "F16": "<f2", "BF16": "<u2"}
 STORED_AS = {
     **FLOATS,
@@ -42,7 +45,9 @@ STORED_AS = {
     "BOOL": "?",
 }
 MASKED_INTEGER_BITS = 24  # the bits that float32 holds exactly
-MASKED_RANGE_BITS = 22  # a number 2**22 times below the largest keeps 8 bits, as bfloat16 does
+# All floats of a masked sum share one unit. A number that is 2**22 times smaller than the largest
+# still keeps 8 bits, as many as bfloat16 has. Smaller numbers count as rounded away.
+MASKED_RANGE_BITS = 22
 NO_PAYLOAD = memoryview(b"")
 
 Answer = tuple[MeanStepDone, memoryview]
@@ -66,13 +71,17 @@ def answer(pool: Pool, command: Message, payload: Received) -> Answer:
 
 
 def _check(command: means.CheckValues, values: Bytes) -> MeanStepDone:
-    """Check that the values can be averaged. With masks, also check that rounding keeps enough."""
+    """Check that the values can be averaged. With masks, also check that the rounding to integers
+    keeps enough of their precision, and return the exponents that bound them.
+    """
     invalid = _first_invalid(command.runs, values)
     if invalid is not None or not command.is_masked:
         return MeanStepDone(invalid)
+    # All floats are below 2**exponents[0], and all integers below 2**exponents[1].
     exponents = _update(command.runs, values).exponents
     if exponents[1] > MASKED_INTEGER_BITS:
         raise SumFailed(f"a masked sum would round integers from 2**{MASKED_INTEGER_BITS} on")
+    # Refuse the values if more than half of the nonzero floats would be rounded away.
     min_size = 2.0 ** (exponents[0] - MASKED_RANGE_BITS)
     kept = 0
     nonzero = 0
@@ -104,6 +113,7 @@ def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answe
     members = len(command.group)
     size = means.slice_bytes(command.runs, members, is_masked=command.is_masked)
     offset = command.place * size
+    # The payload has all of this member's values, and then one share from each other member.
     own, *shares = _parts(payload, further=members - 1, size=size)
     shares.insert(command.place, own[offset : offset + size])
     result = pool.allocate(size)
@@ -112,6 +122,7 @@ def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answe
         masked_sum.add_shares(shares, command.place, _words(command.runs), out)
         return MeanStepDone(), result
 
+    # Without masks, compute the weighted mean directly, one piece at a time.
     total_weight = math.fsum(term.weight for term in command.group)
     out[-means.PADDING_BYTES :] = 0  # the pool's memory may hold an earlier mean
     factors = [term.weight / total_weight for term in command.group]
@@ -120,8 +131,10 @@ def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answe
         rows = [_read(share[piece], dtype) for share in shares]
         with np.errstate(invalid="ignore", over="ignore"):
             _write(_weighted_sum(rows, factors, work), out[piece], dtype)
-        # A float that is not finite shows in the mean, also with the weight 0. But `_write` rounds
-        # the bits of a bfloat16, which can turn a NaN into 0.
+        # Find a member that has sent an invalid number. To save time, floats are checked only if
+        # the mean is not finite: NaN and infinity show in it, even with the weight 0. Two types are
+        # always checked. An I64 may be too large without that showing. And `_write` rounds the bits
+        # of a bfloat16, which can turn a NaN into 0.
         if dtype in ("I64", "BF16") or not _is_valid(_read(out[piece], dtype)).all():
             for place, numbers in enumerate(rows):
                 if not _is_valid(numbers).all():
@@ -158,6 +171,7 @@ def _open(command: means.OpenMean, payload: Received, pool: Pool) -> Answer:
         return MeanStepDone(), NO_PAYLOAD
 
     words = _words(runs)
+    # The values were masked as an update of a model of zeros, so the mean is added to zeros.
     mean = np.zeros(words.values, np.float32)
     masked_sum.add_mean(mean, slices, command.group, words, mean)
     result = pool.allocate(means.values_bytes(runs))
@@ -172,6 +186,7 @@ def _parts(payload: Received, *, further: int = 0, size: int = 0) -> Sequence[By
     if isinstance(payload, tuple):
         return [np.frombuffer(part, np.uint8) for part in payload]
     joined = np.frombuffer(payload, np.uint8)  # small parts arrive as one
+    # The further parts are the last `further` · `size` bytes, and the first part is the rest.
     return np.split(joined, [len(joined) - left * size for left in range(further, 0, -1)])
 
 
@@ -179,8 +194,10 @@ def _parts(payload: Received, *, further: int = 0, size: int = 0) -> Sequence[By
 
 
 def _pieces(runs: Runs, offset: int, size: int) -> Iterator[tuple[str, slice]]:
-    """Cut `size` bytes of the values into pieces of one type, which fit into the processor's cache.
-    Their ranges count from `offset`."""
+    """Cut the bytes from `offset` to `offset + size` of the values into pieces. Each piece has one
+    type, and fits into the processor's cache. Yield each piece's type and its range of bytes,
+    counted from `offset`.
+    """
     start = -offset
     for dtype, count in runs:
         stop = start + count * ITEM_BYTES[dtype]
@@ -191,6 +208,7 @@ def _pieces(runs: Runs, offset: int, size: int) -> Iterator[tuple[str, slice]]:
 
 
 def _read(data: Bytes, dtype: str) -> NDArray[Any]:
+    """Return bytes as numbers of the type `dtype`. bfloat16 is converted to float32."""
     numbers = data.view(STORED_AS[dtype])
     if dtype == "BF16":
         return (numbers.astype(np.uint32) << 16).view(np.float32)
@@ -202,6 +220,8 @@ def _write(numbers: NDArray[np.float64], out: Bytes, dtype: str) -> None:
     stored = out.view(STORED_AS[dtype])
     if dtype == "BF16":
         bits = numbers.astype(np.float32).view(np.uint32)
+        # Keep the upper 16 bits. Adding just under half of the last kept bit rounds to nearest;
+        # adding 1 more if that bit is odd sends ties to even.
         stored[:] = (bits + 0x7FFF + ((bits >> 16) & 1)) >> 16
     elif dtype in FLOATS:
         stored[:] = numbers
@@ -213,6 +233,7 @@ def _write(numbers: NDArray[np.float64], out: Bytes, dtype: str) -> None:
 
 
 def _is_valid(numbers: NDArray[Any]) -> NDArray[np.bool_]:
+    """Return which numbers can be averaged: finite floats, and integers up to ±MAX_INTEGER."""
     if numbers.dtype == np.int64:
         return (numbers >= -MAX_INTEGER) & (numbers <= MAX_INTEGER)
     is_finite: NDArray[np.bool_] = np.isfinite(numbers)
@@ -234,6 +255,7 @@ def _first_invalid(runs: Runs, data: Bytes, offset: int = 0) -> int | None:
 
 
 def _words(runs: Runs) -> Words:
+    """Return the layout of the values in a masked sum: the floats first, and then the integers."""
     integers = sum(count for dtype, count in runs if dtype not in FLOATS)
     return Words(values=sum(count for _, count in runs), exact=integers)
 

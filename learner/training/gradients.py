@@ -113,13 +113,15 @@ class OneModule:
         self._secret = secret
         self._model = model
         self._layout = layout
-        self._x = x
+        self._x = x  # the samples; in the methods, the argument `x` is the models instead
         self._y = y
         self._objective = objective
         self._device = next(model.parameters()).device
         self._random = RandomStates(random, self._device)
         self._trained = {name: p for name, p in model.named_parameters() if p.requires_grad}
-        self._still = still_layers(model)
+        self._still = still_layers(model)  # layers that are not trained, and stay in eval mode
+        # For DP-SGD, choose the function that clips each record's gradient and sums them up. It
+        # depends on the kind of model (`learner.training.per_record`).
         self._sum_up = per_record.of_module
         if per_record.is_sequence(model):
             self._sum_up = per_record.of_sequence
@@ -133,6 +135,8 @@ class OneModule:
             loss = self._loss(batch)
             gradients = torch.autograd.grad(loss, list(self._trained.values()), allow_unused=True)
         by_name = dict(zip(self._trained, gradients, strict=True))
+        # The forward pass may have updated buffers such as BatchNorm's statistics. Copy them back
+        # into x.
         if self._layout.has_buffers:
             x[0] = self._layout.flatten(self._model)
         return self._flat(by_name)[None], loss.detach()[None]
@@ -175,6 +179,7 @@ class OneModule:
         return [evaluate(self.module(x), inputs, labels, objective=self._objective, keeps=keeps)]
 
     def state(self) -> dict[str, Tensor]:
+        # The module may have tensors that are not in x, and so must be saved separately.
         kept = self._layout.kept(self._model)
         return {**self._random.state(), **{f"kept.{k}": v for k, v in kept.items()}}
 
@@ -198,6 +203,7 @@ class OneModule:
             ) from error
 
     def _flat(self, by_name: Mapping[str, Tensor | None]) -> Tensor:
+        """Join the named gradients into one vector [d], with zeros for all other tensors."""
         flat = torch.zeros(self._layout.dimension, device=self._device)
         parts = self._layout.parts(flat)
         for part, entry in zip(parts, self._layout.entries, strict=True):
@@ -226,11 +232,11 @@ class ManyPeers:
         self._device = next(model.parameters()).device
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
-        inputs, targets, shares = self._samples(batches)
+        inputs, targets, sample_weights = self._samples(batches)
         weights = x.detach().requires_grad_()
         with self._objective.computing(self._device):
             outputs = self._outputs(weights, inputs)
-        losses = self._objective.batch_losses(outputs, targets, shares)
+        losses = self._objective.batch_losses(outputs, targets, sample_weights)
         # Each loss depends only on its own row, so the sum's gradient has each peer's gradient.
         (gradients,) = torch.autograd.grad(losses.sum(), weights)
         return gradients, losses.detach()
@@ -239,26 +245,29 @@ class ManyPeers:
         self, x: Tensor, batches: Sequence[Tensor], clip: float
     ) -> tuple[Tensor, Tensor]:
         """See `Computation`. This requires that the model flattens each sample first."""
-        inputs, targets, shares = self._samples(batches)
+        inputs, targets, sample_weights = self._samples(batches)
         layers: dict[str, tuple[Tensor, Tensor]] = {}
         with torch.enable_grad():
             with self._objective.computing(self._device):
                 outputs = self._outputs(x, inputs, layers)
             record_losses = self._objective.losses(outputs.flatten(0, 1), targets.flatten(0, 1))
-        record_losses = record_losses.view_as(shares)
+        record_losses = record_losses.view_as(sample_weights)
         sums = torch.empty_like(x)  # all of it is written: plain models have no buffers
+        # The loss is the plain sum over the real samples, without the padding. Each record's
+        # gradient is computed from the inputs and outputs in `layers`, clipped, and added to
+        # `sums`.
         per_record.of_linear_layers(
-            (record_losses * (shares > 0)).sum(), layers, clip, self._layout, sums
+            (record_losses * (sample_weights > 0)).sum(), layers, clip, self._layout, sums
         )
-        return sums, (record_losses.detach() * shares).sum(1)
+        return sums, (record_losses.detach() * sample_weights).sum(1)
 
     def _samples(self, batches: Sequence[Tensor]) -> tuple[Tensor, ...]:
         """Return the padded inputs [n, b, …], their targets, and each sample's weight in the loss
         (see `padded`), on the device.
         """
-        chosen, shares = padded(batches)
+        chosen, sample_weights = padded(batches)
         return tuple(
-            tensor.to(self._device) for tensor in (self._x[chosen], self._y[chosen], shares)
+            tensor.to(self._device) for tensor in (self._x[chosen], self._y[chosen], sample_weights)
         )
 
     def _outputs(
@@ -272,7 +281,9 @@ class ManyPeers:
         """
         parts = self._layout.stacked(weights)
         beside = None  # a `Beside` joins the next linear layer's input and output
-        # A layer without weights may occur several times in the sequence.
+        # Go through the layers, and replace each layer with weights by a batched product over the n
+        # peers. A layer without weights may occur several times in the sequence, so duplicates are
+        # kept.
         for name, layer in self._model.named_modules(remove_duplicate=False):
             if isinstance(layer, Beside):
                 beside = layer
@@ -293,7 +304,7 @@ class ManyPeers:
             elif isinstance(layer, SiteIntercepts):
                 inputs = inputs + layer.chosen(parts[f"{name}.intercepts"])[:, None]
             elif isinstance(layer, nn.Flatten):
-                inputs = inputs.flatten(2)
+                inputs = inputs.flatten(2)  # keep the dimensions of the peers and the samples
             elif not isinstance(layer, nn.Sequential):
                 inputs = layer(inputs)
         return inputs
@@ -306,33 +317,42 @@ class ManyPeers:
         self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
     ) -> list[Evaluation]:
         evaluations: list[Evaluation] = []
-        if not isinstance(inputs, Tensor):  # too large for many peers at once
+        # Inputs that are not one tensor are too large for many peers at once. Evaluate the peers
+        # one by one.
+        if not isinstance(inputs, Tensor):
             return [
                 evaluate(
                     self.module(row[None]), inputs, labels, objective=self._objective, keeps=keeps
                 )
                 for row in x
             ]
-        for rows in torch.split(x.to(self._device), max(1, EVALUATED_AT_ONCE // len(labels))):
+        # To limit the memory, evaluate a few models at a time, and if needed a portion of the
+        # samples at a time.
+        for models in torch.split(x.to(self._device), max(1, EVALUATED_AT_ONCE // len(labels))):
             with torch.no_grad(), self._objective.computing(self._device):
-                portions = torch.split(inputs, self._portion(len(rows)) or len(inputs))
+                portions = torch.split(inputs, self._portion(len(models)) or len(inputs))
                 moved = (portion.to(self._device) for portion in portions)
                 portion_outputs = [
-                    self._outputs(rows, portion.expand(len(rows), *portion.shape))
+                    self._outputs(models, portion.expand(len(models), *portion.shape))
                     for portion in moved
                 ]
             outputs = torch.cat(portion_outputs, 1).cpu()
-            losses = self._objective.losses(outputs, labels.expand(len(rows), *labels.shape))
-            right = self._objective.task.correct(outputs, labels)
-            shares = [None] * len(rows) if right is None else right.sum(1).tolist()
-            means = losses.double().mean(1).tolist()
-            for share, loss, of_peer in zip(shares, means, outputs, strict=True):
+            losses = self._objective.losses(outputs, labels.expand(len(models), *labels.shape))
+            # None for a task without an accuracy, such as regression.
+            is_correct = self._objective.task.correct(outputs, labels)
+            correct_counts = (
+                [None] * len(models) if is_correct is None else is_correct.sum(1).tolist()
+            )
+            mean_losses = losses.double().mean(1).tolist()
+            for correct_count, loss, peer_outputs in zip(
+                correct_counts, mean_losses, outputs, strict=True
+            ):
                 predictions = None
                 if keeps:
                     kept = KeptOutputs(labels)
-                    kept.add(of_peer)
+                    kept.add(peer_outputs)
                     predictions = kept.predictions()
-                accuracy = None if share is None else share / len(labels)
+                accuracy = None if correct_count is None else correct_count / len(labels)
                 evaluations.append(Evaluation(accuracy, loss, len(labels), predictions=predictions))
         return evaluations
 

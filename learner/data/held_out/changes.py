@@ -54,10 +54,12 @@ def recognised(records: Records, history: History) -> Recognised:
     # Equal keys are numbered, because the owner may have corrected one of two copies.
     is_deleted = ~among(digests.numbered(history.keys), digests.numbered(records.keys))
 
+    # 1. By key: the records that have not changed.
     trained = among(records.keys, trained_keys(history))
     held = among(records.keys, history.keys[was_held])
     is_new = ~(trained | held)
 
+    # 2. By partial hash: a new record may be the corrected form of a deleted one.
     if is_deleted.any() and is_new.any():
         for old_hashes, new_hashes in _partial_hashes(records, history):
             is_traceable = is_deleted & _identifies_one_record(old_hashes, history.keys)
@@ -66,6 +68,8 @@ def recognised(records: Records, history: History) -> Recognised:
             was_corrected = is_traceable & among(old_hashes, new_hashes[is_new])
             is_deleted &= ~was_corrected
 
+    # 3. By group. A deleted record is not lost if its group is still there, because its corrected
+    # form would stay in that group's split.
     if records.groups is not None and len(history.groups):
         trained |= among(records.groups, trained_groups(history))
         held |= among(records.groups, history.groups[was_held])
@@ -102,11 +106,14 @@ def held_out_now(
     held = units.having(known.held) & ~trained
     is_new = ~(trained | held)
     if share < share_before:  # the job asks for more training records
+        # Move some held-out units to training. Those with the lowest pseudo-random draws stay held
+        # out.
         indices = numpy.flatnonzero(held)
         indices = indices[numpy.argsort(drawing.draws(units.keys[indices]))]
         kept_count = max(1, round(len(indices) * share / share_before))
         held[indices[kept_count:]] = False
 
+    # Half of the wanted number is enough (see the last rule of this module).
     has_enough_held_out = held.sum() >= share * len(units) / 2
     if known.lost and has_enough_held_out:
         return held, ""  # all new records go to training

@@ -6,6 +6,11 @@ table's owner. The *outcome* is the predicted column. The *founder* drafts the j
 table; a *partner* is any other owner, who must fit a table to that job. A message's `page=` wording
 is for the browser page.
 
+`cells` are a column as the table has it, and `values` are the converted numbers, with NaN for no
+value. A category's value is the index of its class. MOSTLY is the fraction that counts as nearly
+all rows. In survival analysis, the outcome is a time and a status; a row is *censored* if its
+status says that no event has happened by that time.
+
 Rules kept here:
 - losses are found by comparing the cells with the values that were made from them, so a new rule of
   reading cannot drop a cell unnoticed;
@@ -77,18 +82,23 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
     """Add the cells of a column that got no value, or that were merged with other values. `values`
     are the converted cells, as in `table_fit.Fit`.
     """
-    gaps = numpy.isnan(values)
-    words = {
+    has_no_value = numpy.isnan(values)
+    # Among the cells without a value, count the texts that do not plainly mean "missing". Words
+    # such as "none" count too, because they may mean "no finding".
+    unread_texts = {
         text: count
-        for text, count in (cells.only(gaps).counts if gaps.any() else {}).items()
+        for text, count in (cells.only(has_no_value).counts if has_no_value.any() else {}).items()
         if not rules.is_missing(text) or text.lower() in NO_FINDING
     }
-    empty = int(gaps.sum()) - sum(words.values())
-    if words:
-        often = sorted(words, key=lambda text: (-words[text], text))
-        account.add(Lost.CELLS, named(often), name=name, count=sum(words.values()))
-    if not column.predict and (gaps.all() or not column.spread):
-        why = "empty in every row" if gaps.all() else NO_SCALE
+    empty = int(has_no_value.sum()) - sum(unread_texts.values())
+    if unread_texts:
+        most_frequent_first = sorted(unread_texts, key=lambda text: (-unread_texts[text], text))
+        account.add(
+            Lost.CELLS, named(most_frequent_first), name=name, count=sum(unread_texts.values())
+        )
+    # An input is lost as a whole if it has no value, or if the job has no scale for it.
+    if not column.predict and (has_no_value.all() or not column.spread):
+        why = "empty in every row" if has_no_value.all() else NO_SCALE
         account.add(Lost.COLUMNS, why, name=name)
         return
     if empty and not column.predict:  # empty cells of an outcome are counted as lost rows
@@ -103,15 +113,20 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
 def _count_merged(
     account: Account, name: str, column: Column, cells: Cells, places: Numbers
 ) -> None:
-    """Add the values of a category that the model cannot tell apart."""
-    if others := int(((places < 0) | (places >= len(column.values))).sum()):
-        account.add(Lost.MERGED, UNLISTED, name=name, count=others)
+    """Add the values of a category that the model cannot tell apart. `places` has each row's index
+    among the job's values.
+    """
+    # 1. The values that the job does not list.
+    if unlisted_count := int(((places < 0) | (places >= len(column.values))).sum()):
+        account.add(Lost.MERGED, UNLISTED, name=name, count=unlisted_count)
+    # 2. Different spellings that became one listed value. Numbers may hide such spellings, as in 01
+    # and 1, or 1.10 and 1.1. In that case, use the file's original texts.
     may_hide_zeros = cells.numbers is not None and (cells.are_codes or has_fractions(cells.numbers))
-    same = cells.written if may_hide_zeros else cells.as_texts
-    of_text = numpy.full(len(same.texts), numpy.nan)
-    of_text[same.places] = places
+    texts_as_written = cells.written if may_hide_zeros else cells.as_texts
+    index_of_text = numpy.full(len(texts_as_written.texts), numpy.nan)
+    index_of_text[texts_as_written.places] = places
     spellings: dict[float, list[str]] = {}
-    for text, place in zip(same.texts, of_text.tolist(), strict=True):
+    for text, place in zip(texts_as_written.texts, index_of_text.tolist(), strict=True):
         if 0 <= place < len(column.values):
             spellings.setdefault(place, []).append(text)
     if merged := [" = ".join(sorted(texts)) for texts in spellings.values() if len(texts) > 1]:
@@ -128,6 +143,9 @@ def _count_merged(
 
 
 def _count_shared_labels(account: Account, name: str, cells: Cells) -> None:
+    """Add the codes that have the same value label, and so become one value. Files of statistics
+    programs have such labels.
+    """
     if cells.coded is None:
         return
     codes: dict[str, list[str]] = {}
@@ -154,9 +172,15 @@ def _count_limited(
         account.add(Lost.MERGED, "a number after < or > is read without it", name=name, count=count)
     if column.predict:
         return
-    seen = logarithms(values, column.log_around)
-    reach = rules.LIMIT * column.spread
-    if count := int(((seen < column.typical - reach) | (seen > column.typical + reach)).sum()):
+    # Inputs are clipped on the scale that the model sees, which is logarithmic for a skewed amount.
+    model_values = logarithms(values, column.log_around)
+    max_distance = rules.LIMIT * column.spread
+    if count := int(
+        (
+            (model_values < column.typical - max_distance)
+            | (model_values > column.typical + max_distance)
+        ).sum()
+    ):
         why = Message(
             f"clipped to {rules.LIMIT:g} spreads from the typical number, for the model",
             page=f"the model limits extreme values to {rules.LIMIT:g} standard deviations",
@@ -168,13 +192,13 @@ def unread_class(name: str, column: Column, cells: Cells, values: Numbers) -> It
     """Yield a stop if many rows are dropped because their outcome is a word such as "none", which
     may mean "no finding" and not "unknown".
     """
-    gaps = numpy.isnan(values)
-    few = (1 - MOSTLY) * len(values)
-    if gaps.sum() <= few or (column.kind == "yes/no" and (values < 0).any()):
+    has_no_value = numpy.isnan(values)
+    few_rows = (1 - MOSTLY) * len(values)
+    if has_no_value.sum() <= few_rows or (column.kind == "yes/no" and (values < 0).any()):
         return
-    counts = (cells if cells.numbers is None else cells.written).only(gaps).counts
+    counts = (cells if cells.numbers is None else cells.written).only(has_no_value).counts
     words = [text for text in counts if text.lower() in NO_FINDING]
-    if (count := sum(counts[word] for word in words)) <= few:
+    if (count := sum(counts[word] for word in words)) <= few_rows:
         return
     finding = f"{count:,} rows with {named(words)} would be left out"
     flag, setting = _as_missing("if it means unknown", name, words)
@@ -214,20 +238,25 @@ def count_rows(
     targets = [name for name, column in columns.items() if column.predict]
     if not targets or not values.keys() >= set(targets):
         return []
-    lacking: dict[Message, Mask] = {}
+    # 1. A row is dropped if any predicted column has no value.
+    rows_by_empty_target: dict[Message, Mask] = {}
     for name in targets:
         listed_in = columns[name].listed_in
         reason = Message(f"an empty cell in {listed_in}") if listed_in else no_value_in(name)
-        lacking[reason] = lacking.get(reason, False) | numpy.isnan(values[name])
-    dropped = numpy.logical_or.reduce([*lacking.values()])
+        rows_by_empty_target[reason] = rows_by_empty_target.get(reason, False) | numpy.isnan(
+            values[name]
+        )
+    dropped = numpy.logical_or.reduce([*rows_by_empty_target.values()])
     if not dropped.any():
         return []
+    # 2. Give each dropped row the first reason that applies. The exact `reasons` come first.
     causes: dict[Message, Mask] = {}
-    rest = dropped
-    for reason, rows in (*reasons.items(), *lacking.items()):
-        if (rows & rest).any():
-            causes[reason] = causes.get(reason, False) | (rows & rest)
-            rest = rest & ~rows
+    unexplained = dropped
+    for reason, rows in (*reasons.items(), *rows_by_empty_target.items()):
+        if (rows & unexplained).any():
+            causes[reason] = causes.get(reason, False) | (rows & unexplained)
+            unexplained = unexplained & ~rows
+    # 3. Count the rows of each reason, by class where the class is known.
     outcome = next((name for name in targets if columns[name].classes), targets[0])
     for reason, rows in causes.items():
         counts = _by_class(columns[outcome], values[outcome][rows])
@@ -235,6 +264,7 @@ def count_rows(
             account.add(Lost.ROWS, reason, name=f"{outcome} = {value}", count=count)
         if count := int(rows.sum()) - sum(counts.values()):
             account.add(Lost.ROWS, reason, count=count)
+    # 4. Check whether a whole class is lost. If no row is left, that is not a problem of one class.
     if dropped.all():
         return []
     return [stop for name in targets for stop in _lost_classes(name, columns, values, causes)]
@@ -259,25 +289,30 @@ def _lost_classes(
     keep most.
     """
     column = columns[name]
-    total = _by_class(column, values[name])
-    lost = {reason: _by_class(column, values[name][rows]) for reason, rows in causes.items()}
-    all_lost = sum(sum(counts.values()) for counts in lost.values())
-    for value, rows in total.items():
-        count = sum(counts.get(value, 0) for counts in lost.values())
-        do_others_stay = 2 * (all_lost - count) < sum(total.values()) - rows
-        if count < rows and not (count >= MOSTLY * rows and do_others_stay):
+    rows_by_class = _by_class(column, values[name])
+    lost_by_reason = {
+        reason: _by_class(column, values[name][rows]) for reason, rows in causes.items()
+    }
+    all_lost = sum(sum(counts.values()) for counts in lost_by_reason.values())
+    for value, rows in rows_by_class.items():
+        lost_rows = sum(counts.get(value, 0) for counts in lost_by_reason.values())
+        # True if the other classes together lose less than half of their rows.
+        do_others_stay = 2 * (all_lost - lost_rows) < sum(rows_by_class.values()) - rows
+        if lost_rows < rows and not (lost_rows >= MOSTLY * rows and do_others_stay):
             continue
         if column.events:
             # A rare status, such as "moved away", may be lost if most rows of its side (event or
             # censored) stay.
             is_event = value in column.events
-            alike = [other for other in total if (other in column.events) == is_event]
-            lost_alike = sum(counts.get(other, 0) for counts in lost.values() for other in alike)
-            if lost_alike <= (1 - MOSTLY) * sum(total[other] for other in alike):
+            same_side = [other for other in rows_by_class if (other in column.events) == is_event]
+            lost_alike = sum(
+                counts.get(other, 0) for counts in lost_by_reason.values() for other in same_side
+            )
+            if lost_alike <= (1 - MOSTLY) * sum(rows_by_class[other] for other in same_side):
                 continue
-        why = either([reason for reason, counts in lost.items() if value in counts])
+        why = either([reason for reason, counts in lost_by_reason.items() if value in counts])
         finding = why.prefixed(
-            f"{count:,} of the {rows:,} rows with {value} would be left out: they have "
+            f"{lost_rows:,} of the {rows:,} rows with {value} would be left out: they have "
         )
         yield _stop_for_class(name, value, columns, finding)
 
@@ -292,6 +327,8 @@ def either(reasons: Sequence[Message]) -> Message:
 
 def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], finding: Message) -> Stop:
     """Add the remedies to the finding that the class `value` of an outcome is lost."""
+    # `flag` is the remedy for the founder, and `setting` the one for a partner. `pair` names the
+    # columns of the time and the status, or is None without survival analysis.
     column = columns[name]
     pair = time_and_event(columns)
     fill = "fill these cells"
@@ -300,6 +337,7 @@ def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], findin
     if pair is None:
         flag = Remedy(f"{fill}, or give one --predict", page=fill)
     elif value not in column.events:
+        # The lost rows are censored rows. Their times may be in a separate column.
         finding = suffixed(finding, ". Without censored rows, all risks are too high")
         if other := columns[pair[0]].censored_at:
             setting = OwnSetting(
@@ -310,6 +348,7 @@ def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], findin
             name_it = "name the column with their times"
             flag = Remedy(f"{name_it}: --censored-at COLUMN", page=name_it, field="censored_at")
     elif not columns[pair[0]].censored_at:
+        # The lost rows have an event. So the job's time column may hold only the censoring times.
         flag = Remedy(
             f"give their column as --time, and add --censored-at {shell.quote(pair[0])}",
             page=f"give their column as the time; rows without the event have theirs in {pair[0]}",
@@ -317,6 +356,7 @@ def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], findin
         )
     for_founder = finding.with_remedies(flag)
     for_partner = finding.with_remedies(setting)
+    # With more than two classes, the job can also do without this class.
     if len(column.classes) > 2:
         flag, setting = _as_missing("to do without them", name, [value])
         for_founder = for_founder.with_remedies(flag)

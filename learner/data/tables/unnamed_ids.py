@@ -34,11 +34,16 @@ from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.groups import MIN_OTHERS, PLACE, RECORD, Repeating
 
 MIN_IDS = 10  # the fewest ids that must repeat; fewer may agree by chance
-MAX_ROWS_OF_ID = 50  # for the group of an average row; larger groups are centres or categories
-LARGE_GROUP = 15  # a category has a few such groups among many small ones
+# The most rows that an id may have, measured by `_size_at_average_row`. Larger groups are centres
+# or categories.
+MAX_ROWS_OF_ID = 50
+# A group of more rows is large. A category has a few large groups among many small ones.
+LARGE_GROUP = 15
+# To bound the time, only so many columns and pairs of rows are compared.
 COMPARED_COLUMNS = 60
 COMPARED_PAIRS = 5000
-FIRST_ROWS = 5000  # they suffice to reject most columns of a long table
+# This many rows are enough to reject most columns of a long table.
+FIRST_ROWS = 5000
 # A column agrees with an id if the rows of one id differ in it less often than this fraction of
 # what chance gives. That allows for a birthday between two visits, and for mistakes.
 AGREEMENT = 0.1
@@ -53,11 +58,14 @@ MIN_DIFFERENCES = 7
 # arms.
 MIN_CHANGES = 4
 YEARS = (1800, 2100)
-MIN_LONG = 10_000  # few measurements in whole numbers are larger, unless they are rounded
+# Whole numbers from this size on look like ids. Few measurements are larger, unless they are
+# rounded.
+MIN_LONG = 10_000
 KOLMOGOROV = 1.95  # the Kolmogorov–Smirnov critical value at 0.1 %, times √n
 MEASUREMENT = re.compile(
     r"(?<![a-z])(age|weight|height|dose|score|count|time|day|month|year|income|cost|price)s?(?![a-z])"
 )
+# A word with a digit in it, such as P0042.
 CODE = re.compile(r"\S*\d\S*")
 
 Matrix = numpy.ndarray[tuple[int, int], numpy.dtype[numpy.float64]]
@@ -78,6 +86,7 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
     """Return which of these columns seem to be ids, the likeliest first.
 
     `known` are the columns that are ids already."""
+    # 1. Select the columns that could be ids, by their headings and the sizes of their groups.
     candidates = {}
     for name in names:
         if not _names_something_else(name) and _forms_small_groups(table.columns[name]):
@@ -85,6 +94,7 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
     if not candidates:
         return []
 
+    # 2. Test each candidate against the other columns.
     known = list(known)
     comparison = _Comparison(table, skipped=known)
     every_row = numpy.arange(len(table))
@@ -94,13 +104,15 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
         key=lambda suspect: (not suspect.is_plain, -suspect.column.ids),
     )
 
-    # Any column that is constant within a real id agrees with the same columns as that id. So judge
-    # such a column again, on one row of each id.
+    # 3. Remove false ids. A column that is constant within a real id, such as a patient's income,
+    # agrees with the same columns as that id. So judge such a column again, on one row of each id.
     accepted: list[UnnamedId] = []
     accepted_ranks = [_ranks(table.columns[name]) for name in known]
     for suspect in likeliest_first:
         name = suspect.column.name
         ranks = candidates[name]
+        # The accepted ids within which this column is constant. The one with the fewest values is
+        # used, and `rows` gets the first row of each of its values.
         finer = [other for other in accepted_ranks if _is_constant_within(ranks, other)]
         if finer:
             _, rows = numpy.unique(min(finer, key=numpy.max), return_index=True)
@@ -124,6 +136,7 @@ class _Comparison:
         self._names = [name for name in table.columns if name not in skipped][:COMPARED_COLUMNS]
         columns = [table.columns[name] for name in self._names]
         self._is_number = numpy.array([cells.numbers is not None for cells in columns])
+        # The ranks of each compared column, with NaN for an empty cell.
         self._ranks = [_ranks(cells).astype(numpy.float32) for cells in columns]
         for ranks in self._ranks:
             ranks[ranks < 0] = numpy.nan
@@ -133,9 +146,12 @@ class _Comparison:
         None.
         """
         random = numpy.random.default_rng(0)
-        # Shuffled, because in a sorted table two patients of one age would hardly ever meet.
+        # 1. Sort the rows by id, in random order within an id. Without the shuffle, a sorted table
+        # would put the rows of one patient next to each other, and two patients of one age would
+        # hardly ever be compared.
         rows = random.permutation(rows[ranks[rows] >= 0])
-        # Only values that repeat: the rare ones of a measurement may be of other kinds of patients.
+        # Use only values that repeat. A measurement's rare values may belong to other kinds of
+        # patients.
         repeats = numpy.bincount(ranks[rows]) > 1
         if repeats.sum() < MIN_IDS:
             return None
@@ -143,35 +159,45 @@ class _Comparison:
         rows = rows[numpy.argsort(ranks[rows], kind="stable")]
         is_same = ranks[rows[1:]] == ranks[rows[:-1]]
         pairs = numpy.stack([rows[:-1], rows[1:]])
-        # Three sets of pairs of rows: with the same id, with neighbouring ids, and at random.
-        within = _sample_pairs(pairs[:, is_same])
-        neighbours = _sample_pairs(pairs[:, ~is_same])
-        strangers = numpy.stack([neighbours[0], random.permutation(neighbours[1])])
+        # 2. Make three sets of pairs of rows, each [2, pairs]: successive rows with the same id,
+        # successive rows with neighbouring ids, and random pairs.
+        same_id_pairs = _sample_pairs(pairs[:, is_same])
+        neighbour_pairs = _sample_pairs(pairs[:, ~is_same])
+        random_pairs = numpy.stack([neighbour_pairs[0], random.permutation(neighbour_pairs[1])])
 
-        differences = self._differences(within)
-        near_differences = self._differences(neighbours)
-        near = _mean(near_differences)
-        far_differences = self._differences(strangers)
-        far = _mean(far_differences)
-        chance = _mean(numpy.sign(far_differences))
-        expected = chance * numpy.isfinite(differences).sum(axis=1)
-        is_judged = (expected >= MIN_DIFFERENCES) & (numpy.array(self._names) != name)
-        is_constant = _mean(numpy.sign(differences)) < AGREEMENT * chance
+        # 3. Test each other column; the masks below have one entry for each column. A column
+        # *agrees* with the id if it varies enough to be judged, is nearly constant within an id,
+        # and differs between neighbouring ids about as much as between random rows.
+        same_id_differences = self._differences(same_id_pairs)
+        near_differences = self._differences(neighbour_pairs)
+        mean_near = _mean(near_differences)
+        far_differences = self._differences(random_pairs)
+        mean_far = _mean(far_differences)
+        chance_of_differing = _mean(numpy.sign(far_differences))
+        expected_differences = chance_of_differing * numpy.isfinite(same_id_differences).sum(axis=1)
+        is_judged = (expected_differences >= MIN_DIFFERENCES) & (numpy.array(self._names) != name)
+        is_constant = _mean(numpy.sign(same_id_differences)) < AGREEMENT * chance_of_differing
         is_in_blocks = (near_differences > 0).sum(axis=1) < MIN_CHANGES
-        are_strangers = ~is_in_blocks & (abs(near - far) < STRANGERS * far)
-        sizes = numpy.bincount(ranks[ranks >= 0])
-        # A trial may number its patients arm by arm. No measurement has each value equally often.
-        is_balanced = numpy.bincount(sizes)[2:].max() >= MOSTLY * len(sizes)
+        are_strangers = ~is_in_blocks & (abs(mean_near - mean_far) < STRANGERS * mean_far)
+        group_sizes = numpy.bincount(ranks[ranks >= 0])
+        # One exception: a trial may number its patients arm by arm, so that the column changes only
+        # a few times along the ids. Accept that if nearly all ids have the same number of rows,
+        # which no measurement has.
+        is_balanced = numpy.bincount(group_sizes)[2:].max() >= MOSTLY * len(group_sizes)
         agrees = is_judged & is_constant & (are_strangers | (is_in_blocks & is_balanced))
         if not agrees.any():
             return None
 
+        # 4. Weigh the evidence. Either many columns agree, or the values themselves look like ids.
+        # With both, the result is plain.
         cells = self._table.columns[name]
         column = Repeating(name, int(ranks.max()) + 1, int((ranks >= 0).sum()))
         agreeing = tuple(self._names[place] for place in numpy.flatnonzero(agrees))
         agrees_widely = len(agreeing) >= max(2, is_judged.sum() / 2)
         looks_assigned = _look_assigned(cells)
-        has_dominant_values = _size_at_average_row(sizes) > max(LARGE_GROUP, 2 * sizes.mean())
+        has_dominant_values = _size_at_average_row(group_sizes) > max(
+            LARGE_GROUP, 2 * group_sizes.mean()
+        )
         is_like_ids = looks_assigned and column.ids >= MIN_OTHERS and not has_dominant_values
         if not agrees_widely and not is_like_ids:
             return None
@@ -185,6 +211,7 @@ class _Comparison:
 
 
 def _sample_pairs(pairs: numpy.ndarray) -> numpy.ndarray:
+    """Thin out pairs, [2, n], evenly to at most COMPARED_PAIRS."""
     return pairs[:, :: pairs.shape[1] // COMPARED_PAIRS + 1]
 
 
@@ -203,6 +230,7 @@ def _ranks(cells: Cells) -> Places:
     if cells.numbers is not None:
         keys = cells.numbers
     else:
+        # A double argsort gives each distinct text's rank. `cells.places` has each row's text.
         keys = numpy.argsort(numpy.argsort(numpy.array(cells.texts, object)))[cells.places]
     is_filled = ~missing(cells)
     ranks = numpy.full(len(cells), -1)
@@ -221,6 +249,7 @@ def _names_something_else(heading: str) -> bool:
 def _forms_small_groups(cells: Cells) -> bool:
     """Return whether a column has texts or whole numbers, each in a few rows, and no times."""
     if cells.numbers is None:
+        # Dates are no ids. A text of digits alone may be an id, even if it could be read as a date.
         if any(days(text) is not None and not text.isdecimal() for text in cells.texts[:MIN_IDS]):
             return False
         amounts = [number(text.lstrip(LIMITS)) for text in cells.texts[:FIRST_ROWS] if text]
@@ -232,6 +261,7 @@ def _forms_small_groups(cells: Cells) -> bool:
             return False
         if YEARS[0] <= numbers.min() and numbers.max() <= YEARS[1]:
             return False
+    # Test the first rows before all rows, because that is faster and rejects most columns.
     for some in (cells.only(slice(FIRST_ROWS)), cells):
         ranks = _ranks(some)
         sizes = numpy.bincount(ranks[ranks >= 0])
@@ -241,25 +271,36 @@ def _forms_small_groups(cells: Cells) -> bool:
 
 
 def _size_at_average_row(sizes: Places) -> float:
+    """Return the mean size of a row's group, averaged over all rows. `sizes` has the rows of each
+    group. Large groups count more: sizes [1, 1, 8] give 6.6.
+    """
     return float((sizes**2).sum() / max(1, sizes.sum()))
 
 
 def _is_constant_within(ranks: Places, ids: Places) -> bool:
+    """Return whether the column `ranks` has nearly always one value within each of the `ids`."""
     has_both = (ranks >= 0) & (ids >= 0)
+    # Encode each pair (id, rank) as one integer. A constant column has as many distinct pairs as
+    # there are ids.
     combinations = numpy.unique(ids[has_both] * (ranks.max() + 1) + ranks[has_both])
     return bool(len(combinations) <= (1 + AGREEMENT) * len(numpy.unique(ids[has_both])))
 
 
 def _look_assigned(cells: Cells) -> bool:
-    """Return whether values are codes with digits, or numbers that are counted up or drawn."""
+    """Return whether the values look like ids that were assigned: codes with digits, texts of equal
+    length, or numbers that are counted up, long, or drawn at random.
+    """
     if cells.numbers is None:
         texts = [text for text in cells.texts[:FIRST_ROWS] if text]
         are_codes = numpy.mean([CODE.fullmatch(text) is not None for text in texts]) > 1 / 2
         return bool(are_codes or len(set(map(len, texts))) == 1)
     values = numpy.unique(cells.numbers[numpy.isfinite(cells.numbers)])
     steps = numpy.diff(values)
-    are_counted = numpy.median(steps) == steps.min()  # perhaps from another start at each centre
+    # Counted numbers mostly have the smallest step between them, even if each centre starts from
+    # another number.
+    are_counted = numpy.median(steps) == steps.min()
     are_long = numpy.median(values) >= MIN_LONG and (values % 10 == 0).mean() < 1 / 2
+    # Random ids are spread evenly over their range. Test that by Kolmogorov–Smirnov.
     positions = (values - values[0]) / (values[-1] - values[0])
     distance = abs(positions - numpy.linspace(0, 1, len(values))).max()
     return bool(are_counted or are_long or distance * len(values) ** 0.5 < KOLMOGOROV)

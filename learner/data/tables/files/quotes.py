@@ -31,8 +31,9 @@ from learner.data.tables.files.notation import Unclear
 SURE_NUMBERS = 3
 SURE_LINES = 5
 ALIKE = 0.8  # this fraction of those lines must have the right width; titles may be among them
-# Lines are read again after a stray mark. The limit is MAX_AGAIN lines, plus TIMES_AGAIN times the
-# lines read so far.
+# After a stray mark, the lines that it had swallowed are read again. With many stray marks, that
+# would take quadratic time. So the number of reread lines is limited, to about MAX_AGAIN plus
+# TIMES_AGAIN times the lines read so far.
 MAX_AGAIN = 100_000
 TIMES_AGAIN = 20
 
@@ -55,17 +56,17 @@ class _Lines:
 
     def __init__(self, lines: Iterable[str], most: int) -> None:
         self._new = iter(lines)
-        self._again = deque[str]()
+        self._again = deque[str]()  # the lines that were taken back; they come first
         self._most = most
-        self.taken: list[str] = []
-        self.has_ended = False
-        self._length = 0
+        self.taken: list[str] = []  # the caller empties this before each row
+        self.has_ended = False  # whether the lines have ended, really or not, in the current row
+        self._length = 0  # the characters in `taken`
 
     def __iter__(self) -> _Lines:
         return self
 
     def __next__(self) -> str:
-        if not self.taken:
+        if not self.taken:  # a new row begins
             self.has_ended = False
             self._length = 0
         if self._length > self._most:
@@ -101,61 +102,83 @@ def rows_in(
     - `width`: the number of cells in a row; 0 if unknown.
     """
     source = _Lines(lines, longest)
-    end = above
+    last_line = above
     reread_lines = 0
-    is_known = bool(width)
+    is_width_given = bool(width)
     reader = csv.reader(source, delimiter=separator)
     while True:
         source.taken = taken = list[str]()
         try:
             cells = next(reader, None)
         except csv.Error as error:
-            raise Unclear(f"line {end + 1} cannot be read: {error}") from None
+            raise Unclear(f"line {last_line + 1} cannot be read: {error}") from None
         if cells is None:
             return
         is_stray = False
+        # If the reader has run out of lines within a row, a quotation mark is still open. In a
+        # file's mere beginning, it may be closed later. So stop here, unless the swallowed lines
+        # look like rows.
         if source.has_ended and not is_whole and not _are_rows(taken[1:], separator):
             return
+        # The mark is stray if it is never closed, or if the lines are really several rows. Then the
+        # first line is a row by itself, and the other lines are read again.
         if source.has_ended or (len(taken) > 1 and _is_stray(taken, cells, separator, width)):
             cells = _cells(taken[0], separator)
             is_stray = True
             reread_lines += len(taken) - 1
-            if reread_lines > MAX_AGAIN + TIMES_AGAIN * end + longest // 8:
+            if reread_lines > MAX_AGAIN + TIMES_AGAIN * last_line + longest // 8:
                 raise Unclear(
                     Message(
-                        f"line {end + 1} and many before it have a quotation mark that is not"
+                        f"line {last_line + 1} and many before it have a quotation mark that is not"
                         " closed",
                         "export the table again, with quotes around its texts",
                     )
                 )
             source.take_back(taken[1:])
             del taken[1:]
-        yield Row(cells, end + 1, end + len(taken), is_stray)
-        end += len(taken)
-        width = width if is_known else len(cells) or width
+        yield Row(cells, last_line + 1, last_line + len(taken), is_stray)
+        last_line += len(taken)
+        # Without a given width, the last row that is not empty sets it.
+        width = width if is_width_given else len(cells) or width
 
 
 def _is_stray(lines: Sequence[str], cells: Sequence[str], separator: str, width: int) -> bool:
     """Whether `lines`, which a CSV reader takes for one row with these `cells`, are really several
     rows. `width` is the number of cells in the table, or in the row above.
     """
-    first = _cells(lines[0], separator)
-    is_row = len(first) > 1 and len(first) >= min(width, len(cells))
-    others = [_cells(line, separator) for line in lines[1:] if line.strip()] if is_row else []
-    alike = [row for row in others if len(row) == len(first)]
-    are_rows = bool(alike) and len(alike) >= ALIKE * len(others)
+    # Split each line by itself. The lines look like rows if the first line is wide enough for a
+    # row, and most later lines have its width.
+    first_cells = _cells(lines[0], separator)
+    is_first_a_row = len(first_cells) > 1 and len(first_cells) >= min(width, len(cells))
+    later_rows = (
+        [_cells(line, separator) for line in lines[1:] if line.strip()] if is_first_a_row else []
+    )
+    same_width_rows = [row for row in later_rows if len(row) == len(first_cells)]
+    are_rows = bool(same_width_rows) and len(same_width_rows) >= ALIKE * len(later_rows)
+    # The closing mark is in the middle of a cell. The quoted reading then wins only if it alone
+    # gives a row of the right width.
     if not _is_closed_well(lines, separator):
         return are_rows or len(cells) != width
     if not are_rows:
         return False
-    numbers = [place for place, cell in enumerate(first) if _is_number(cell)]
-    in_place = sum(_is_number(row[place]) for row in alike for place in numbers)
-    if len(cells) != len(first) == width or in_place >= SURE_NUMBERS:
+    # The quoting is valid, but the lines look like rows too. They are rows if only the first line
+    # by itself has the right width, or if they have numbers in the same columns as the first line.
+    number_columns = [place for place, cell in enumerate(first_cells) if _is_number(cell)]
+    matching_numbers = sum(
+        _is_number(row[place]) for row in same_width_rows for place in number_columns
+    )
+    if len(cells) != len(first_cells) == width or matching_numbers >= SURE_NUMBERS:
         return True
-    return not numbers and len(alike) >= SURE_LINES and len(alike) == len(others)
+    # Without numbers, it takes many lines, all of the same width.
+    return (
+        not number_columns
+        and len(same_width_rows) >= SURE_LINES
+        and len(same_width_rows) == len(later_rows)
+    )
 
 
 def _is_closed_well(lines: Sequence[str], separator: str) -> bool:
+    """Return whether the lines are a valid CSV row, in which each closing mark ends its cell."""
     try:
         next(csv.reader(lines, delimiter=separator, strict=True))
     except csv.Error:
@@ -164,6 +187,7 @@ def _is_closed_well(lines: Sequence[str], separator: str) -> bool:
 
 
 def _are_rows(lines: Sequence[str], separator: str) -> bool:
+    """Return whether most lines that are not empty have the same number of cells, at least two."""
     widths = Counter(len(_cells(line, separator)) for line in lines if line.strip())
     return any(width > 1 and count >= ALIKE * widths.total() for width, count in widths.items())
 
@@ -185,5 +209,8 @@ def _cells(line: str, separator: str) -> list[str]:
 
 @functools.cache
 def _cell(separator: str) -> re.Pattern[str]:
+    """Return the pattern of one cell and the separator after it. Its three groups are the text
+    within quotation marks, any text after the closing mark, and the text of a cell without quoting.
+    """
     mark = re.escape(separator)
     return re.compile(rf'(?:"((?:[^"]++|"")*+)"([^{mark}]*+)|([^{mark}]*+)){mark}')

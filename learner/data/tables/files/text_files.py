@@ -9,6 +9,10 @@ again as `quotes` has split them.
 No line is dropped silently: each line is a row, is empty, or is named in a note or in the error.
 `Packed` is the file, which may be compressed. `Unclear` is the error for a file that cannot be
 read, with a message for its owner.
+
+A *rejected* line has another number of cells than the header, so pyarrow skips it. A *remark* is a
+rejected line that is plainly no row, such as a footer. The *survey* is the check of the whole file
+for stray quotation marks. A *sample* is every k-th row of a file that is too long to keep whole.
 """
 
 from __future__ import annotations
@@ -41,11 +45,14 @@ MAX_REMARKS = 20
 MAX_REJECTED = text_lines.MAX_RAGGED
 # After this many columns have turned out not to be numbers, all columns are read as text.
 MAX_SURPRISES = 3
-# With one processor, pyarrow also names the row.
+# pyarrow's error for a cell that is not a number. The group is the column's index. With one
+# processor, pyarrow also names the row.
 NOT_A_TYPE = re.compile(
     r"In CSV column #(\d+): (?:Row #\d+: )?CSV conversion error to (?:double|int64)"
 )
-TOO_LONG = "straddl"  # pyarrow's word for a row that is longer than a block
+# Part of pyarrow's error for a row that is longer than a block: the row "straddles" blocks.
+TOO_LONG = "straddl"
+# The texts that pyarrow reads as a missing number, in lower case, upper case and capitalised.
 NO_VALUE = sorted({form for word in {*MISSING, NONE} for form in
                    (word, word.upper(), word.capitalize())} | {"NaN"})  # fmt: skip
 # A sample that gets too long is thinned by this factor. It is a prime, because rows may repeat a
@@ -60,7 +67,7 @@ class TooManyRows(Exception):
 
 @dataclass(slots=True)
 class Met:
-    """What pyarrow has found so far while it reads a file."""
+    """The state of one pass over a file: what pyarrow has encountered so far."""
 
     rejected: list[str] = field(default_factory=list)  # The rows that have another number of cells.
     has_long_rows: bool = False  # Whether a row may have several lines.
@@ -90,13 +97,16 @@ class TextFile:
         contents.lines = self._lines
         for place, column in enumerate(columns):
             numbers = column.numbers
-            is_long = numbers is not None and numpy.fmax.reduce(numbers) >= EXACT
-            again = partial(written, place)
-            are_codes = numbers is not None and (bool(is_long) or place in form.codes)
-            contents.columns.append(replace(column, are_codes=are_codes, read_again=again))
+            # Numbers may really be codes, such as ids: if they are too long for a float64 to hold
+            # exactly, or have leading zeros. The column's original texts can then be read again.
+            may_have_lost_digits = numbers is not None and numpy.fmax.reduce(numbers) >= EXACT
+            read_texts = partial(written, place)
+            are_codes = numbers is not None and (bool(may_have_lost_digits) or place in form.codes)
+            contents.columns.append(replace(column, are_codes=are_codes, read_again=read_texts))
         return contents
 
     def _lines(self, kept: Sequence[int]) -> list[int]:
+        """Return the file's line numbers of these rows. `kept` has indices among the kept rows."""
         rows = [row * self.step for row in kept]
         return text_lines.of_rows(self.packed, self.form, self.rejected, rows)
 
@@ -129,16 +139,18 @@ def read_through(
     `may_sample` is true, a long file gives only an evenly spaced sample of its rows. Raises
     Unclear, OSError.
     """
-    form = first = find_form(packed, decimal, preparation)
-    surprises = 0
+    form = first_form = find_form(packed, decimal, preparation)
+    retries = 0
     survey = None
     met = Met()
-    most = sizes.part_rows(len(form.names)) if may_sample else math.inf
+    max_rows = sizes.part_rows(len(form.names)) if may_sample else math.inf
+    # Each pass reads the file from its start. A pass that fails changes the form or the sampling
+    # step for the next pass.
     while True:
         columns = []
         failure = ""
         try:
-            columns = _read_rows(packed, form, met := Met(step=met.step), most=most)
+            columns = _read_rows(packed, form, met := Met(step=met.step), most=max_rows)
         except TooManyRows:
             met.step *= THINNING
             continue
@@ -146,22 +158,27 @@ def read_through(
             raise
         except ValueError as error:  # pyarrow.ArrowInvalid
             failure = str(error)
+        # A cell with several lines, or a very long row, may come from a stray quotation mark. Check
+        # that once. If it does, start again from the first form: the types that were changed since
+        # may have come from wrongly split rows.
         if survey is None and (met.has_long_rows or TOO_LONG in failure):
             survey = text_lines.surveyed(packed, form)
             if survey.stray.count:
-                form = replace(first, encoding=form.encoding, has_stray_quotes=True)
+                form = replace(first_form, encoding=form.encoding, has_stray_quotes=True)
                 continue
         if not failure:
             break
         if len(met.rejected) >= MAX_REJECTED:
+            # Too many lines were rejected. This call raises Unclear, with their line numbers.
             _remarks(packed, form, met, survey)
+        # Try again with another encoding, or with the failed column as text.
         form = _other_form(form, failure)
-        surprises += 1
-        if surprises > MAX_SURPRISES:
+        retries += 1
+        if retries > MAX_SURPRISES:
             form = replace(form, types=("text",) * len(form.types))
     notes = [*form.notes, *_remarks(packed, form, met, survey)]
     notes += survey.notes if survey else []
-    if form.encoding != first.encoding:
+    if form.encoding != first_form.encoding:
         notes.append("not UTF-8: read as Windows text; check its accents")
     if not len(columns[0]):
         raise Unclear("there is no row below the column names")
@@ -177,20 +194,23 @@ def _read_rows(
     """
     types = dict(enumerate(form.types)) if only is None else {only: "text"}
     cleaned = tidy if only is None else str.strip
-    room = int(min(most, form.expected_rows * 5 // 4 // met.step))
+    # Reserve a quarter more than the estimated number of kept rows.
+    expected_length = int(min(most, form.expected_rows * 5 // 4 // met.step))
     columns = [
-        Texts(room, cleaned, met) if kind == "text" else Numbers(room) for kind in types.values()
+        Texts(expected_length, cleaned, met) if kind == "text" else Numbers(expected_length)
+        for kind in types.values()
     ]
     with open_blocks(packed, form, types, met) as blocks:
         for number, block in enumerate(blocks):
-            kept = slice(-met.rows % met.step, None, met.step)
+            # Keep the rows whose index in the whole file is a multiple of `step`.
+            kept_rows = slice(-met.rows % met.step, None, met.step)
             met.rows += block.num_rows
             if met.rows > most * met.step:
                 raise TooManyRows
             sizes.check_unpacked(number * form.block_bytes, packed.size_bytes)
             sizes.check_cells(met.rows // met.step * len(columns))
             for column, cells in zip(columns, block.columns, strict=True):
-                column.add(cells, kept)
+                column.add(cells, kept_rows)
     return [column.cells() for column in columns]
 
 
@@ -203,16 +223,19 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
     from pyarrow import csv as arrow
 
     def reject(row: Any) -> str:
+        """Note a row with a wrong number of cells, and tell pyarrow whether to go on."""
         met.rejected.append(row.text)
         met.has_long_rows |= '"' in row.text
         return "skip" if len(met.rejected) < MAX_REJECTED else "error"
 
-    known = {
+    arrow_types = {
         "int64": pyarrow.int64(), "double": pyarrow.float64(), "string": pyarrow.string(),
         "text": pyarrow.dictionary(pyarrow.int32(), pyarrow.string()),
     }  # fmt: skip
     names = [str(number) for number in range(len(form.names))]  # names may be equal or empty
     types = {names[place]: kind for place, kind in kinds.items()}
+    # With stray quotation marks, pyarrow reads a *mended* stream instead of the file. That stream
+    # has only the data rows, correctly quoted. It is UTF-8 unless the file is Windows text.
     is_mended = form.has_stray_quotes
     is_utf8 = form.encoding == "utf-8-sig" or (is_mended and form.encoding != WINDOWS)
     with (
@@ -231,7 +254,7 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
                 delimiter=form.separator, newlines_in_values=True, invalid_row_handler=reject
             ),
             arrow.ConvertOptions(
-                column_types={name: known[kind] for name, kind in types.items()},
+                column_types={name: arrow_types[kind] for name, kind in types.items()},
                 include_columns=[] if len(types) == len(names) else [*types],
                 null_values=NO_VALUE,
                 strings_can_be_null=False,
@@ -252,13 +275,15 @@ def numbers_of(block: Any) -> Any:
         block = block.cast(pyarrow.float64(), safe=False)  # integers above 2^53 are rounded
     if not len(block):
         return numpy.empty(0)
-    (has_value, data) = block.buffers()
+    # An Arrow array has two buffers: one bit for each value, which is 0 if the value is missing,
+    # and the values. The array begins at `offset` in both.
+    (validity_bitmap, data) = block.buffers()
     end = block.offset + len(block)
     values = numpy.frombuffer(data, numpy.float64, end)[block.offset :]
     if not block.null_count:
         return values
-    known = numpy.unpackbits(numpy.frombuffer(has_value, numpy.uint8), bitorder="little")
-    return numpy.where(known[block.offset : end].view(numpy.bool_), values, numpy.nan)
+    is_valid = numpy.unpackbits(numpy.frombuffer(validity_bitmap, numpy.uint8), bitorder="little")
+    return numpy.where(is_valid[block.offset : end].view(numpy.bool_), values, numpy.nan)
 
 
 class Growing:
@@ -304,10 +329,10 @@ class Texts:
     """Collects the blocks of a column of texts, each with its own dictionary."""
 
     def __init__(self, expected: int, cleaned: Callable[[str], str], met: Met) -> None:
-        self._cleaned = cleaned
+        self._cleaned = cleaned  # normalises each text
         self._met = met
-        self._known: dict[str, int] = {}
-        self._places = Growing(expected, numpy.int64)
+        self._known: dict[str, int] = {}  # each distinct text's index, for the whole column
+        self._places = Growing(expected, numpy.int64)  # for each row, the index of its text
 
     def add(self, block: Any, rows: slice = ALL) -> None:
         """Append these rows of a pyarrow DictionaryArray."""
@@ -315,11 +340,13 @@ class Texts:
         texts = block.dictionary.to_pylist()
         self._met.has_long_rows |= "\n" in (all_texts := "".join(texts)) or "\r" in all_texts
         places: Any = numpy.from_dlpack(block.indices)[rows]
+        # If only some rows are kept, drop the texts that none of them has.
         if len(places) < len(block):
             used, places = numpy.unique(places, return_inverse=True)
             texts = [texts[place] for place in used.tolist()]
-        moved = [known.setdefault(text, len(known)) for text in map(self._cleaned, texts)]
-        self._places.add(numpy.array(moved, numpy.int64).take(places))
+        # Translate the indices of this block's dictionary into those of the whole column.
+        column_indices = [known.setdefault(text, len(known)) for text in map(self._cleaned, texts)]
+        self._places.add(numpy.array(column_indices, numpy.int64).take(places))
 
     def cells(self) -> Cells:
         """The whole column."""
@@ -352,18 +379,23 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
     rejected = met.rejected
 
     def is_remark(text: str) -> bool:
+        """A remark has at most one filled cell, and is not many lines long."""
         filled = sum(bool(cell.strip()) for cell in text.split(form.separator))
         return filled < 2 and text.strip().count("\n") < MAX_REMARKS
 
     def lines(places: Sequence[int]) -> list[int]:
+        """Return the file's line numbers for these indices into `rejected`."""
         if survey is not None:
             return [survey.ragged[place] for place in places if place < len(survey.ragged)]
         return text_lines.with_texts(packed, form, [rejected[place] for place in places])
 
+    # `filled` has the rejected lines that are not blank, and `wrong` those that are no remarks.
     filled = [place for place, text in enumerate(rejected) if text.strip()]
     wrong = [place for place in filled if not is_remark(rejected[place])]
     if wrong and met.rows and len(filled) <= MAX_REMARKS:
-        # A footer may have any form, if an empty line sets it off from the last row.
+        # A footer may have any form, if an empty line sets it off from the last row. So accept the
+        # wrong lines if all come after the last row, and the line right after that row is not one
+        # of the filled lines.
         last_row = text_lines.of_rows(packed, form, None if survey else rejected, [met.rows - 1])
         footer = lines(wrong)
         if (
@@ -373,12 +405,15 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
             and last_row[0] + 1 not in lines(filled)
         ):
             wrong = []
+    # Only a few remarks: leave them out, with a note for each.
     if not wrong and len(filled) <= MAX_REMARKS and len(rejected) < MAX_REJECTED:
         notes: list[str] = []
         for line, place in zip_longest(lines(filled), filled, fillvalue=0):
             note = f"left out: {' '.join(rejected[place].split()):.80}"
             notes.append(LossNote(f"line {line} is {note}" if line else note))
         return notes
+    # Otherwise refuse the file. Name the most telling lines, and guess the cause: an unquoted
+    # separator, a wrong quotation mark, or missing cells.
     wrong = wrong or filled or [*range(len(rejected))]
     count = str(len(wrong))
     if len(rejected) >= MAX_REJECTED:
