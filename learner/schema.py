@@ -269,17 +269,21 @@ def _parse_table(
             else:
                 problems.append(Problem(source, name, "must be a table", f"write [{name}]"))
         else:
-            before = len(problems)
+            # A value of the wrong type adds a problem and is not stored, so the field keeps its
+            # default.
+            earlier_problem_count = len(problems)
             value = _convert(hints[key], raw, source, name, problems)
-            if len(problems) == before:
+            if len(problems) == earlier_problem_count:
                 _check_bounds(fields[key], value, source, name, problems)
                 values[key] = value
-    missing = [
+    # A required field that is absent gets None, so that the dataclass can still be built and
+    # further mistakes can be found.
+    required_names = [
         f.name
         for f in fields.values()
         if f.default is dataclasses.MISSING and f.default_factory is dataclasses.MISSING
     ]
-    for name in missing:
+    for name in required_names:
         if name not in table:
             problems.append(Problem(source, f"{prefix}{name}", "is required"))
             values.setdefault(name, None)
@@ -290,6 +294,7 @@ def _convert(hint: Any, raw: Any, source: str, name: str, problems: list[Problem
     """`raw` converted to the type `hint`, or a new entry in `problems`. An integer is accepted for
     a float, a float never for an integer."""
     origin = get_origin(hint)
+    # The only unions are optional types, `X | None`.
     if origin in (typing.Union, types.UnionType):
         if raw is None and type(None) in get_args(hint):
             return None
@@ -308,6 +313,7 @@ def _convert(hint: Any, raw: Any, source: str, name: str, problems: list[Problem
     if origin is dict:
         hint = dict
     if hint is float and isinstance(raw, int) and not isinstance(raw, bool):
+        # float() raises an error for an integer beyond the range of floats, so use infinity.
         return float(raw) if raw.bit_length() < 1024 else math.inf if raw > 0 else -math.inf
     if type(raw) is not hint:
         words = {bool: "true or false", int: "a whole number", float: "a number", str: "a string"}
@@ -322,6 +328,7 @@ def _check_bounds(
     choices = field.metadata.get("choices") or ()
     minimum = field.metadata.get("minimum")
     maximum = field.metadata.get("maximum")
+    # `also` allows strings beyond the choices: a description of their form, and a test.
     form, is_possible = field.metadata.get("also") or ("", lambda value: False)
     for item in value if isinstance(value, tuple) else (value,):
         if len(problems) > MAX_PROBLEMS:
@@ -331,6 +338,7 @@ def _check_bounds(
             problems.append(Problem(source, name, f"{item!r:.200} is not possible", hint))
     if value is None or not isinstance(value, (int, float)):
         return
+    # Only NaN differs from itself.
     if value != value or (minimum is not None and value < minimum):
         problems.append(Problem(source, name, f"must be at least {minimum}, not {value}"))
     elif maximum is not None and value > maximum:

@@ -152,10 +152,12 @@ def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes:
     if kind == "gossip":
         return _as_on_a_network(job, script, proposal, notes)
 
+    # A baseline has no guard, no overlap and no merge, and uses plain averaging over all owners.
     training = replace(training, guard=False, delay=0, merge="never")
     if kind == "centralized" and not proposal.has_single_steps:
         raise CannotPool(NO_SINGLE_STEPS)
     if kind == "centralized" and not proposal.has_gradients:
+        # Without gradients to pool, make every step a round of its own.
         notes.append("the model is not PyTorch's, so pooling averages its weights after each step")
         training = replace(
             training,
@@ -176,14 +178,15 @@ def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes:
 def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[str]) -> Job:
     """Fill in the defaults that daemons would choose for this job, such as its algorithm."""
     # The keys of [algorithm] that the user has left for gossipd to choose.
-    keys = script.open_keys or open_keys(job)
+    open_algorithm_keys = script.open_keys or open_keys(job)
     weighting = proposal.job["algorithm"].get("weighting", "equal")  # a Flower client sets it
+    # The script's weighting takes precedence, so gossipd must not choose that key.
     if weighting != job.algorithm.weighting:
         job = replace(job, algorithm=replace(job.algorithm, weighting=weighting))
-        keys = tuple(key for key in keys if key != "weighting")
-    if keys:
+        open_algorithm_keys = tuple(key for key in open_algorithm_keys if key != "weighting")
+    if open_algorithm_keys:
         traits = ScriptTraits(proposal.uncorrected, proposal.has_samples)
-        job, reason = choose(job, keys, script=traits)
+        job, reason = choose(job, open_algorithm_keys, script=traits)
         if reason:
             notes.append(f"the algorithm is {job.algorithm.name}, not scaffold: {reason}")
     training = replace(job.training, merge=job.training.merge or "end")
@@ -285,6 +288,7 @@ def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federat
     outcome.step_s = max(map(statistics.median, step_times_s))
     outcome.follows_plans = all(trainer.follows_plans for trainer in trainers)
     model_bytes = BYTES_PER_WEIGHT * trainers[0].layout.dimension
+    # Pooling sends a gradient, which is as large as a model, in every step.
     if outcome.kind == "centralized":
         outcome.models_sent = max(outcome.steps)
     if isinstance(peers, Lockstep) and outcome.kind != "centralized":

@@ -220,6 +220,9 @@ def not_readable(damaged: Sequence[tuple[Path, PictureDamaged]]) -> LearnerError
 
 
 def _is_dicom(file: Path) -> bool:
+    """Return whether a file may be DICOM: by its content, or because its name does not end like
+    another image format.
+    """
     with contextlib.suppress(OSError):
         if formats.format_of(file) == formats.DICOM:
             return True
@@ -248,14 +251,19 @@ def read(
         images_by_class = [_renamed(part, renamed, version) for part in content.images]
         content = replace(content, images=tuple(images_by_class))
     classes = names or _class_names(content)
+    # One pair (files, labels) for training, and a second one if there is a test folder.
     labelled = [_labelled(content, part, classes, version) for part in range(len(content.parts))]
     files, y = labelled[0]
+    # Test a sample of the training images for whether the preparation's version changes their
+    # pixels.
     sampled_files = files.paths[:: len(files.paths) // SAMPLED + 1] if decode else ()
-    changes = any(map(pictures.has_converted_colours, sampled_files))
-    images = _images if decode else ImageFiles
-    x, *x_test = (images(part.paths, look) for part, _ in labelled)
+    has_converted_colours = any(map(pictures.has_converted_colours, sampled_files))
+    # With `decode`, the pixels are read now if they fit into the memory. Otherwise they are read on
+    # demand.
+    load_images = _images if decode else ImageFiles
+    x, *x_test = (load_images(part.paths, look) for part, _ in labelled)
     notes = content.left_out.notes()
-    if changes and version < BY_RECORD:
+    if has_converted_colours and version < BY_RECORD:
         notes.append(AS_STORED_COLOURS)
     return Folder(
         classes,
@@ -266,7 +274,7 @@ def read(
         depends_on_preparation=any(map(pictures.depends_on_preparation, sampled_files)),
         files=tuple(part for part, _ in labelled),
         notes=tuple(notes),
-        has_converted_colours=changes,
+        has_converted_colours=has_converted_colours,
     )
 
 
@@ -279,6 +287,8 @@ def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Conte
         named = [_class_folders(part, preparation) for part in parts]
     except PermissionError as error:
         raise LearnerError("data", FORBIDDEN.prefixed(f"{error.filename}: ")) from None
+    # List the class folders of all parts in one call, and then sort the result by part and class
+    # again.
     folders = [folder for classes in named for folder in classes.values()]
     listing = listed(path, folders, preparation=preparation, white=white)
     of_folder = dict(zip(folders, listing.pictures, strict=True))

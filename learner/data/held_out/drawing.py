@@ -53,19 +53,25 @@ def by_digest(
     because one more record must not move any other record.
     """
     drawn = draws(keys)
+    # The draws are uniform between 0 and 2**64.
     is_held = drawn < numpy.uint64(int(share * 2**64))
     if held is not None and is_free is not None:
         is_held = numpy.where(is_free, is_held, held)
     if is_private:
         return is_held
+    # Correct each class whose number of held-out units is out of bounds.
     counts = numpy.bincount(classes)
     minimum, maximum = _bounds(counts, share)
     held_counts = numpy.bincount(classes[is_held], minlength=len(counts))
     for label in numpy.flatnonzero((held_counts < minimum) | (held_counts > maximum)):
         has_too_few = held_counts[label] < minimum[label]
+        # With too few, training units can move to the held-out side. With too many, it is the
+        # reverse.
         movable = (classes == label) & (is_held != has_too_few)
         places = numpy.flatnonzero(movable if is_free is None else movable & is_free)
         places = places[numpy.argsort(drawn[places])]
+        # `places` is sorted by the draws. Add the units with the lowest draws, or remove those with
+        # the highest. In the second case the start index is negative, and so counts from the end.
         moved = (
             places[: minimum[label] - held_counts[label]]
             if has_too_few
@@ -78,10 +84,14 @@ def by_digest(
 def _bounds(counts: Numbers, share: float) -> tuple[Numbers, Numbers]:
     """Return the minimum and the maximum number of held-out units for each class."""
     expected = counts * share
+    # The minimum is half of the expected number, rounded up from a fraction above 0.25.
     minimum = numpy.ceil(expected / 2 - 0.25).astype(numpy.int64)
+    # If the held-out set is large enough for one unit of each class, every class needs one. The
+    # largest class needs one in any case.
     if expected.sum() >= numpy.count_nonzero(counts):
         minimum = minimum.clip(min=1)
     minimum[counts.argmax()] = max(1, minimum.max())
+    # The maximum is twice the expected number, but one unit must remain for training.
     maximum = numpy.minimum(numpy.ceil(2 * expected).astype(numpy.int64), counts - 1).clip(min=0)
     return numpy.minimum(minimum, maximum), maximum
 
@@ -94,20 +104,25 @@ def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
     Each class keeps at least one training sample. Raises LearnerError (data) if nothing can be held
     out.
     """
+    # 1. Decide how many samples of each class are held out (its *quota*).
     counts = torch.bincount(labels).double()
-    exact = counts * share
-    quota = torch.minimum(exact.floor(), (counts - 1).clamp_min(0)).long()
+    unrounded_quota = counts * share
+    quota = torch.minimum(unrounded_quota.floor(), (counts - 1).clamp_min(0)).long()
     wanted = math.ceil(len(labels) * share - 1e-9)
     # Rounding down leaves some samples over: one more for each of the largest remainders.
-    by_remainder = torch.argsort(exact - exact.floor(), descending=True, stable=True)
+    by_remainder = torch.argsort(
+        unrounded_quota - unrounded_quota.floor(), descending=True, stable=True
+    )
     for label in by_remainder.tolist():
         if int(quota.sum()) < wanted and quota[label] < counts[label] - 1:
             quota[label] += 1
     if not int(quota.sum()):
         raise too_few(len(labels), "samples")
+    # 2. Shuffle all samples, and take the first `quota` samples of each class.
     generator = seeds.generator(seed, seeds.SHARED, "held-out samples")
     order = torch.randperm(len(labels), generator=generator).numpy()
-    # Small numbers stay in the processor's cache while they are shuffled.
+    # The labels are converted to the smallest integer type, so that they stay in the processor's
+    # cache while they are shuffled.
     shuffled = labels.numpy().astype(numpy.min_scalar_type(len(counts)))[order]
     is_chosen = numpy.zeros(len(labels), numpy.bool_)
     for label, count in enumerate(quota.tolist()):

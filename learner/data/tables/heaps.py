@@ -18,24 +18,29 @@ import numpy
 
 from learner.data.tables.files.cells import Numbers, Places
 
-# Two equal outliers can happen; they count only if the gap exceeds twice the rest's span.
+# A heap normally has at least this many rows. Two equal outliers can happen by chance; they count
+# only if the gap exceeds twice the rest's *span*, its largest minus its smallest value.
 MIN_ROWS = 3
-MIN_OTHER_ROWS = 10
+MIN_OTHER_ROWS = 10  # the rest must have at least this many rows
 MIN_MEASURED = 10  # a column with fewer distinct values may have doses, or the answers on a form
 MAX_ANSWER = 10  # the largest number that counts as an answer on a form
-MAX_DECIMALS = 2  # as in 99.99; a number with more was computed
+# A code is typed by hand, and has at most this many decimals, as in 99.99. A number with more
+# decimals was computed.
+MAX_DECIMALS = 2
 # Heaps are sought among this many distinct values at each end, as in 777, 888, 999 and a typo.
 MAX_AT_END = 8
 # The gap must exceed this fraction of the rest's span without outliers. For a normal distribution,
 # that is 1.5 standard deviations.
 SHARE_OF_SPAN = 1 / 3
 TAIL = 0.1  # the share of the rows that form a tail
-STRAYS = 0.1  # the gap may contain this many single rows for each row of the heap
+# *Strays* are a few rows that lie in the gap, and do not count as a part of the rest. There may be
+# this many for each row of the heap.
+STRAYS = 0.1
 # The gap must exceed the tail's mean length by this factor. An exponential tail leaves such a gap
 # in 2 % of all columns, and seldom has equal values beyond it.
 TAIL_LENGTHS = 4.0
 STEPS = 3.0  # the gap must exceed the nearest steps by this factor; 10, 20, 50, 100 grow by less
-COMPARED_STEPS = 3
+COMPARED_STEPS = 3  # the number of those steps: the differences between the rest's last values
 
 
 def heaps(known: Numbers) -> dict[float, int]:
@@ -44,14 +49,18 @@ def heaps(known: Numbers) -> dict[float, int]:
     if not len(values) or counts.max() < 2:
         return {}
     rows_by_heap: dict[float, int] = {}
-    # A heap at one end widens the spread, and may hide one at the other end until it is removed.
+    # Search the upper end, the lower end, and the upper end again: a heap at one end widens the
+    # spread, and may hide a heap at the other end until it is removed. For the lower end, the
+    # values are negated and reversed, so that the same function finds it.
     for sign in (1, -1, 1):
         ascending = slice(None, None, sign)
-        far = sign * _upper_heaps(sign * values[ascending], counts[ascending], is_mirrored=sign < 0)
-        is_far = numpy.isin(values, far)
-        rows_by_heap.update(zip(values[is_far].tolist(), counts[is_far].tolist(), strict=True))
-        values = values[~is_far]
-        counts = counts[~is_far]
+        found_heaps = sign * _upper_heaps(
+            sign * values[ascending], counts[ascending], is_mirrored=sign < 0
+        )
+        is_heap = numpy.isin(values, found_heaps)
+        rows_by_heap.update(zip(values[is_heap].tolist(), counts[is_heap].tolist(), strict=True))
+        values = values[~is_heap]
+        counts = counts[~is_heap]
     return dict(sorted(rows_by_heap.items()))
 
 
@@ -59,20 +68,28 @@ def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbe
     """Return the heaps at the upper end of sorted distinct values; `counts` has their rows.
     `is_mirrored` is true if the values were negated to search the lower end.
     """
+    # Try the largest values, from the inside outwards. The first one that is far from the rest is a
+    # heap, and so is every repeated value above it.
     for place in range(max(2, len(values) - MAX_AT_END), len(values)):
         count = int(counts[place])
+        # If many single values lie above this value, it is just a part of a long tail.
         is_in_thin_tail = (counts[place + 1 :] == 1).sum() >= count / 2
         is_typed = values[place] == values[place].round(MAX_DECIMALS)
         if count < 2 or is_in_thin_tail or not is_typed:
             continue
-        strays = STRAYS * min(count, TAIL * counts[:place].sum())
+        # The rest is `values[:rest_end]`: all values below this one, without the largest few if
+        # these have no more than `max_stray_rows` rows together.
+        max_stray_rows = STRAYS * min(count, TAIL * counts[:place].sum())
         rows_from_top = numpy.cumsum(counts[:place][::-1])
-        end = place - int(numpy.searchsorted(rows_from_top, strays, side="right"))
-        if end < 2 or counts[:end].sum() < MIN_OTHER_ROWS:
+        rest_end = place - int(numpy.searchsorted(rows_from_top, max_stray_rows, side="right"))
+        if rest_end < 2 or counts[:rest_end].sum() < MIN_OTHER_ROWS:
             continue
         value = float(values[place])
+        # In mirrored values, a positive value was negative in the table.
         is_only_negative = is_mirrored and values[place - 1] <= 0 < value and value.is_integer()
-        if _is_far(value, count, values[:end], counts[:end], is_only_negative=is_only_negative):
+        if _is_far(
+            value, count, values[:rest_end], counts[:rest_end], is_only_negative=is_only_negative
+        ):
             return values[place:][counts[place:] > 1]
     return values[:0]
 
@@ -88,16 +105,22 @@ def _is_far(
     step = numpy.diff(rest[-COMPARED_STEPS - 1 :]).max()
     if is_only_negative and len(rest) >= MIN_MEASURED:
         return bool(gap > step)  # amounts are never negative, however near to 0 they come
+    # The gap must be large compared with the steps between the nearest values.
     if gap <= STEPS * step:
         return False
+    # With few distinct values, accept a heap only beside the answers on a form, not beside doses.
     if len(rest) < MIN_MEASURED:
         are_answers = abs(rest).max() <= MAX_ANSWER and (rest == rest.round()).all()
         return bool(are_answers and gap > span)
     if count < MIN_ROWS:
         return bool(gap > 2 * span)
+    # A moderate gap is no evidence if the nearest values repeat far more often than this one, as
+    # among the lengths of a few routes.
     if gap <= span and count < counts[-COMPARED_STEPS:].mean() / 2:
-        return False  # the nearest values repeat even more, as among the lengths of a few routes
+        return False
 
+    # Compare the gap with the rest's span without outliers, and with the length of its tail. The
+    # tail is the top TAIL of the rows, and its length is their mean distance from its start.
     rows = numpy.repeat(rest, counts)
     tail = rows[-max(MIN_OTHER_ROWS, int(TAIL * len(rows))) :]
     tail_length = (tail - tail[0]).mean()

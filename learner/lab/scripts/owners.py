@@ -97,10 +97,10 @@ class Owner(ScriptTrainer):
         self.process = process
         self.steps = 0
         self.step_times_s: list[float] = []
-        self.guard_warnings: list[str] = []
-        self.last_metrics: dict[str, float] = {}
+        self.guard_warnings: list[str] = []  # what the guard against harmful updates has reported
+        self.last_metrics: dict[str, float] = {}  # from the last evaluation
         self._pool = pool
-        self._gradients: Tensor | None = None
+        self._gradients: Tensor | None = None  # the script's shared memory, if the run pools
         self._scoring = scoring_of(job, NO_RECORDS)
         try:
             super().__init__(
@@ -112,6 +112,7 @@ class Owner(ScriptTrainer):
                 wait=lambda reason: check_running(process, number),
             )
         except BaseException:
+            # The base class may have failed before or after it opened its socket.
             if hasattr(self, "_server"):
                 self.close()
             raise
@@ -131,6 +132,7 @@ class Owner(ScriptTrainer):
         try:
             self.model.admit(other._script.hello)
         except LearnerError as error:
+            # Cut off the error's advice, which is for owners on a real network.
             finding = str(error).partition(". Start the run's")[0]
             hint = "All owners must build the same model, with the same frozen weights"
             raise LearnerError("layout", f"owner {other.number}: {finding}. {hint}") from None
@@ -257,6 +259,8 @@ def open_owners(
     """
     count = written.partition.parts
     pool = GradientPool()
+    # The stack cleans up in reverse order: it kills the scripts, waits for the threads, closes the
+    # trainers, and removes the folder.
     with ExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix="gossipd-lab-"))
         stack.callback(remove_tree, folder, ignore_errors=True)
@@ -267,6 +271,7 @@ def open_owners(
         # This callback runs first, because the executors' threads wait for the scripts.
         stack.callback(starter.kill)
 
+        # The first owner starts alone, and its proposal completes the job.
         first_process = starter.start(0)
         job = decide(starter.await_proposal(first_process))
         first = starter.attach(job, 0, first_process, pool)
@@ -276,6 +281,7 @@ def open_owners(
         def start_other(number: int) -> Owner:
             return starter.attach(job, number, starter.start(number), pool)
 
+        # Then the other owners start. All begin with the first owner's weights.
         others = list(starting.map(start_other, range(1, count)))
         for other in others:
             first.check_same_model(other)
@@ -293,6 +299,7 @@ class _Starter:
         self, script: Script, written: Job, folder: Path, *, pools: bool, threads: int
     ) -> None:
         job_table = leaving_length_open(as_table(written), written)
+        # The seed that all owners share. `start` also gives each owner a seed of its own.
         self._seed = seeds.integer(written.seed, seeds.SHARED, "script")
         self._setup = {"job": job_table, "pools": pools, "shared_seed": self._seed}
         self._script = script
@@ -302,7 +309,7 @@ class _Starter:
         self._common = Common(script.leading_imports(), directory, common_environment(threads))
         self._processes: list[OwnerProcess] = []
         self._trainers: list[Owner] = []
-        self._lock = threading.Lock()
+        self._lock = threading.Lock()  # ensures that no process starts after `kill`
         self._is_killed = False
 
     def start(self, number: int) -> OwnerProcess:

@@ -71,14 +71,16 @@ from learner.data.tables.files.notation import (
 from learner.data.tables.files.text_form import table_rows
 from learner.job.columns import OwnTable
 
+# The first bytes of a zip archive (.xlsx, .ods) and of Excel's old format (.xls).
 WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
-START_BYTES = 1 << 12
+START_BYTES = 1 << 12  # this many bytes are read to recognise the format
 # Files that users mistake for readable tables, by their first bytes.
 OTHER_FILES = {
     rb"\*\*COMPRESSED\*\*": "was written by SAS's PROC CPORT; export it with the XPORT engine",
     rb"(?s).{257}ustar[\x00 ]": "is a tar archive; unpack it, and name the table",
     rb"RD[AX][23]\n|X\n\x00\x00\x00[\x02\x03]": "is a file of R; save the table with write.csv",
 }
+# The first cell of a row of sums, in several languages.
 SUM = re.compile(r"(grand )?(total|sum|gesamt|summe|somme|suma)s?:?", re.IGNORECASE)
 NO_NAME = Message("has no name: left out")
 
@@ -163,6 +165,7 @@ def read(
 
 
 def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts: bool) -> Contents:
+    """Recognise the file's format by its first bytes, and read it. Raises Unclear, OSError."""
     start = packed.start(START_BYTES)
     if start.startswith(WORKBOOKS):
         contents = _workbook(packed, preparation)
@@ -184,6 +187,7 @@ def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts:
 
 
 def _workbook(packed: packing.Packed, preparation: int) -> Contents:
+    """Read the table in a workbook's sheet, without any titles above it. Raises Unclear."""
     try:
         filled = workbooks.filled_rows(packed)
     except limited.Refused as error:
@@ -223,57 +227,70 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
     """Rewrite numbers and dates in standard form, and drop empty rows and empty unnamed columns.
     Raises Unclear.
     """
-    places, unclear = _named(contents)
-    texts = {
+    # 1. Name the columns, and select those with texts. Only texts need to be rewritten.
+    index_by_name, unclear = _named(contents)
+    text_columns = {
         name: column
-        for name, place in places.items()
+        for name, place in index_by_name.items()
         if (column := contents.columns[place]) is not None and column.numbers is None
     }
     notes = contents.notes
+    # 2. Find the columns with numbers such as 1 234. Older preparations do not read these.
     spaced = [
         name
-        for name, column in texts.items()
+        for name, column in text_columns.items()
         if preparation >= SPACED and any(map(has_spaced_number, column.texts))
     ]
     # Ranges such as "5 000 - 9 999" stay as written.
-    bands = {name for name in spaced if are_bands(texts[name].texts)}
+    bands = {name for name in spaced if are_bands(text_columns[name].texts)}
+    # 3. Find the decimal mark, once for the whole table. If the ordinary numbers leave it unclear,
+    # numbers such as 1 234,5 may still show it.
     try:
-        mark = (own.decimal or _mark(contents, [*texts.values()])) if texts else ""
+        decimal_sign = (
+            (own.decimal or _mark(contents, [*text_columns.values()])) if text_columns else ""
+        )
     except Unclear:
-        mark = decimal_mark_after_spaces(texts[name].texts for name in spaced)
-        if not mark:
+        decimal_sign = decimal_mark_after_spaces(text_columns[name].texts for name in spaced)
+        if not decimal_sign:
             raise
-    if mark == ",":
+    if decimal_sign == ",":
         notes.append("your file is read with decimal commas")
+    # 4. Rewrite each text column.
     columns: dict[str, Cells] = {}
-    for name, place in places.items():
+    for name, place in index_by_name.items():
         column = contents.columns[place]
+        # `typed` has the cells of this column that the file itself stores as numbers or dates. They
+        # are not rewritten, and are joined with the other cells afterwards.
         typed = contents.typed.get(place)
-        if column is None or name not in texts:
+        if column is None or name not in text_columns:
             columns[name] = contents.typed[place] if column is None else column
             continue
         try:
-            plain = plain_dates(column, own.dates)
+            rewritten = plain_dates(column, own.dates)
         except Unclear as question:
             unclear[name] = Message.of(question)
-            plain = column
+            rewritten = column
         else:
-            # A column from another program may have points where the others have commas.
-            if mark == "," and not own.decimal and has_points_only(column.texts):
-                if plain is column:
+            # `rewritten is column` means that the column has no dates to rewrite, so it may have
+            # numbers. A column from another program may have decimal points where the others have
+            # commas; it is left as it is.
+            if decimal_sign == "," and not own.decimal and has_points_only(column.texts):
+                if rewritten is column:
                     notes.append(f"{name} has decimal points")
-            elif mark and plain is column and name not in bands:
-                plain = plain_numbers(column, mark)
+            elif decimal_sign and rewritten is column and name not in bands:
+                rewritten = plain_numbers(column, decimal_sign)
             if name in spaced and name not in bands:
-                plain = plain.with_texts(as_plain_number)
-        written = column.read_again or partial(joined, column, typed)
-        columns[name] = replace(joined(plain, typed), read_again=written)
-    everything = numpy.arange(len(next(iter(columns.values()))))
+                rewritten = rewritten.with_texts(as_plain_number)
+        # Keep a way to get the cells as they were written.
+        read_original = column.read_again or partial(joined, column, typed)
+        columns[name] = replace(joined(rewritten, typed), read_again=read_original)
+    # 5. Build the table, and drop the rows that are no records.
+    all_rows = numpy.arange(len(next(iter(columns.values()))))
     table = Table(
         columns,
         notes,
         unclear,
-        everything,
+        all_rows,
         contents.lines,
         codebook=contents.codebook,
         durations=contents.durations,
@@ -281,6 +298,7 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
     )
     goes_on = bool(contents.rows_below)
     is_left_out = _superfluous_rows(table, goes_on) if len(table) else numpy.empty(0, numpy.bool_)
+    # A sample or a part of a long file may have no rows, but a whole table must have some.
     if is_left_out.all() and contents.parts is None and contents.rows_below is None:
         raise Unclear("there is no row below the column names")
     if is_left_out.any():
@@ -297,10 +315,12 @@ def _named(contents: Contents) -> tuple[dict[str, int], dict[str, Message]]:
     unclear: dict[str, Message] = {}
     total = Counter(contents.names)
     for place, name in enumerate(contents.names):
+        # The first of several columns with one name keeps it. All of them get a question.
         if name and total[name] > 1:
             question = Message(f"{total[name]} columns are called {name}", "rename them")
             name = name if name not in places else f"{name} (column {place + 1})"
             unclear[name] = question
+        # A column without a name gets one if it has values. If it is empty too, it is dropped.
         if not name and not all(map(is_missing, _all_texts(contents, place))):
             name = f"column {place + 1}"
             if name in total:
@@ -339,18 +359,20 @@ def _superfluous_rows(table: Table, goes_on: bool) -> Mask:
     """
     columns = table.columns
     notes = table.notes
-    first = next(iter(columns.values()))
-    name = next(iter(columns))
-    empty = numpy.ones(len(first), numpy.bool_)
+    first_column = next(iter(columns.values()))
+    first_name = next(iter(columns))
+    # 1. Rows in which every cell is missing.
+    is_left_out = numpy.ones(len(first_column), numpy.bool_)
     for column in columns.values():
-        if not empty.any():
+        if not is_left_out.any():
             break
-        empty &= missing(column)
-    if count := int(empty.sum()):
+        is_left_out &= missing(column)
+    if count := int(is_left_out.sum()):
         rows = f"{count} rows without any value are" if count > 1 else "a row without any value is"
-        notes.append(LossNote(f"{rows} left out ({table.places(empty)})"))
-    if name in first.texts:
-        repeated = first.rows_with([name])
+        notes.append(LossNote(f"{rows} left out ({table.places(is_left_out)})"))
+    # 2. Rows that repeat the header, as when several files were joined.
+    if first_name in first_column.texts:
+        repeated = first_column.rows_with([first_name])
         for other, column in columns.items():
             repeated &= column.rows_with([other])
         if repeated.any():
@@ -360,15 +382,17 @@ def _superfluous_rows(table: Table, goes_on: bool) -> Mask:
                     f" ({table.places(repeated)})"
                 )
             )
-            empty |= repeated
-    last = len(empty) - 1 - int(numpy.argmin(empty[::-1]))
-    if first.numbers is None and first.places is not None and not empty.all():
-        text = first.texts[first.places[last]]
-        if SUM.fullmatch(text) and (empty[-1] or not goes_on):
-            line = table.places(table.rows == last)
+            is_left_out |= repeated
+    # 3. The last remaining row, if its first cell is a word such as "Total". In a part of a file, a
+    # row counts as last only if a left-out row follows it, or if no further part does.
+    last_kept_row = len(is_left_out) - 1 - int(numpy.argmin(is_left_out[::-1]))
+    if first_column.numbers is None and first_column.places is not None and not is_left_out.all():
+        text = first_column.texts[first_column.places[last_kept_row]]
+        if SUM.fullmatch(text) and (is_left_out[-1] or not goes_on):
+            line = table.places(table.rows == last_kept_row)
             notes.append(LossNote(f"the last row ({named([text])}) is a sum: left out ({line})"))
-            empty[last] = True
-    return empty
+            is_left_out[last_kept_row] = True
+    return is_left_out
 
 
 def missing(column: Cells) -> Mask:
