@@ -25,8 +25,6 @@ from gossipd.system.names import fits_socket
 
 # `http.client` and `ssl` are imported only inside the functions that use them, and this module uses
 # no dataclasses. These imports would take half of the time of `gossipctl --help`.
-#
-# The exit codes of `gossipctl`:
 if TYPE_CHECKING:
     import ssl
     from http.client import HTTPResponse
@@ -34,6 +32,7 @@ if TYPE_CHECKING:
     from gossipd.api.calls import CallFunction, Params
     from gossipd.messages import Message
 
+# The exit codes of `gossipctl`:
 REFUSED = 1
 USAGE = 2
 UNREACHABLE = 3
@@ -114,6 +113,7 @@ class Target(NamedTuple):
             raise ControlError(UNREACHABLE, f"no daemon at {where} ({error}); {hint}") from None
 
     def _connect_tcp(self) -> socket.socket:
+        """Connect to `url`, with TLS if it is an https address."""
         parts = self._parts()
         host = parts.hostname or ""
         if parts.scheme == "http":
@@ -137,6 +137,7 @@ class Target(NamedTuple):
             raise
 
     def _parts(self) -> SplitResult:
+        """Split and check `url`. Plain http is only for this machine. Raises ControlError."""
         try:
             parts = urlsplit(self.url)
             usable = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
@@ -320,10 +321,13 @@ def request(
     import http.client
 
     headers = {**(headers or {}), **target.headers()}
+    # `HTTPConnection` only formats the request. It gets a socket that is already connected, so its
+    # host name is never dialled.
     with closing(http.client.HTTPConnection("localhost")) as connection:
         sock = target.connect()
         connection.sock = sock if descriptor is None else _PassingSocket(sock, descriptor)
         with http.client.HTTPResponse(sock, method=verb) as response:
+            # A body that comes in pieces may be large, so stop sending it if the daemon refuses.
             if body is not None and not isinstance(body, bytes):
                 body = _until_answered(body, sock, response)
             with connection_errors(target):
@@ -350,6 +354,7 @@ class _PassingSocket:
         if self._descriptors:
             # A sandbox may forbid it. The daemon then answers that it has got no descriptor.
             with suppress(OSError):
+                # `send` returns how many bytes went with the descriptor; the rest follows.
                 data = data[channels.send(self._socket, data, self._descriptors) :]
             self._descriptors = []
         self._socket.sendall(data)
@@ -364,7 +369,7 @@ def _until_answered(
     Sending more would reset the connection. With Windows or TLS, the daemon's reason would then be
     lost.
     """
-    unchecked_bytes = 0
+    unchecked_bytes = 0  # the bytes since the last check for an answer
     for part in body:
         for start in range(0, len(part), PIECE_BYTES):
             if unchecked_bytes >= PIECE_BYTES:

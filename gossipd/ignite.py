@@ -44,7 +44,7 @@ class GossipHandler:
         self._model = model
         self._optimizer = optimizer
         self._options = options
-        self._planned = 0  # the trainer's optimizer steps; 0 if its data have no length
+        self._planned_steps = 0  # the trainer's optimizer steps; 0 if its data have no length
         self._iterations = 0  # the trainer's iterations, before `_prolong` added any
         # Each schedule, and whether it counts epochs instead of iterations.
         self._schedules: list[tuple[Schedule, bool]] = []
@@ -63,6 +63,7 @@ class GossipHandler:
             (Events.EXCEPTION_RAISED, self._on_exception),
         ):
             engine.add_event_handler(event, handler)
+            # Ignite has appended the handler. Move it to the front, so that it runs first.
             handlers = _handlers(engine)[event]
             handlers.insert(0, handlers.pop())
 
@@ -83,7 +84,7 @@ class GossipHandler:
                 " GossipHandler(model, optimizer) to the trainer"
             )
         self._iterations = _planned_iterations(engine.state)
-        self._planned = _steps(engine, self._iterations)
+        self._planned_steps = _steps(engine, self._iterations)
         self._has_begun = True
         resumed_at = _steps(engine, engine.state.iteration)
         defaults: dict[str, Any] = _sizes(engine)
@@ -91,14 +92,14 @@ class GossipHandler:
             # With epochs=0, a large number of epochs does not count as "endless". Segmentation
             # models are often really trained for a thousand epochs.
             defaults["steps"] = founding_steps(
-                self._planned, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
+                self._planned_steps, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
         peer = self.peer = attach(model, optimizer, in_trainer=True, **defaults | self._options)
-        # Call `step` once now. From then on, an exchange of weights waits for the next call, which
-        # brings the loss.
+        # Call `step` once before the first batch. This tells the peer that `step` will be called
+        # after each batch. So an exchange of weights waits for that call, which reports the loss.
         peer.step()
         if peer.is_in_job or peer.finished:
-            planned = self._options.get("steps", self._planned)
+            planned = self._options.get("steps", self._planned_steps)
             tell_plan(peer, planned=planned, resumed_at=resumed_at, remedy="raise max_epochs")
         if peer.finished:
             engine.terminate()
@@ -106,10 +107,15 @@ class GossipHandler:
             self._find_schedules(engine)
 
     def _find_schedules(self, engine: Any) -> None:
+        """Take control of the learning rate schedulers among the trainer's handlers, so that they
+        follow the run's progress. Warn about each scheduler that cannot follow it.
+        """
         for entry in (entry for entries in _handlers(engine).values() for entry in entries):
+            # An entry is (handler, args, kwargs). MONAI's LrScheduleHandler is recognized by its
+            # attributes `lr_scheduler` and `epoch_level`.
             handler = inspect.unwrap(entry[0])
             scheduler = getattr(handler, "lr_scheduler", handler)
-            if hasattr(handler, "epoch_level") and can_follow(scheduler) and self._planned:
+            if hasattr(handler, "epoch_level") and can_follow(scheduler) and self._planned_steps:
                 self._schedules.append((Schedule(scheduler), handler.epoch_level))
             elif scheduler is not handler or isinstance(handler, ParamScheduler):
                 say(f"{type(scheduler).__name__} follows this trainer alone, not the run")
@@ -120,6 +126,7 @@ class GossipHandler:
         """
         if self.peer is None or not self.peer.is_in_job:
             return
+        # The run's progress in the trainer's iterations: halfway through the run, half of them.
         done = self.peer.steps_done * self._iterations // self.peer.steps
         for schedule, counts_epochs in self._schedules:
             schedule.move_to(done // engine.state.epoch_length if counts_epochs else done)
@@ -138,6 +145,7 @@ class GossipHandler:
             engine.terminate_epoch()
 
     def _after_epoch(self, engine: Any) -> None:
+        """After the last epoch, wait for the joint model. Stop the trainer if the run has ended."""
         assert self.peer is not None
         if engine.state.epoch == engine.state.max_epochs:
             self._wait(engine)
@@ -195,9 +203,13 @@ def _steps(engine: Any, iterations: int) -> int:
     """Return the number of optimizer steps in `iterations` iterations, with gradient accumulation.
     MONAI also takes a step at the end of each epoch.
     """
-    batches: int = getattr(engine, "accumulation_steps", 1)
-    length: int = engine.state.epoch_length or batches
-    return iterations // length * math.ceil(length / batches) + iterations % length // batches
+    batches_per_step: int = getattr(engine, "accumulation_steps", 1)
+    epoch_length: int = engine.state.epoch_length or batches_per_step
+    # The steps of all complete epochs, plus the steps of the begun epoch.
+    return (
+        iterations // epoch_length * math.ceil(epoch_length / batches_per_step)
+        + iterations % epoch_length // batches_per_step
+    )
 
 
 def _sizes(engine: Any) -> dict[str, int]:

@@ -53,14 +53,15 @@ class GossipCallback(Callback):
         """`options` are passed on to `gossipd.attach`."""
         self.peer: Peer | None = None
         self._options = options
-        self._planned = 0  # the Trainer's own optimizer steps; 0 if they have no end
+        # How many optimizer steps the Trainer would take without gossipd; 0 if it has no limit.
+        self._planned_step_count = 0
         # Each schedule, with Lightning's configuration of its scheduler.
         self._schedules: list[tuple[Schedule, Any]] = []
-        self._has_begun = False
-        # The Trainer's original max_epochs and max_steps; None until `_prolong` raises them.
+        self._has_begun = False  # whether `on_train_start` has run in this `fit()`
+        # The Trainer's original max_epochs and max_steps; None until `_raise_limits` raises them.
         self._own_limits: tuple[int | None, int] | None = None
-        # Whether the run ended within a batch, so that the Trainer's last checkpoint can have the
-        # joint model.
+        # Whether the joint model arrived in `on_train_batch_end`. That is before the Trainer saves
+        # the epoch's checkpoint, so that checkpoint can hold the joint model.
         self._ends_in_batch = False
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
@@ -74,12 +75,16 @@ class GossipCallback(Callback):
         data = getattr(trainer.train_dataloader, "dataset", None)
         batch = getattr(trainer.train_dataloader, "batch_size", None) or 0
         limits = self._own_limits or (trainer.max_epochs, trainer.max_steps)
-        self._planned = _planned_steps(trainer, *limits)
+        self._planned_step_count = _planned_steps(trainer, *limits)
         self._has_begun = True
+        # `global_step` counts the steps of all optimizers; gossipd counts those of one optimizer.
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
         tokenizers = (
             getattr(owner, "tokenizer", None) for owner in (pl_module, trainer.datamodule)
         )
+        # Arguments for `attach` that are read from the Trainer. The user's options override them.
+        # `found_samples` is the number of training records, or 1 if that is unknown. `batch_size`
+        # is the number of records in one optimizer step, over all processes.
         defaults: dict[str, Any] = {
             "found_samples": len(data) if isinstance(data, Sized) else 1,
             "batch_size": batch * trainer.accumulate_grad_batches * trainer.world_size,
@@ -88,19 +93,24 @@ class GossipCallback(Callback):
                 (tokenizer for tokenizer in tokenizers if tokenizer is not None), None
             ),
         }
+        # Propose the Trainer's remaining steps as the run's length. The proposal counts only if
+        # this peer begins the run.
         if "steps" not in self._options and not trainer.fast_dev_run:
-            epochs = self._planned / _epoch_steps(trainer)
-            defaults["steps"] = founding_steps(self._planned, resumed_at=resumed_at, epochs=epochs)
+            epochs = self._planned_step_count / _epoch_steps(trainer)
+            defaults["steps"] = founding_steps(
+                self._planned_step_count, resumed_at=resumed_at, epochs=epochs
+            )
         peer = self.peer = attach(pl_module, in_trainer=True, **defaults | self._options)
-        # Call `step` once now. From then on, an exchange of weights waits for the next call, which
-        # brings the loss.
+        # Call `step` once before the first batch. This tells the peer that `step` will be called
+        # after each batch. So an exchange of weights waits for that call, which reports the loss.
         peer.step()
         if peer.is_in_job or peer.finished:
             # Lightning stops at whichever limit comes first, so the advice names both.
             remedy = "set max_steps={} and max_epochs=-1"
-            tell_plan(peer, planned=self._planned, resumed_at=resumed_at, remedy=remedy)
+            tell_plan(peer, planned=self._planned_step_count, resumed_at=resumed_at, remedy=remedy)
         if peer.finished:
             _stop(trainer)
+        # Take control of the learning rate schedulers, so that they follow the run's progress.
         for config in trainer.lr_scheduler_configs if peer.is_in_job else ():
             if can_follow(config.scheduler) and pl_module.automatic_optimization:
                 self._schedules.append((Schedule(config.scheduler), config))
@@ -115,7 +125,11 @@ class GossipCallback(Callback):
         """
         if self.peer is None or not self.peer.is_in_job:
             return
-        steps = self.peer.steps_done * (self._planned or self.peer.steps) // self.peer.steps
+        # Convert the run's progress into the Trainer's steps. For example, halfway through the run,
+        # a Trainer that has planned 1,000 steps is at step 500 of its schedule.
+        steps = (
+            self.peer.steps_done * (self._planned_step_count or self.peer.steps) // self.peer.steps
+        )
         for schedule, config in self._schedules:
             position = steps if config.interval == "step" else steps // _epoch_steps(trainer)
             schedule.move_to(int(position) // config.frequency)
@@ -132,9 +146,12 @@ class GossipCallback(Callback):
         if loss is not None and pl_module.automatic_optimization:
             loss = loss * trainer.accumulate_grad_batches
         self.peer.step(loss=loss)
+        # `round_s` is set if rounds go by the clock. The number of steps is then not known in
+        # advance, so the Trainer must not stop at its own limits.
         if self.peer.round_s and self.peer.is_in_job and not trainer.fast_dev_run:
-            self._prolong(trainer, trainer.current_epoch, trainer.global_step)
+            self._raise_limits(trainer, trainer.current_epoch, trainer.global_step)
         is_last_epoch = trainer.current_epoch + 1 == trainer.max_epochs
+        # Was this the Trainer's last batch, by either limit? `max_steps` is -1 if it is not set.
         if 0 <= trainer.max_steps <= trainer.global_step or (
             is_last_epoch and trainer.is_last_batch
         ):
@@ -151,9 +168,9 @@ class GossipCallback(Callback):
     def on_load_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
         """Raise the limits again, or Lightning would refuse to resume beyond them."""
         if checkpoint.get(BY_CLOCK):
-            self._prolong(trainer, checkpoint["epoch"], checkpoint["global_step"])
+            self._raise_limits(trainer, checkpoint["epoch"], checkpoint["global_step"])
 
-    def _prolong(self, trainer: Any, epoch: int, step: int) -> None:
+    def _raise_limits(self, trainer: Any, epoch: int, step: int) -> None:
         """Raise the Trainer's limits when it reaches them, so that only the run's end stops it."""
         if self._own_limits is None:
             self._own_limits = (trainer.max_epochs, trainer.max_steps)
@@ -173,6 +190,8 @@ class GossipCallback(Callback):
         if self.peer is None:
             return
         wait_for_joint_model(self.peer)
+        # Warn unless every ModelCheckpoint is sure to have saved the joint model. For that, the
+        # model must have arrived before the last epoch's end, and each epoch must be saved.
         savers = trainer.checkpoint_callbacks if self.peer.finished else []
         if any(not self._ends_in_batch or not _saves_last_epoch(saver) for saver in savers):
             say(

@@ -124,12 +124,13 @@ class Peer:
         `training.local_steps`, however many this script takes."""
         self.part, self.parts = part()
         """This peer's part of a shared data set, from 0, and the number of parts."""
-        self._is_alone = attach is None
+        self._is_alone = attach is None  # whether the script trains without a network
         # This is set only while the script's weights may still be the run's final weights.
         self._late_reports: LateReports | None = None
         self._end_warnings = EndWarnings(is_enabled=not (in_trainer or laboratory_folder()))
         handover = Handover(trained, optimizers, ranks, correction)
         connection = Connection(attach, ranks)
+        # What `evaluated` uses after the peer has left its job. It does not keep the model alive.
         self._late_evaluations: Evaluations | LateEvaluations = Evaluations(None)
         if evaluate is not None:
             self._late_evaluations = LateEvaluations(evaluate, trained.modules)
@@ -146,24 +147,28 @@ class Peer:
             end_warnings=self._end_warnings,
             on_left=weakly(self._on_left),
         )
+        # Notices a script that changes its weights after the optimizer's step.
         late_edits = None if optimizers is None else LateEdits(trained, optimizers)
+        # None after the peer has left its job (`_on_left`).
         self._training: _Training | None = _Training(
             trained, optimizers, handover, connection, evaluations, turns, late_edits
         )
-        # After the peer has left, `turns` is gone. Then these hold the run's steps, and whether a
-        # hook notices further optimizer steps.
+        # These two are used only after the peer has left its job: the last value of `steps_done`,
+        # and whether a hook reports the optimizer's further steps. Without that hook, each call of
+        # `step` is taken as such a step.
         self._final_steps = 0
         self._sees_later_steps = False
         # Whether the script has called `step` since the last optimizer step. For a private script's
         # first step this is assumed: if it is wrong, `may_step` does the exchange.
         self._was_step_called = privately is not None
-        self._is_replaced = False
+        self._is_replaced = False  # whether a later `attach` has taken this peer's place
         self._idle_calls = 0  # calls of `step` since the last optimizer step
+        # Keep `torch.compile` from tracing this class's methods.
         _hider.hide()
         if optimizers is None and trained.exchanged():
             listen_to_steps(_hider)
         claim_steps([] if optimizers is None else optimizers.with_wrappers)
-        if attach is not None:
+        if attach is not None:  # this blocks until the first turn begins
             turns.connect(attach())
             turns.warn_if_plan_is_longer(steps)
         # A script that attaches to a finished run must not change that run's stored metrics.
@@ -195,7 +200,7 @@ class Peer:
             return False
         self._refuse_if_captured()
         turns = training.turns
-        if training.optimizers is None:
+        if training.optimizers is None:  # otherwise `_on_optimizer_step` has counted the step
             turns.steps.taken += 1
         if self._is_alone:
             return False
@@ -207,6 +212,7 @@ class Peer:
             if training.late_edits is not None:
                 training.late_edits.forget()
             turns.after_step()
+        # Warn if the script keeps calling `step` while its optimizer takes no steps.
         if training.optimizers is not None:
             self._idle_calls += 1
             training.handover.check_idling(self._idle_calls)
@@ -249,11 +255,14 @@ class Peer:
         return self._training.turns
 
     def _on_optimizer_step(self, steps: int) -> None:
+        """Count `steps` optimizer steps. The optimizer's hook calls this after each step."""
         if (training := self._training) is None:
             return
         self._refuse_if_captured()
         self._turns.steps.taken += steps
         self._idle_calls = 0
+        # If the script has called `step` after its previous optimizer step, it will probably do so
+        # again. Then that call does the work, because it brings the loss. Otherwise do it now.
         if self.is_in_job and not self._was_step_called:
             self._turns.after_step()
             if training.late_edits is not None:
@@ -261,6 +270,9 @@ class Peer:
         self._was_step_called = False
 
     def _on_later_step(self) -> None:
+        """Handle a training step after the peer has left. The weights are then no longer the run's
+        final weights, so later metrics are not stored for that run.
+        """
         self._refuse_if_replaced()
         self._late_reports = None
         if self.finished:

@@ -49,12 +49,14 @@ class GossipCallback(TrainerCallback):
         """`options` are passed on to `gossipd.attach`."""
         self.peer: Peer | None = None
         self._options = options
-        self._loss = 0.0  # the sum of the losses in the current turn
-        self._begins_at = 0  # the Trainer's step at which that turn began
+        self._turn_loss_sum = 0.0  # the sum of the losses in the current turn
+        self._turn_began_at = 0  # the Trainer's step at which that turn began
         # The Trainer's step at its last log of the loss.
         self._logged_at = 0
-        self._is_due = False  # whether the weights are exchanged at the Trainer's next log
-        self._is_joint = False  # whether this training is in a network
+        self._exchanges_at_next_log = (
+            False  # whether the weights are exchanged at the Trainer's next log
+        )
+        self._is_in_network = False  # whether this training is in a network
         self._schedule: _RunSchedule | None = None
         # Whether `load_best_model_at_end` is switched off temporarily.
         self._holds_best_back = False
@@ -69,6 +71,7 @@ class GossipCallback(TrainerCallback):
             return
         ranks = current_ranks()
         target = locate(data_dir=self._options.get("data_dir"))
+        # Only the script's first process asks the daemon, and tells the other processes.
         if ranks.share(ranks.is_first and goes_by_clock(target)):
             self._own_max_steps = args.max_steps
             self._has_own_scheduler = context.get("lr_scheduler") is not None
@@ -78,6 +81,9 @@ class GossipCallback(TrainerCallback):
         """Attach to the daemon, and wait for the first turn."""
         loader = context.get("train_dataloader")
         data = getattr(loader, "dataset", None)
+        # If `on_init_end` has raised `max_steps`, the Trainer has sized its loop by now, so the
+        # value can be restored. `scheduled_steps` is the length for which the scheduler was made:
+        # the raised length if the Trainer has made it, and the real length if the script has.
         self._can_go_on = state.max_steps >= ENDLESS_STEPS
         scheduled_steps = state.max_steps
         if self._own_max_steps is not None:
@@ -86,6 +92,8 @@ class GossipCallback(TrainerCallback):
             _return_to_own_plan(args, state, loader)
         if self._has_own_scheduler:
             scheduled_steps = state.max_steps
+        # Arguments for `attach` that are read from the Trainer. The user's options override them.
+        # `found_samples` is the number of training records, or 1 if that is unknown.
         defaults: dict[str, Any] = {
             "found_samples": len(data) if isinstance(data, Sized) else 1,
             "batch_size": args.train_batch_size
@@ -94,27 +102,30 @@ class GossipCallback(TrainerCallback):
             "optimizer": context.get("optimizer"),
             "tokenizer": _tokenizer(context),
         }
+        # Propose the Trainer's remaining steps as the run's length. The proposal counts only if
+        # this peer begins the run.
         if "steps" not in self._options:
             epochs = state.num_train_epochs if isinstance(data, Sized) else 0
             defaults["steps"] = founding_steps(
                 state.max_steps, resumed_at=state.global_step, epochs=epochs
             )
         peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
-        # Call `step` once now. From then on, an exchange of weights waits for the next call, which
-        # brings the loss.
+        # Call `step` once before the first batch. This tells the peer that `step` will be called
+        # after each step. So an exchange of weights waits for that call, which reports the loss.
         peer.step()
-        self._logged_at = self._begins_at = state.global_step
-        self._loss = 0.0
-        self._is_due = False
+        self._logged_at = self._turn_began_at = state.global_step
+        self._turn_loss_sum = 0.0
+        self._exchanges_at_next_log = False
         self._schedule = None
-        self._is_joint = peer.is_in_job or peer.finished
+        self._is_in_network = peer.is_in_job or peer.finished
         control.should_training_stop = peer.finished
-        if self._is_joint:
+        if self._is_in_network:
             tell_plan(peer, planned=state.max_steps, resumed_at=state.global_step)
         if not peer.is_in_job:
             return
         if peer.round_s and not self._can_go_on:
             say(MAY_END_EARLY.format(state.max_steps))
+        # Take control of the learning rate scheduler, so that it follows the run's progress.
         if can_follow(scheduler := context.get("lr_scheduler")):
             self._schedule = _RunSchedule(scheduler, args, scheduled_steps)
         elif scheduler is not None:
@@ -143,8 +154,8 @@ class GossipCallback(TrainerCallback):
         """
         assert self.peer is not None
         is_last = control.should_training_stop and self.peer.is_in_job
-        self._is_due = self.peer.has_done_turn() or is_last
-        if self._is_due:
+        self._exchanges_at_next_log = self.peer.has_done_turn() or is_last
+        if self._exchanges_at_next_log:
             control.should_log = True
         else:
             self._step(args, control, None)
@@ -161,14 +172,16 @@ class GossipCallback(TrainerCallback):
             self._hold_best_back(args, state)
             return
         self.peer.report(**figures)
+        # The Trainer may log several times in a turn. Weight each logged mean by its steps, to get
+        # the mean of the whole turn.
         if loss is not None:
-            self._loss += loss * (state.global_step - self._logged_at)
+            self._turn_loss_sum += loss * (state.global_step - self._logged_at)
             self._logged_at = state.global_step
-        if self._is_due and loss is not None:
-            self._is_due = False
-            mean = self._loss / max(1, state.global_step - self._begins_at)
-            self._loss = 0.0
-            self._begins_at = state.global_step
+        if self._exchanges_at_next_log and loss is not None:
+            self._exchanges_at_next_log = False
+            mean = self._turn_loss_sum / max(1, state.global_step - self._turn_began_at)
+            self._turn_loss_sum = 0.0
+            self._turn_began_at = state.global_step
             self._step(args, control, mean)
 
     def on_train_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
@@ -192,6 +205,7 @@ class GossipCallback(TrainerCallback):
             wait_for_joint_model(self.peer)
         if self.peer.finished:
             control.should_training_stop = True
+            # The run may end between two intervals, so ask for a last evaluation and checkpoint.
             control.should_evaluate |= args.eval_strategy == "steps"
             control.should_save |= args.save_strategy == "steps"
 
@@ -199,7 +213,7 @@ class GossipCallback(TrainerCallback):
         """Keep the Trainer from loading its best checkpoint at the end. The best checkpoint differs
         between peers, and most checkpoints were saved between two exchanges.
         """
-        if self._is_joint and args.load_best_model_at_end:
+        if self._is_in_network and args.load_best_model_at_end:
             args.load_best_model_at_end = False
             self._holds_best_back = True
             best = state.best_model_checkpoint
@@ -220,14 +234,18 @@ class _RunSchedule:
     def __init__(self, scheduler: Any, args: Any, own_steps: int) -> None:
         self._scheduler = scheduler
         self._args = args
-        self._steps = own_steps
+        self._steps = own_steps  # the length of the scheduler's current schedule
         self._schedule = Schedule(scheduler)
+        # A LambdaLR has one *rule* for each parameter group: a function from the step to the factor
+        # of the learning rate. The schedule is described by the arguments if rebuilding it from
+        # them gives the same rules.
         rules = getattr(scheduler, "lr_lambdas", [None])
         self._is_described = isinstance(rules[0], partial) and all(
             _is_same(rule, self._described(own_steps)) for rule in rules
         )
 
     def follow(self, peer: Peer) -> None:
+        """Set the learning rates for the run's current progress."""
         if self._is_described and self._steps != peer.steps:  # a run can be prolonged, too
             rules = self._scheduler.lr_lambdas
             self._steps = peer.steps
@@ -240,6 +258,7 @@ class _RunSchedule:
         """
         args = self._args
         rate = self._scheduler.optimizer.defaults.get("lr")
+        # Only the rule is needed, so the scheduler is built for a dummy optimizer.
         scheduler = get_scheduler(
             args.lr_scheduler_type,
             torch.optim.SGD([torch.zeros(1)], lr=rate or args.learning_rate),
@@ -270,6 +289,7 @@ def _return_to_own_plan(args: Any, state: Any, loader: Any) -> None:
 
 
 def _is_same(rule: Any, other: Any) -> bool:
+    """Whether two rules of a schedule are the same function with the same keyword arguments."""
     are_rules = isinstance(rule, partial) and isinstance(other, partial)
     return are_rules and (rule.func, rule.keywords) == (other.func, other.keywords)
 

@@ -116,7 +116,7 @@ class Overlay:
         """`make_host` is called with this overlay before its first link."""
         self.signer = signer
         self._resources = resources
-        self.address = ""
+        self.address = ""  # where this peer listens; `open_overlay` sets it
         self._machine = machine
         self._participants = Participants(machine.table)
         self._profile = profile
@@ -226,6 +226,8 @@ class Overlay:
         """
         self._resources.relayed = connections
         self._machine.reach.passes_on = connections > 0
+        # Close the links of the members that use this peer as their relay, so that they choose
+        # other relays.
         if not connections:
             for peer in self.graph.clients.intersection(self.all_links):
                 self.all_links[peer].close("passes on no connections any more")
@@ -256,8 +258,8 @@ class Overlay:
         transfer continues over the next link. `DataLink.fetch` explains the arguments. Raises
         FetchFailed.
         """
-        assembly = None
-        lost = None
+        assembly = None  # the part of the blob that has arrived before an interruption
+        lost = None  # the data link on which that has happened
         while True:
             data = await self._data_link(peer, lost)
             try:
@@ -291,13 +293,17 @@ class Overlay:
             while True:
                 link = self.links.get(peer)
                 if link is not None and not link.ended.is_set():
+                    # The control link is up. Ask for a data link if there is none.
                     if link.data is None:
                         link.data_wanted.set()
                         await link.data_ready.wait()
                     if link.data is not None and not link.data.ended.is_set():
                         return link.data
+                    # The data link has ended but is not removed yet, or the control link has ended.
+                    # Let other tasks run, and check again.
                     await trio.lowlevel.checkpoint()
                 elif lost is not None and self.members.is_live(peer):
+                    # Check again after the machine's next event, which may be the new link.
                     await self._stepped.wait()
                 else:
                     raise FetchFailed("there is no link to this peer")
@@ -393,6 +399,7 @@ class Overlay:
         """Report a relay's new state. If the relay was revoked, end the links that lead through
         it.
         """
+        # A kind is, for example, "member.dead". Reports about a relay's links are dropped.
         subject, _, change = report.kind.partition(".")
         if subject != "member":
             return
@@ -411,6 +418,7 @@ class Overlay:
             nursery.start_soon(self._live.watch_certificates)
             nursery.start_soon(self._run_timers)
             nursery.start_soon(self._live.relay.answer_calls, self._acceptor.accept)
+            # NOWHERE means that this peer accepts no connections, not even by hole punching.
             if listen == NOWHERE:
                 self._live.network.punches = False
                 task_status.started(NOWHERE)
@@ -419,6 +427,7 @@ class Overlay:
 
     async def _run_timers(self) -> None:
         """Send `Wake` to the machine at its `wake_at()`."""
+        # Every event may change `wake_at()`, so each event restarts the wait.
         while True:
             self._stepped = trio.Event()
             with trio.move_on_at(self._machine.wake_at()) as scope:

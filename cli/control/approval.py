@@ -2,8 +2,11 @@
 
 A job that another member has submitted trains on the owner's data only after this approval.
 
-In this module, `answer` is what the API's method `job.show` returns. The texts that are shown come
-from `daemon.advice.consent`. Besides the job itself, an approval can cover three more things:
+In this module, `answer` is what the API's method `job.show` returns. Its key `unapproved` says why
+the job waits for approval, and is empty if it does not. Its key `sums` describes secure
+aggregation. The texts that are shown come from `daemon.advice.consent`.
+
+Besides the job itself, an approval can cover three more things:
 
 - *later* versions of the job;
 - with secure aggregation, the members that *count*: those whom the owner accepts as partners in a
@@ -75,15 +78,18 @@ def approve(target: Target, arguments: Arguments) -> None:
     if answer["job"] is None:
         present(lambda: answer, lambda _: "there is no job yet", arguments)
         return
-    if chosen := getattr(arguments, "members", None):
-        answer = _with_members(answer, chosen)
+    if member_names := getattr(arguments, "members", None):
+        answer = _with_members(answer, member_names)
     is_full = getattr(arguments, "full", False)
     least_records = getattr(arguments, "least_records", None)
     later = getattr(arguments, "later", False)
+
+    # Step 1: stop if there is nothing to approve.
     # In an experiment (a series of runs), --later is useful even if this run is approved already.
     extends_approval = later and bool(answer["job"].get("experiment", {}).get("number"))
     if not (waits_for_owner(answer) or least_records or extends_approval):
         if is_full and not arguments.json:
+            # Show the job's terms as they are, without the changes since an earlier version.
             print(
                 _approval_text(target, answer | {"changes": None, "amendments": []}, is_full=True),
                 end="\n\n",
@@ -95,6 +101,8 @@ def approve(target: Target, arguments: Arguments) -> None:
             note = "this peer is not a site of this closed study; ask its founder to add it"
         present(lambda: answer, lambda _: note, arguments)
         return
+
+    # Step 2: collect the parameters of `job.approve` that follow from the job and the flags.
     # With --yes or --code the owner sees no question, so warnings are printed instead.
     is_unasked = getattr(arguments, "yes", False) or getattr(arguments, "code", None)
     if is_unasked and (change := answer.get("data_change")):
@@ -107,14 +115,19 @@ def approve(target: Target, arguments: Arguments) -> None:
         params["least_records"] = least_records
         if request and is_unasked:
             print(f"ATTENTION: {printable(request['text'])}", file=sys.stderr)
+
+    # Step 3: get the owner's consent. `--code HASH` gives it for a job with that code, and `--yes`
+    # gives it without a question. Otherwise ask.
     if code := getattr(arguments, "code", None):
         params["code"] = code
     elif not getattr(arguments, "yes", False):
         # The code that comes with the job, if any.
-        brought = answer.get("code") if answer["unapproved"] else None
+        job_code = answer.get("code") if answer["unapproved"] else None
         if not sys.stdin.isatty():
+            # There is no terminal to ask in. Print the text without its last paragraph, which is
+            # the question, and name the flags that approve the job.
             print(question(target, answer, is_full=is_full).rpartition("\n\n")[0])
-            how = f"--code {brought['hash'][:16]}" if brought else "--yes"
+            how = f"--code {job_code['hash'][:16]}" if job_code else "--yes"
             if request:
                 how += f"; to lower your threshold too, add --least-records {request['asked']}"
             raise ControlError(
@@ -128,24 +141,28 @@ def approve(target: Target, arguments: Arguments) -> None:
         params |= what_was_read(answer)
         if not least_records:
             params |= ask_about_threshold(answer, input)
+
+    # Step 4: send the approval, and say what it covers.
     if later:
         params["later"] = True
     sums = answer.get("sums")
     names = [printable(member["name"]) for member in sums["members"]] if sums else []
-    done = f"approved; these members count: {', '.join(names)}" if names else "approved"
+    success_text = f"approved; these members count: {', '.join(names)}" if names else "approved"
     if request and "least_records" in params:
-        done += f"; the threshold {request['asked']} holds if all owners approve it"
+        success_text += f"; the threshold {request['asked']} holds if all owners approve it"
     elif request and answer["unapproved"]:
-        done += f"; your site keeps its threshold of {request['own']}"
+        success_text += f"; your site keeps its threshold of {request['own']}"
     if later and is_unasked and (growth := on_growth(answer)):
         print(f"ATTENTION: This also approves later versions. {growth}", file=sys.stderr)
     present(
         lambda: call(target, "job.approve", params),
         lambda approval: (
-            done + (f"\nATTENTION: {approval['warning']}" if "warning" in approval else "")
+            success_text + (f"\nATTENTION: {approval['warning']}" if "warning" in approval else "")
         ),
         arguments,
     )
+
+    # Step 5: if the owner's data have changed again meanwhile, that needs another approval.
     if with_further_change(target, answer):
         if is_unasked:
             raise ControlError(REFUSED, text_with_job(CHANGED_MEANWHILE, target.job))
@@ -191,14 +208,15 @@ def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
             reason = str(error) if error.candidates else f"{word!r} is not one of: {choices}"
             raise ControlError(USAGE, f"--members: {reason}") from None
         selected[peer] = shown[peer]
+    # `smallest` is the fewest members that the job allows in one sum.
     if len(selected) < sums["smallest"]:
         needed = f"the job needs {sums['smallest']}, you included"
         raise ControlError(USAGE, f"--members: these are {len(selected)}, and {needed}")
     names = ", ".join(f"{member['name']} ({peer[:SHORT]})" for peer, member in selected.items())
-    only = sums.copy()
-    only["members"] = [*selected.values()]
-    only["question"] = f"Only these members will count: {names}."
-    return {**answer, "sums": only}
+    restricted_sums = sums.copy()
+    restricted_sums["members"] = [*selected.values()]
+    restricted_sums["question"] = f"Only these members will count: {names}."
+    return {**answer, "sums": restricted_sums}
 
 
 def show_code(target: Target, arguments: Arguments) -> None:

@@ -104,6 +104,7 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
     from cli.control.metric_export import History
 
     listed = run_names.listed_runs(target)
+    # By the id to request, with '' for the current run: the run's description, if it is listed.
     chosen: dict[str, DescribedRun | None] = {}
     if arguments.all:
         # A `row` of None marks a run that has not begun; runs without the key are included.
@@ -112,6 +113,7 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
         chosen[""] = next((run for run in listed if run["is_current"]), None)
     for word in arguments.runs:
         run = run_names.find_run(listed, word)
+        # An id that the user has typed is kept, because it may name an earlier version of the run.
         chosen[word if run is None or run_names.is_id(word) else run["run"]] = run
     described = {key: run for key, run in chosen.items() if run is not None}
     labels = dict(zip(described, run_names.labels(list(described.values())), strict=True))
@@ -145,6 +147,7 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def _several(answer: dict[str, Any]) -> str:
+    """Format the tables of several runs, each below its label."""
     return "\n\n".join(f"{run['label']}\n{metrics(run)}" for run in answer["runs"]) or "no runs yet"
 
 
@@ -172,7 +175,8 @@ def metrics(answer: MetricsHistory) -> str:
         "REPORTED" if any(row[-1] for row in rows) else "",
     )  # fmt: skip
     steps = [row.get("steps") for row in answer["history"]]
-    if any(steps):  # if rounds end by the clock, the number of steps varies
+    # If rounds end after a fixed time, the number of steps varies. Insert a column for it.
+    if any(steps):
         cells = [(*row[:2], count, *row[2:]) for row, count in zip(rows, steps, strict=True)]
         return table((*head[:2], "STEPS", *head[2:]), cells)
     return table(head, rows) if rows else "no rounds yet"
@@ -202,6 +206,7 @@ def _mixed(row: StoredRound) -> str:
 
 
 def _export(target: Target, arguments: Arguments) -> None:
+    """Fetch all rounds of the chosen runs, and write them as the flags say."""
     from cli.control import metric_export
 
     with elapsed("writing"):
@@ -233,6 +238,7 @@ def _export(target: Target, arguments: Arguments) -> None:
 
 
 def _write(target: Target, arguments: Arguments, histories: list[History]) -> None:
+    """Write the runs as CSV, as a picture, for TensorBoard or to MLflow, and say where they are."""
     from cli.control import metric_export, metric_plot
 
     is_one = _is_one_run(arguments)

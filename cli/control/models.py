@@ -140,6 +140,8 @@ def evaluated(answer: ModelEvaluation) -> str:
     model and of the constant answer.
     """
     lines = plain({key: value for key, value in answer.items() if not isinstance(value, dict)})
+    # `last` describes the last model: its metrics, the constant answer's metrics, the unit of the
+    # predicted number, and the name of the positive class (`event`).
     last: Mapping[str, Any] = answer.get("last") or {}  # older daemons lack it
     figures = {**last.get("figures", {}), **answer.get("figures", {})}
     if not figures:
@@ -166,11 +168,16 @@ def _export(target: Target, arguments: Arguments) -> None:
 
 @finding_run
 def _write_model(target: Target, arguments: Arguments) -> None:
-    """Export the model to a file or folder, and print warnings about it."""
-    wanted = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
+    """Export the model to a file or folder, and print warnings about it.
+
+    `arguments.own` is set by --home and --alone, which export a model that is trained on this
+    peer's own data, instead of the network's model.
+    """
+    # The API's parameters that say which model is exported.
+    which_model = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     if arguments.last_complete:
-        wanted["last_complete"] = True
-    patient = _with_long_timeout(target, arguments)
+        which_model["last_complete"] = True
+    long_timeout_target = _with_long_timeout(target, arguments)
     file = Path(arguments.file)
     if arguments.own and chosen_run(arguments):
         raise ControlError(REFUSED, "--home and --alone are for the current run; leave out RUN")
@@ -180,10 +187,13 @@ def _write_model(target: Target, arguments: Arguments) -> None:
         _check_replaceable(file)
 
     def ask() -> Any:
+        """Let the daemon export the model, and return the answer that is printed."""
         if is_folder(arguments.file):  # a child process builds the folder, which is slow
-            slow = patient._replace(timeout_s=arguments.timeout or MAX_TIMEOUT_S)
-            return export_folder(slow, file, overwrite=arguments.overwrite, **wanted)
-        written = export_model(patient, file, **wanted)
+            folder_target = long_timeout_target._replace(
+                timeout_s=arguments.timeout or MAX_TIMEOUT_S
+            )
+            return export_folder(folder_target, file, overwrite=arguments.overwrite, **which_model)
+        written = export_model(long_timeout_target, file, **which_model)
         reason = _why_not_chosen(target) if arguments.best and not chosen_run(arguments) else ""
         which = BEST if arguments.best else LAST
         return written | about_export(file, wanted=which, not_chosen=reason)
@@ -193,12 +203,13 @@ def _write_model(target: Target, arguments: Arguments) -> None:
         present(lambda: export_own(target, file, arguments.own), plain, arguments, doing="training")
     else:
         present(ask, plain, arguments, doing="exporting")
+    # The export is done. Add advice and warnings on standard error.
     if not arguments.json and (advice := _how_to_load(file)):
         print(f"gossipctl: {advice}", file=sys.stderr)
     if not chosen_run(arguments):
         say_if_unfinished(target, arguments)
     if not (arguments.json or arguments.own or arguments.last_complete):
-        _say_if_incomplete(target, str(wanted.get("run", "")))
+        _say_if_incomplete(target, str(which_model.get("run", "")))
 
 
 def _say_if_incomplete(target: Target, run_id: str) -> None:
@@ -235,6 +246,8 @@ def _how_to_load(file: Path) -> str:
     """Return advice on loading an exported file whose name suggests another format than it has,
     such as model.pt. Return '' for any other file.
     """
+    # Two kinds of names mislead: names for `torch.load`, and names that suggest a folder or an
+    # adapter for Hugging Face's `from_pretrained`.
     is_for_pickle = file.suffix.lower() in PICKLE_ENDINGS
     is_for_library = not file.suffix or file.name == "adapter_model.safetensors"
     if not (is_for_pickle or is_for_library) or not file.is_file():
@@ -287,6 +300,7 @@ def _import(target: Target, arguments: Arguments) -> None:
     """
     file = Path(arguments.file)
     word = arguments.file
+    # `file.name` differs from the word if the word has a folder in it.
     is_file_name = file.name != word or file.suffix in (".safetensors", *PICKLE_ENDINGS)
     may_be_run = not is_file_name and not file.exists()
 
@@ -357,8 +371,8 @@ def _saved_versions(target: Target, words: list[str]) -> list[str]:
         if is_id(word) or (run := find_run(listed, word)) is None:
             ids.append(word)
         else:
-            earlier = [version for version in run.get("versions", ()) if version in saved]
-            ids += earlier or [run["run"]]
+            saved_ids = [version for version in run.get("versions", ()) if version in saved]
+            ids += saved_ids or [run["run"]]
     return ids
 
 
@@ -366,6 +380,7 @@ def deleted(answer: DeletedRuns) -> str:
     """Format the answer of `gossipctl model delete`."""
     if not answer["deleted"]:
         return "there are no old checkpoints, so nothing was deleted"
+    # `rows` maps the ids of a script's runs to their numbers. Other runs are named by their ids.
     rows = answer.get("rows", {})
     names = [run for run in answer["deleted"] if run not in rows]
     if numbers := sorted(set(rows.values())):
@@ -376,6 +391,7 @@ def deleted(answer: DeletedRuns) -> str:
 
 def _ranges(numbers: list[int]) -> str:
     """Write sorted numbers as '1 to 4, 7'."""
+    # A range begins at a number without a predecessor, and ends at a number without a successor.
     firsts = [number for number in numbers if number - 1 not in numbers]
     lasts = [number for number in numbers if number + 1 not in numbers]
     spans = zip(firsts, lasts, strict=True)

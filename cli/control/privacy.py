@@ -141,6 +141,7 @@ def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
     spent = 0.0
     spent_by_job = 0.0
     if of_all_runs:
+        # Each ε holds at its own δ: the owner's δ for all jobs, and the job's δ for this run.
         of_job = answer["job"] or answer["owner"]
         spent, spent_by_job = epsilons(
             (of_all_runs, answer["owner"]["delta"]), (of_this_run, of_job["delta"])
@@ -164,6 +165,7 @@ def privacy(answer: SpentPrivacy) -> str:
     """Format the answer of `gossipctl privacy`: the meter's result, and the limits."""
     sums = answer.get("sums")
     meter = answer["meter"]
+    # The wording for secure aggregation fits only if the meter's result is from the current run.
     is_summed = bool(sums) and (meter is None or meter.get("run") == answer["run"])
     return "\n\n".join([_meter(meter, is_summed), pairs([*_limits(answer), *secure_sums(sums)])])
 
@@ -185,6 +187,7 @@ def _meter(meter: MeterReading | None, is_summed: bool) -> str:
     """Describe the meter's result. `is_summed` says that the job uses secure aggregation."""
     if meter is None:
         return NOT_YET_SUMMED if is_summed else NOT_YET
+    # The meter's score is the fraction of pairs in which the attack picks the training record.
     right = 100 * meter["right"]
     # Two standard errors, in percent.
     error = 200 * meter["error"]
@@ -215,19 +218,23 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
     if failed := answer.get("failed_epsilon"):
         wrapped = textwrap.wrap(f"{failed}; see gossipctl doctor", WIDTH, break_on_hyphens=False)
         lines += [("" if place else "ATTENTION", line) for place, line in enumerate(wrapped)]
+    # The line for this job.
     if job is None or job["mechanism"] == "none":
         what = "the sums tell" if answer.get("sums") else "neighbours can learn"
         lines.append(("job", f"no private training: nothing limits what {what}"))
     else:
         limit = f"ε ≤ {job['epsilon']:g} at δ = {job['delta']:g}"
         spent = answer["spent_by_job"]
-        besides = answer["declared_by_run"].get(answer["run"] or "", 0.0)
-        known = _spent(None if spent is None else spent + besides)
+        # "Declared" ε was spent besides the counted steps, as the owner has said, for example after
+        # a restore from a backup.
+        declared = answer["declared_by_run"].get(answer["run"] or "", 0.0)
+        spent_text = _spent(None if spent is None else spent + declared)
         if answer["declared_by_script"]:
-            known = "declared by the script, not checked"
-        lines.append(("job", f"{limit}; {known}"))
+            spent_text = "declared by the script, not checked"
+        lines.append(("job", f"{limit}; {spent_text}"))
         if causes := not_counted(answer):
             lines.append(("not counted", causes))
+    # The line for all jobs together. An ε of 0 means that the owner has set no limit.
     if owner["epsilon"]:
         limit = f"ε ≤ {owner['epsilon']:g} at δ = {owner['delta']:g}"
         spent = None if answer["spent"] is None else answer["spent"] + answer["declared"]
@@ -266,10 +273,12 @@ def sent(answer: SentList) -> str:
         (
             time.strftime("%Y-%m-%d %H:00", time.localtime(row["hour"] * HOUR_S)),
             row["name"] or row["peer"][:SHORT],
+            # A run's id begins with its job's version, as in "3-0123456789abcdef".
             f"{row.get('job', '')} v{row['run'].partition('-')[0]}".strip() if row["run"] else "",
             row["what"],
             f"{row['first_round']}-{row['last_round']}" if row["run"] else "",
             row["messages"],
+            # A gradient's size is included in that of the message that carries it.
             None if row["what"] == "gradient" else size(row["bytes"]),
         )
         for row in answer["sent"]
@@ -288,7 +297,8 @@ def sent(answer: SentList) -> str:
 
 
 def _plan(target: Target, arguments: Arguments) -> None:
-    for name, above, right in (
+    # For each flag: its name, the number that its value must stay below, and the rule in words.
+    for name, upper_bound, rule in (
         ("records", math.inf, "1 or more"),
         ("epsilon", math.inf, "a number above 0, such as 3"),
         ("delta", 1, "above 0 and below 1, such as 1e-5"),
@@ -296,8 +306,8 @@ def _plan(target: Target, arguments: Arguments) -> None:
         ("steps", math.inf, "1 or more"),
     ):
         value = getattr(arguments, name.replace("-", "_"))
-        if value is not None and not 0 < value < above:
-            raise ControlError(USAGE, f"--{name} must be {right}, not {value}")
+        if value is not None and not 0 < value < upper_bound:
+            raise ControlError(USAGE, f"--{name} must be {rule}, not {value}")
     present(lambda: _afford(target, arguments), plan, arguments, doing="computing")
 
 

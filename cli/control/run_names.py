@@ -48,12 +48,14 @@ def listed_runs(target: Target) -> list[DescribedRun]:
 def fitting_runs(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
     """Return the runs whose name or number is `word`.
 
-    The number is the run's `row` if any run has one. Otherwise it is the version of the job.
+    Runs of training scripts have the key `row`, their number in the table, and users type that
+    number. Runs of other jobs have no `row`. Users then type the key `number`, which is the version
+    of the job.
     """
-    has_table = any("row" in run for run in runs)
+    has_row_numbers = any("row" in run for run in runs)
     fitting = []
     for run in runs:
-        number = run.get("row") if has_table else run["number"]
+        number = run.get("row") if has_row_numbers else run["number"]
         if word and word in (run.get("name"), str(number or "")):
             fitting.append(run)
     return fitting
@@ -65,6 +67,8 @@ def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
     Raises ControlError if a name or number fits no run, or several.
     """
     if is_id(word):
+        # A run may have trained under several versions of its job. Each version has its own id, and
+        # any of these ids names the run.
         return next((run for run in runs if word in run.get("versions", [run["run"]])), None)
     fitting = fitting_runs(runs, word)
     if len(fitting) == 1:
@@ -72,6 +76,7 @@ def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
     if not fitting:
         message = f"no run has the number or name {word[:100]!r}; gossipctl job runs shows them"
         raise ControlError(REFUSED, message, {"kind": "unknown_run"})
+    # Several runs fit. List the newest of them, so that the user can choose one.
     choices = [
         f"{label} ({run['run']})" for run, label in zip(fitting, labels(fitting), strict=True)
     ]
@@ -88,7 +93,10 @@ def run_id(target: Target, word: str) -> str:
 
 
 def finding_run(command: Command) -> Command:
-    """Wrap a command, so that its argument RUN (`command.takes_run`) is resolved to an id first."""
+    """Wrap a command that has the optional argument RUN, so that the command always gets a run's
+    id, even if the user has typed a number or a name. `takes_run` in `cli.control.command` declares
+    that argument, and stores it as `arguments.earlier`.
+    """
 
     @functools.wraps(command)
     def with_id(target: Target, arguments: argparse.Namespace) -> None:
@@ -114,8 +122,10 @@ def differing_settings(runs: Sequence[DescribedRun]) -> dict[str, list[Any]]:
 
 
 def settings_of(run: DescribedRun) -> dict[str, Any]:
-    """Merge a run's config with those settings of its job that differ between the runs of the
-    table. A setting without a dot gets the prefix "job.".
+    """Return a run's config and job settings in one dict, such as `{"lr": 0.03, "job.seed": 1}`.
+
+    The daemon lists only the job settings in which the runs differ. A setting without a dot in its
+    key gets the prefix "job.", so that it cannot collide with a key of the config.
     """
     settings = run.get("settings", {})
     dotted = {key if "." in key else f"job.{key}": value for key, value in settings.items()}

@@ -43,8 +43,12 @@ def run_table(runs: Sequence[DescribedRun]) -> str:
 
 
 def _table(runs: Sequence[DescribedRun]) -> str:
+    """Format the table of runs. Each column is a title and one value for each run. A column is left
+    out if it would tell nothing.
+    """
     columns: list[tuple[str, Sequence[Any]]] = [("RUN", [run["row"] for run in runs])]
     experiments = [run["experiment"] for run in runs]
+    # Experiments are worth a column only if there are several, and one has several runs.
     if 1 < len(set(experiments)) < len(runs):
         columns.append(("EXPERIMENT", experiments))
     if any(run["name"] for run in runs):
@@ -56,6 +60,7 @@ def _table(runs: Sequence[DescribedRun]) -> str:
     if any(len(run.get("owners", ())) > 1 for run in runs):
         columns.append(("OWNERS", [_owner_count(run) for run in runs]))
     columns.append(("TIME", [moment(run["at"]) if run["at"] else None for run in runs]))
+    # First this peer's own metrics, and then their means over the owners that share their scores.
     for name in _shown_metrics(runs):
         columns.append((name, [_metric(run, name) for run in runs]))
     if any(run.get("mean_metrics") for run in runs):
@@ -68,6 +73,7 @@ def _table(runs: Sequence[DescribedRun]) -> str:
 
 
 def _state(run: DescribedRun) -> str:
+    """Format a run's state, as in "finished, incomplete*" or "training, round 3"."""
     if not run["is_finished"]:
         return f"{run['state']}, round {run['round']}"
     state = f"{run['state']}, incomplete" if run.get("missing") else run["state"]
@@ -80,7 +86,7 @@ def _owner_count(run: DescribedRun) -> str | None:
     """
     if not (owners := run.get("owners")):
         return None
-    if run["is_complete"] is None:
+    if run["is_complete"] is None:  # it is not known whether an owner was missing
         return f"? of {len(owners)}"
     return f"{sum(not owner['missing'] for owner in owners)} of {len(owners)}"
 
@@ -98,6 +104,7 @@ def _scoring_owners(run: DescribedRun) -> str | None:
 
 
 def _metric(run: DescribedRun, name: str) -> str | None:
+    """Format one metric of a run, with a mark if the value is not from the last round."""
     cell = number(run["metrics"].get(name))
     return f"{EARLIER}{cell}" if name in run.get("earlier_metrics", ()) else cell
 
@@ -149,12 +156,16 @@ def main_metrics(names: Iterable[str]) -> list[str]:
     only MAIN_METRICS and the script's own metrics. Otherwise keep all.
     """
     names = list(names)
+    # These two metrics show that gossipd has computed the set; a script would hardly report both.
     if "log_loss" not in names or "calibration_error" not in names:
         return names
     return [name for name in names if name in MAIN_METRICS or name not in METRICS]
 
 
 def _notes(runs: Sequence[DescribedRun]) -> list[str]:
+    """Return the lines below the table: the records behind the metrics, the meaning of each mark,
+    the incomplete runs, and commands for more details.
+    """
     notes = []
     counts = [run["records"] for run in runs if run["records"]]
     if counts:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     )
 
 # Defaults for the keys that were added later, which daemons of the first release do not send.
-LATER: dict[str, Any] = {
+LATER_KEY_DEFAULTS: dict[str, Any] = {
     "warnings": (), "earlier_rounds": 0, "step": 0, "steps": 0, "test_loss": None, "reported": None,
     "merged": None, "best": None, "preparation": None,
 }  # fmt: skip
@@ -91,6 +91,7 @@ def add_commands(commands: Commands) -> None:
 
 def resumed(answer: ResumedTraining) -> str:
     """Format the answer of `gossipctl train resume`."""
+    # `still` is set if the whole job is paused or stopped, and says by whom.
     if by := answer.get("still"):
         return f"the job stays paused or stopped {by}; to go on: gossipctl job resume"
     return "training goes on"
@@ -104,6 +105,8 @@ def allowed(answer: AllowedNames) -> str:
 
 def status(answer: TrainStatus) -> str:
     """Format the answer of `gossipctl train status`."""
+    # The output has up to five blocks: this peer's progress, its models' figures, the neighbours,
+    # each site's share of the average, and the peers with problems.
     rows = [
         (peer[:SHORT], neighbour["state"], neighbour["round"], neighbour["samples"] or None,
          _influence(neighbour.get("influence")))
@@ -120,14 +123,17 @@ def status(answer: TrainStatus) -> str:
 
 def _share(site: SiteShare) -> tuple[str, str, str | None]:
     """Return a site's table row: its name, its number of records, and its share of the average."""
+    # A robust rule may count fewer records than a site claims, to limit that site's weight.
     is_cut = site["counted"] < site["records"]
     cut = f" ({site['counted']:,} count, by the robust rule)" if is_cut else ""
     return site["name"], f"{site['records']:,}{cut}", percent(site["share"])
 
 
 def progress(train: TrainProgress) -> list[tuple[str, Any]]:
-    """Return (name, value) lines with the training's state, warnings, round and newest figures."""
-    train = with_defaults(train, LATER)
+    """Return (name, value) lines with the training's state, warnings, round and newest figures. The
+    value is None for a line that does not apply.
+    """
+    train = with_defaults(train, LATER_KEY_DEFAULTS)
     state = train["state"] + (f" ({train['reason']})" if train["reason"] else "")
     return [
         ("training", state),
@@ -158,6 +164,7 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
 
 
 def _round_time(train: TrainProgress) -> str | None:
+    """Format the duration of one of the job's rounds; None if it is not known yet."""
     if not train["round_s"]:
         return None
     time = train.get("time")
@@ -203,15 +210,17 @@ def _last(train: TrainProgress) -> list[tuple[str, Any]]:
     before = percent(train["accuracy_before"])
     after = percent(train["accuracy_after"])
     is_mixing = train["state"] == State.TRAINING and before and after
-    own = {name: v for name, v in (train["reported"] or {}).items() if name not in METRICS}
+    # The script's own metrics, without the standard metrics that gossipd knows.
+    own_metrics = {name: v for name, v in (train["reported"] or {}).items() if name not in METRICS}
     return [
         ("last model", f"round {last['round']}: {last['text']}" if last else None),
         ("its mixing", f"accuracy {before} before, {after} after" if last and is_mixing else None),
-        ("reported", reported({"reported": own}) or None),
+        ("reported", reported({"reported": own_metrics}) or None),
     ]
 
 
 def _last_of_older_daemon(train: TrainProgress) -> list[tuple[str, Any]]:
+    """Like `_last`, for a daemon whose status has no key `last`."""
     before = percent(train["accuracy_before"])
     after = percent(train["accuracy_after"])
     return [
@@ -225,6 +234,8 @@ def _all_figures(train: TrainProgress) -> str:
     """Format a table of the figures of the last and the best model. Beside each model is the
     constant answer on the same records.
     """
+    # Each column has a title, its values by metric, and the model that it belongs to. Each model
+    # has two columns, so the models' own figures are in `columns[::2]`.
     columns: list[tuple[str, Mapping[str, float | None], ModelFigures]] = []
     for which, model in (("last", train.get("last")), ("best", train.get("best"))):
         if model and model.get("constant"):
@@ -232,6 +243,8 @@ def _all_figures(train: TrainProgress) -> str:
             columns.append(("CONSTANT", model["constant"], model))
     if not columns:
         return ""
+    # One row for each metric, the main metric first. The first model supplies the unit, and the
+    # name of the positive class (`event`).
     _, _, first = columns[0]
     model_names = (name for _, figures, _ in columns[::2] for name in figures)
     names = dict.fromkeys([first["main"], *model_names])
@@ -261,6 +274,7 @@ def _staleness(rounds: float | None) -> str | None:
 
 
 def _round(train: TrainProgress) -> str:
+    """Format the position in the run, as in "3 of 20 (after 5 of earlier runs), batch 4 of 10"."""
     earlier = train["earlier_rounds"]
     before = f" (after {earlier} of earlier runs)" if earlier else ""
     working = train["state"] in (State.TRAINING, State.PAUSED) and train["steps"]
@@ -274,11 +288,14 @@ def _best(train: TrainProgress) -> str | None:
         return f"none is chosen: {train['not_chosen']}" if train.get("not_chosen") else None
     loss = number(best["test_loss"])
     figure = percent(best["accuracy"]) or (f"loss {loss}" if loss else "no figure")
-    # Older daemons have no score: they always choose by the loss.
+    # Older daemons do not send `by`, the metric that has chosen the model, so infer it. Without a
+    # score, they always choose by the loss. A score that is the negated loss means the same.
     score = best.get("score")
     is_by_loss = score is None or -score == best["test_loss"]
     by = best.get("by", "loss" if is_by_loss else "training.best_by")
     why = "lowest loss" if by == "loss" else f"best by {title_of(by)}"
+    # Older daemons send no text either. TOO_GOOD says that the figure is optimistic, because the
+    # model was chosen on the same records.
     text = best.get("text") or f"{figure}; {TOO_GOOD}"
     return f"round {best['round']}: {text} ({why}; gossipctl model export --best FILE)"
 

@@ -56,7 +56,7 @@ def watching(target: Target, display: Display, log: DaemonLog | None) -> Iterato
         watcher.update()
         while not has_ended.wait(BAR_POLL_S if display.has_bar else LINES_POLL_S):
             watcher.update()
-        watcher.update()
+        watcher.update()  # show what has happened since the last poll, before the launcher ends
 
     thread = threading.Thread(target=watch, daemon=True)
     thread.start()
@@ -68,7 +68,10 @@ def watching(target: Target, display: Display, log: DaemonLog | None) -> Iterato
 
 
 class Watcher:
-    """Polls one daemon, and shows what has changed in its training."""
+    """Polls one daemon, and shows what has changed in its training.
+
+    A *run* is one training of a job. The *merge* is the averaging after its last round.
+    """
 
     def __init__(self, daemon: Daemon, display: Display, log: DaemonLog | None) -> None:
         self._daemon = daemon
@@ -79,7 +82,7 @@ class Watcher:
         self._round_began_at = time.monotonic()
         self._run = ""  # the id of the run to which `_run_name` belongs
         self._run_name = ""
-        self._partners = Partners()
+        self._partners = Partners()  # which peers have taken part in this run, and until when
         # Ids of peers that have left the network.
         self._departed: set[str] = set()
         # The members' names, by peer id.
@@ -96,6 +99,7 @@ class Watcher:
         try:
             answer = self._daemon.call("events.list", since=self._last_seq, limit=MAX_EVENTS)
             self._show_log(with_events=False)
+            # `left_out` means that the reply lacks some of the events since the last poll.
             if self._last_seq and answer.get("left_out"):  # older daemons lack the key
                 self._display.say(MISSED_EVENTS)
             for event in answer["events"]:
@@ -107,16 +111,21 @@ class Watcher:
             is_slow = time.monotonic() - self._round_began_at > BRIEF_WAIT_S
             self._display.show(progress_of(status, self._name_of_run(status), is_slow=is_slow))
         except ControlError as error:
+            # The daemon may have crashed. Its last events can then be read only in its log.
             if error.exit_code == UNREACHABLE:
                 self._show_log(with_events=True)
             self._display.show(Progress(wait="the daemon does not answer"))
 
     def _show_log(self, *, with_events: bool) -> None:
+        """Show the new warnings in the daemon's log. Warnings that are also events are included
+        only if `with_events` is true, because the events normally show them.
+        """
         if self._log is not None:
             for warning in logged_warnings(self._log.read(), with_events=with_events):
                 self._display.warn(warning)
 
     def _on_event(self, event: Event) -> None:
+        """Show an event if it is a warning, and otherwise use it to keep track of the partners."""
         kind = event["kind"]
         data = event["data"]
         if kind == "train.warning" and data.get("kind") == "optimizers":
@@ -134,6 +143,7 @@ class Watcher:
             self._partners = Partners()
             self._advised.clear()
         elif kind == "train.round" and data.get("merged") is None:
+            # A round of training has ended; the rounds of the merge are ignored.
             self._round_began_at = time.monotonic()
             # The round number went back: a new run.
             if data["round"] <= self._partners.round:
@@ -142,10 +152,12 @@ class Watcher:
                 self._display.say(f"{self._name_of(peer)} takes part from round {data['round']}")
 
     def _show_departures(self, status: TrainStatus) -> None:
+        """Say which partners have stopped taking part. That is no news after the last round."""
         is_under_way = status["state"] in (State.TRAINING, State.WAITING)
         if not is_under_way or status["round"] >= status["rounds"]:
             return
         neighbours = status["neighbour_states"]
+        # A peer is absent if it is linked but does not train, or has left and has no link.
         absent = {peer for peer in neighbours if neighbours[peer]["state"] in ABSENT_STATES}
         absent |= self._departed - set(neighbours)
         is_waiting = status["state"] == State.WAITING
@@ -159,6 +171,7 @@ class Watcher:
         time_use = status.get("time")  # older daemons lack the key
         if not time_use or status["state"] != State.TRAINING or status["merged"] is not None:
             return
+        # `too_slow` is a warning, and `limit` names the bottleneck. Each is empty if there is none.
         too_slow = time_use["too_slow"]
         if too_slow and too_slow not in self._advised:
             self._advised.add(too_slow)
@@ -195,11 +208,14 @@ def progress_of(status: TrainStatus, run: str, *, is_slow: bool) -> Progress:
     """
     is_training = status["state"] == State.TRAINING
     wait = _wait_of(status) if is_slow or not is_training else ""
+
+    # Before the first round, there is no progress to show.
     if not status["rounds"] or not (status["round"] or is_training):
         return Progress(run, wait=wait)
     figures = [f"round {status['round']} of {status['rounds']}"]
     if is_training and status.get("loss") is not None:
         figures.append(f"loss {number(status['loss'])}")
+    # `mixed` is the number of partners whose models were averaged in the last round.
     if not wait and (partners := status.get("mixed")) is not None:
         figures.append("1 partner" if partners == 1 else f"{partners} partners")
     if is_training and (time_use := status.get("time")):

@@ -101,18 +101,19 @@ class Peer:
 
     @property
     def name(self) -> str:
-        """Its label."""
+        """The peer's name in the report."""
         return self.daemon.name
 
     @property
     def finished(self) -> bool:
-        """Whether its training is finished."""
+        """Whether this peer's training is finished."""
         return is_finished(self.now)
 
     def refresh(self) -> None:
         """Fetch new metrics. Raises PeerFailed if the peer cannot train or has ended."""
         since = self.history[-1]["round"] + 1 if self.history else 0
         answer = self.daemon.ask("metrics.get", since=since, limit=MAX_HISTORY)
+        # The daemon has not answered this time, so keep the old metrics.
         if answer is None:
             return
         self.now = answer["current"]
@@ -249,8 +250,10 @@ def run(
         stack.callback(line.clear)
         line.show(f"starting {len(plan.names)} daemons")
         peers = start(plan, folder, stack, data_dir=data_dir)
+        # The stack unwinds in reverse order. So all daemons are asked to end before it waits for
+        # the first of them.
         stack.callback(end_together, peers)
-        is_done = True
+        is_done = True  # false if the time limit comes before the scripts have ended
         if plan.script is None:
             watch(peers, plan.job, began + limit_s, line)
         else:
@@ -284,16 +287,20 @@ def start(plan: Plan, folder: Path, stack: ExitStack, *, data_dir: str) -> list[
     # The job is the user's own, so its code also runs where it cannot be confined.
     allowed = json.dumps(plan.job.local_names())
     config.write_text(f'[learner]\nallow = {allowed}\ncode = "ask-unconfined"\n', "utf-8")
-    shared = ["--config", str(config), "--profile", "local"]
-    shared += ["--datasets", str(Path(data_dir).absolute())]
+    common_flags = ["--config", str(config), "--profile", "local"]
+    common_flags += ["--datasets", str(Path(data_dir).absolute())]
 
     def start_peer(index: int, *flags: str) -> Peer:
         part = ["--part", f"{index + 1}/{plan.parts}"] if plan.parts else []
         # Not the peer's name, because the path of a Unix socket must be short.
         home = folder / str(index)
-        daemon = local_peer(plan.names[index], home, [*shared, *part, *lie(plan, index), *flags])
+        daemon = local_peer(
+            plan.names[index], home, [*common_flags, *part, *lie(plan, index), *flags]
+        )
         return Peer(stack.enter_context(daemon), plan.lies(index))
 
+    # The first daemon founds the network. The others join with its ticket, the secret that admits a
+    # peer.
     first = start_peer(0)
     with ThreadPoolExecutor(STARTERS) as pool:
         join = ("--join", first.daemon.ticket)
@@ -301,6 +308,7 @@ def start(plan: Plan, folder: Path, stack: ExitStack, *, data_dir: str) -> list[
     peers = [first, *(future.result() for future in others)]
     wait_until(lambda: all_there(peers), 30 + len(peers), "all daemons know each other")
     first.daemon.call("job.submit", job=as_submitted(plan.job))
+    # A job with code or a pretrained model needs the approval of each other peer's owner.
     if plan.job.brings_code or plan.job.model.base:
         for peer in peers[1:]:
             peer.daemon.approve()
@@ -366,10 +374,12 @@ def _await_scripts(
     With `may_cut_short`, scripts that have a single run get only SAVE_S after that run, because
     they may loop forever.
     """
-    finished_at = math.inf
+    finished_at = math.inf  # since when all peers have finished; infinity while any peer has not
     while time.monotonic() < until:
         have_ended = [script.has_ended() for script in scripts]
         trainings = [peer.daemon.ask("train.status") or {} for peer in peers]
+        # Fail if a peer can never finish: its training has failed, or it waits for a script that
+        # has already ended.
         for script, training, has_ended in zip(scripts, trainings, have_ended, strict=True):
             if training.get("state") == State.FAILED:
                 raise PeerFailed(f"{script.name}: {training['reason']}")
@@ -377,6 +387,7 @@ def _await_scripts(
                 finding = f"the script of {script.name} has ended, but its peer waits for one"
                 hint = "it must call gossipd.attach for each run (gossipd manual scripts)"
                 raise PeerFailed(f"{finding}; {hint}")
+        # A script may start another run, so peers that had finished can be training again.
         if not all(map(is_finished, trainings)):
             finished_at = math.inf
         elif all(have_ended):
@@ -435,6 +446,7 @@ def summarise(
     """Collect all results in a dictionary, which --json prints and `report` formats."""
     names = {peer.daemon.peer_id: peer.name for peer in peers}
     rows = [row for peer in peers for row in peer.history]
+    # A row's `at` is the end of its round, so this is the start of the earliest round.
     began = min((row["at"] - row["round_s"] for row in rows), default=0.0)
     honest = [peer for peer in peers if not peer.lies]
     return {
@@ -453,6 +465,9 @@ def summarise(
 
 
 def _peer_summary(peer: Peer, names: dict[str, str]) -> dict[str, Any]:
+    """Collect one peer's results. `names` maps peer ids to names. `weights` are the mixing weights
+    that the peer gives its partners, not model parameters.
+    """
     weights = peer.last("weights") or {}
     return {
         "name": peer.name,

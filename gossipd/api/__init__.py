@@ -1,6 +1,8 @@
-"""The types of the control API's results, errors and events, in a module for each subject.
+"""The types of the control API's results, errors and events, in a module for each subject. The
+*control API* is the JSON-RPC interface through which programs such as `gossipctl` use a daemon.
 
-The daemon builds them, clients read them, and `rpc.discover` and the reference are made from them.
+The daemon builds values of these types, and clients read them. The method `rpc.discover` and the
+manual's reference are generated from the types.
 
 Rules kept here:
 - these modules import only the standard library and each other;

@@ -1,4 +1,6 @@
-"""Why a call of `average` has no mean (docs/average.md)."""
+"""The reasons for which the method `average`, which averages tensors across peers, can fail to
+return a mean. docs/average.md explains them.
+"""
 
 from typing import Literal
 

@@ -1,4 +1,9 @@
-"""Results of `data.*`: one scale for the numbers of all owners."""
+"""The result types of `data.*`, with which owners agree on how numeric columns are standardized.
+
+An *owner* is the person who runs a peer. A column's *scale* is the mean and the spread with which
+its numbers are standardized. All peers must use the scales that the job states. Owners can share
+the scales of their own data, so that the job's scales can be made to fit the data of all owners.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Annotated, TypedDict

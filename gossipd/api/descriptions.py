@@ -1,4 +1,10 @@
-"""Table 1 and the survival curves of a study. Null: withheld, or there is no such figure."""
+"""The types for a study's descriptive statistics: Table 1 and the survival curves.
+
+A *study* is a job that names its participants, the *sites*. The statistics cover the *records*
+(table rows) of all sites. *Table 1* is the table of a medical paper that describes the patients, by
+group. A number is null if it does not exist, or if it is *withheld* because it rests on so few
+records that it could reveal a person.
+"""
 
 from typing import Annotated, NotRequired, TypedDict
 

@@ -1,4 +1,8 @@
-"""The `data` of the control API's errors."""
+"""The types of the field `data` in the control API's JSON-RPC errors.
+
+An error's message is for people, and its `data` is for programs. `ErrorData` has the keys that all
+errors share. The other types add the details of one kind of error each.
+"""
 
 from typing import Annotated, NotRequired, TypedDict
 

@@ -1,4 +1,10 @@
-"""Using a model without joining: what its file says, one record's answer, and a validation."""
+"""The types of the methods that use a trained model's file, without joining a network.
+
+These methods describe the model, predict for one *record* (one example, such as a table's row), or
+*validate* the model: they measure it on records whose *outcome*, the predicted column, is known. A
+model's *answer* is its prediction. A *figure* is the value of a metric. The *owner* is the person
+whose data are used, and the *page* is gossipd's interface in the browser.
+"""
 
 from typing import Annotated, Literal, TypedDict
 

@@ -1,4 +1,9 @@
-"""The parameters that several methods have, with their meanings."""
+"""Type aliases for the parameters that several methods of the control API share.
+
+Each alias has the parameter's type, and the description that the API's reference shows. A *run* is
+one training of a job, a *member* is a peer of the network, and an *owner* is the person who runs a
+peer.
+"""
 
 from typing import Annotated, Any
 

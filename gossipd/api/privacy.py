@@ -1,4 +1,10 @@
-"""Results of `privacy.*`: what left this machine, what it tells, and the limits."""
+"""The result types of `privacy.*`: what this peer has sent to others, what that can reveal about
+its data, and which limits apply.
+
+A *record* is one example in the data. The *owner* is the person who runs the peer. With
+differential privacy, each training step *spends* privacy: it raises *epsilon*, the bound on what
+can be learned about one record. The *account* is the daemon's count of what was spent.
+"""
 
 from typing import Annotated, NotRequired, TypedDict
 

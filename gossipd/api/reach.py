@@ -1,4 +1,7 @@
-"""The result of `steps.reach`: how the other sites reach the founder."""
+"""The result type of `steps.reach`, which sets how the other sites connect to the founder's peer.
+
+The *founder* is the person who sets up a study, and the *sites* are the study's participants.
+"""
 
 from typing import Annotated, TypedDict
 

@@ -1,4 +1,11 @@
-"""The result of `job.record`: who trained a run, and what happened."""
+"""The result types of `job.record`, which returns a run's provenance: who has trained its model,
+and what happened meanwhile.
+
+A *run* is one training of a job, and a *site* is one participant. A site's *part* is its
+contribution to a model, such as its rounds and its number of training examples. The word *record*
+has two meanings here. In the method's name, `RunRecord` and `SignedRecord`, it is the written
+account of a run. In "whose records", it is one example in a site's data.
+"""
 
 from typing import Annotated, Any, NotRequired, TypedDict
 

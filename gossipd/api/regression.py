@@ -1,4 +1,10 @@
-"""The regression of a study. Answers of 0.3.0 lack the optional keys."""
+"""The types for the regression that a study fits on the data of all its participants.
+
+A *study* is a job that names its participants. A *record* is one row of their tables, and the
+*outcome* is the predicted column. A *term* is one coefficient of the regression. An *arm* is the
+group of records with one value of the compared column, such as one treatment. Results that gossipd
+0.3.0 has computed lack the optional keys.
+"""
 
 from typing import Annotated, NotRequired, TypedDict
 

@@ -1,4 +1,8 @@
-"""Results of `relay.*`: members that only pass on connections."""
+"""The result types of `relay.*`, which list, add and remove relays.
+
+A *relay* is a member of the network that does not train. It only forwards connections between
+members that cannot dial each other.
+"""
 
 from typing import Annotated, TypedDict
 

@@ -1,4 +1,8 @@
-"""Reads the answers of daemons of earlier releases, which lack some of the declared keys."""
+"""Functions with which a client reads results from a daemon of an earlier release.
+
+The types of this package declare the keys of the current release. An older daemon's result, here
+called its *answer*, may lack some of these keys, even keys that are declared as required.
+"""
 
 from collections.abc import Mapping
 from typing import TypeVar, cast

@@ -1,4 +1,5 @@
-"""Turns the declared types into JSON Schema (draft 7, which OpenRPC uses).
+"""Turns the types that `gossipd.api` declares into JSON Schema (draft 7, which OpenRPC uses), for
+the API's machine-readable description.
 
 An object's schema allows further keys, so that a client accepts the answers of later releases.
 """

@@ -96,14 +96,19 @@ def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
     for file in TEXT_SETTINGS:
         _refuse_external_settings(settings(folder, file), file)
     config = settings(folder, "config.json")
+    # List the files that the base needs. Weights in several files need their index too.
     needed = ["config.json", *weights]
     if WEIGHTS not in weights:
         needed.append(INDEX)
+    # Case 1: a picture model of timm, whose config has the key `architecture`.
     if "architecture" in config and config.get("model_type", "timm_wrapper") == "timm_wrapper":
         return Contents(PICTURES, "timm", tuple(sorted(needed)), weights)
+    # Case 2: a picture model of transformers.
     if _kind(folder, config, names) == PICTURES:
         files = [*needed, _image_processor(folder, names)]
         return Contents(PICTURES, "transformers", tuple(sorted(files)), weights)
+    # Case 3: a text model. Add the other files with allowed names, such as the tokenizer's, but no
+    # further files of weights.
     for name in names:
         is_network = name.startswith(("model.", "model-")) or name in needed
         # With tokenizer.json, the older vocabulary files are not needed.
@@ -118,6 +123,8 @@ def _weights(folder: Path, names: Collection[str]) -> tuple[str, ...]:
     if WEIGHTS in names:
         return (WEIGHTS,)
     if INDEX in names:
+        # The weights are split into several files (shards). The index maps each tensor to its file.
+        # An index without any file fails the check below, with the placeholder "weights".
         places = settings(folder, INDEX).get("weight_map")
         shards = sorted({str(file) for file in places.values()}) if isinstance(places, dict) else []
         for shard in shards or ["weights"]:
@@ -126,6 +133,7 @@ def _weights(folder: Path, names: Collection[str]) -> tuple[str, ...]:
             ):
                 raise BaseError(f"it lacks {shard!r:.80}, which {INDEX} lists; copy the base again")
         return tuple(shards)
+    # There are no usable weights. Find the most helpful message.
     if "adapter_config.json" in names:
         raise BaseError("it has only adapters; save model.merge_and_unload() with save_pretrained")
     if others := [name for name in names if name.endswith(".safetensors") and "/" not in name]:
@@ -143,6 +151,7 @@ def _weights(folder: Path, names: Collection[str]) -> tuple[str, ...]:
 
 
 def _refuse_external_settings(table: dict[str, Any], file: str) -> None:
+    """Raise BaseError if a setting in `file` would load code or files from elsewhere."""
     for key, value in _all_settings(table):
         is_kernel = "_implementation" in key and not isinstance(value, bool)
         if (is_kernel and value not in BUILT_IN) or (value and OUTSIDE.fullmatch(key)):
@@ -182,6 +191,8 @@ def _kind(folder: Path, config: dict[str, Any], names: Collection[str]) -> str:
     if not isinstance(family, str):
         raise BaseError(f"it is no model of timm or transformers; take one {EXAMPLES}")
     processor = settings(folder, "preprocessor_config.json")
+    # Refuse models that are no plain encoders. A language model is accepted if
+    # sentence-transformers has packaged it as an encoder, which `modules.json` shows.
     generates_text = (
         bool(re.search("CausalLM|LMHead", architectures)) and "modules.json" not in names
     )

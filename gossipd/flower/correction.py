@@ -12,6 +12,10 @@ weight after the last step. The second test tells equal arrays apart, such as bi
 matches are found in the *early fit*, which runs before the first round (`gossipd.flower.training`).
 Later fits are corrected by `gossipd.script.correction`, like any training script.
 
+Example: a client exchanges [weight, bias, running_mean], and both the bias and the running mean are
+zeros at first. So before the first step, the optimizer's bias has the *candidates* 1 and 2. After
+the fit, only array 1 equals it, and that is its match.
+
 Rules kept here:
 - a fit is corrected only if its optimizer starts from the matched arrays;
 - a fit's mean gradient is sent only if the fit returns the optimizer's weights unchanged. So the
@@ -79,7 +83,7 @@ class FitCorrection:
         """
         # For each weight, the position of its array. None stands for a weight that never moves.
         self._matches: list[int | None] | None = None
-        self._is_early = not why_off
+        self._is_early = not why_off  # whether the next or current fit is the early fit
         self._is_wanted = False  # whether the learner has asked to correct this turn
         # The correction and the lookahead, [2, values]. They are bfloat16, viewed as uint16.
         self._shared: Array | None = None
@@ -123,7 +127,7 @@ class FitCorrection:
         self._obstacle = ""
         try:
             result = fit()
-            if result.count:
+            if result.count:  # the number of examples on which the client has trained
                 self._end_fit(list(result.arrays.values()))
         finally:
             self._is_early = False
@@ -147,6 +151,7 @@ class FitCorrection:
         """Correct an optimizer from its first step on. Returns why that is not possible, or ''."""
         groups = optimizer.param_groups
         weights = [weight for group in groups for weight in group["params"] if weight.requires_grad]
+        # Opacus adds this attribute for the gradients of single examples.
         if any(hasattr(weight, "grad_sample") for weight in weights):
             return IS_PRIVATE
         optimizers = Optimizers(optimizer)
@@ -154,6 +159,7 @@ class FitCorrection:
             return SEVERAL_OPTIMIZERS
         if reason := why_not_corrected(optimizers, weights):
             return reason
+        # In the early fit, any array may match a weight. Later, only the known match is checked.
         if self._matches is None:
             candidates = [list(range(len(start))) for _ in weights]
         else:
@@ -164,6 +170,7 @@ class FitCorrection:
         # Give up if a weight has lost all its candidates.
         if any(before and not after for before, after in zip(candidates, matching, strict=True)):
             return OTHER_START
+        # The optimizer's first step has already begun, so the correction must join that step.
         correction = GradientCorrection(optimizers, lambda: weights, current_ranks())
         correction.begin_turn(self._correction_of(weights, start))
         correction.join_step(optimizer)
@@ -175,6 +182,7 @@ class FitCorrection:
         if self._shared is None or self._matches is None:
             return None
         places = _slices([array.size for array in start])
+        # `_shared` is in the order of the arrays. A weight without a match gets zeros.
         parts = [
             np.zeros((2, weight.numel()), np.uint16)
             if match is None
@@ -204,23 +212,30 @@ class FitCorrection:
             return NO_OPTIMIZER
         if [array.shape for array in returned] != [array.shape for array in start]:
             return OTHER_RESULT
+        # Step 1: get the mean gradient, in the order of the optimizer's weights.
         weight_places = _slices([weight.numel() for weight in steps.weights])
         gradients = np.zeros(sum(weight.numel() for weight in steps.weights), np.float32)
         if not gradients.size or not steps.correction.write_mean(gradients.data):
             return NO_OPTIMIZER
 
+        # Step 2: keep the candidates that still equal their weight after the fit. Several
+        # candidates are harmless only if the weight has no gradient; it then stays unmatched.
         equal = _equal_arrays(steps.weights, steps.candidates, returned)
         matches: list[int | None] = []
-        for before, after, place in zip(steps.candidates, equal, weight_places, strict=True):
-            if before and not after:
+        for candidates, remaining, place in zip(
+            steps.candidates, equal, weight_places, strict=True
+        ):
+            if candidates and not remaining:
                 return OTHER_RESULT
-            if len(after) > 1 and gradients[place].any():
+            if len(remaining) > 1 and gradients[place].any():
                 return AMBIGUOUS
-            matches.append(after[0] if len(after) == 1 else None)
+            matches.append(remaining[0] if len(remaining) == 1 else None)
         positions = [match for match in matches if match is not None]
+        # At least one weight must be matched, and no two weights to the same array.
         if not positions or len(set(positions)) < len(positions):
             return AMBIGUOUS
 
+        # Step 3: store the gradient in the order of the arrays. Unmatched arrays get zeros.
         self._matches = matches
         array_places = _slices([array.size for array in start])
         self._mean = np.zeros(array_places[-1].stop, np.float32)

@@ -20,6 +20,13 @@ their order in a file is. The rules by kind of column:
 A missing value gives 0, which stands for the typical number, or for none of a category's values. If
 the column has `flag`, one more input follows, which is 1 if the value is missing.
 
+Example: the column "age" has `typical` 60, `spread` 20 and `flag`. The column "ward" has the values
+north and south, with the shares 0.25 and 0.75. The row {"age": 70, "ward": "north"} gives the
+inputs [0.5, 0, 0.75, −0.75]: age, age missing, ward=north and ward=south.
+
+A numeric column's `levels` are its usual numbers, if there are only a few. A *remark* is a text in
+brackets at the end of a column's name that is not a unit, as in "Death (30 days)".
+
 This module is plain Python, without numpy.
 """
 
@@ -141,7 +148,8 @@ def folded(value: str, *, exact: bool = False) -> str:
     if exact:
         return unicodedata.normalize("NFKC", value).strip()
     text = unicodedata.normalize("NFKC", value).casefold().strip()
-    if text.isdecimal() and len(text.lstrip("0")) > EXACT_DIGITS:  # a long code
+    # A long code would lose digits as a float, so that different codes would become equal.
+    if text.isdecimal() and len(text.lstrip("0")) > EXACT_DIGITS:
         return text.lstrip("0")
     return repr(float(text)) if NUMBER.fullmatch(text) else text
 
@@ -170,15 +178,21 @@ def matched(wanted: Iterable[str], present: Iterable[str]) -> dict[str, str]:
     wanted = list(wanted)
     present = dict.fromkeys(present)
     pairs = {name: name for name in wanted if name in present}
+    # Each pass normalizes more strongly, and looks only at the names that are still unmatched.
     for normalize in (one_line, _letters, plain):
         used = set(pairs.values())
-        free_names = _by_simple_name((name for name in present if name not in used), normalize)
-        unmatched_names = _by_simple_name((name for name in wanted if name not in pairs), normalize)
-        for word, names in unmatched_names.items():
-            if len(names) == len(free_names.get(word, ())) == 1 and not _differ(
-                names[0], free_names[word][0]
+        unmatched_present = _by_simple_name(
+            (name for name in present if name not in used), normalize
+        )
+        unmatched_wanted = _by_simple_name(
+            (name for name in wanted if name not in pairs), normalize
+        )
+        for normalized, wanted_names in unmatched_wanted.items():
+            # Match only if exactly one name on each side has this normalized form.
+            if len(wanted_names) == len(unmatched_present.get(normalized, ())) == 1 and not _differ(
+                wanted_names[0], unmatched_present[normalized][0]
             ):
-                pairs[names[0]] = free_names[word][0]
+                pairs[wanted_names[0]] = unmatched_present[normalized][0]
     return pairs
 
 
@@ -186,6 +200,8 @@ def _letters(name: str) -> str:
     """Normalize a name like `plain`, but keep a remark in brackets. A unit in brackets is still
     dropped.
     """
+    # `plain` drops brackets only at the end of a name. The added "_" keeps the brackets from being
+    # at the end, and is then dropped itself.
     return plain(f"{name}_") if remark_in(name) else plain(name)
 
 
@@ -199,6 +215,7 @@ def _differ(name: str, other: str) -> bool:
 
 
 def _by_simple_name(names: Iterable[str], simple: Callable[[str], str]) -> dict[str, list[str]]:
+    """Group names by the normalized form that the function `simple` gives them."""
     groups: dict[str, list[str]] = {}
     for name in names:
         groups.setdefault(simple(name), []).append(name)
@@ -229,6 +246,7 @@ def input_names(columns: Columns) -> Iterator[str]:
 
 def inputs_of(column: Mapping[str, Any]) -> int:
     """How many inputs a column has."""
+    # A category or a text has one input for each value and bucket. Other kinds have one input.
     places: int = len(column.get("values", ())) + column.get("buckets", 0)
     flags = 1 if column.get("flag") else 0
     return (places or 1) + flags
@@ -266,8 +284,9 @@ def with_features(columns: Columns, features: int) -> Columns:
 
 def features_in(columns: Columns, inputs: int) -> int:
     """Compute the base's number of features from the model's total number of `inputs`."""
-    others = width(with_features(columns, 1))
-    return 1 + (inputs - others) // max(1, len(base_columns(columns)))
+    inputs_with_one_feature = width(with_features(columns, 1))
+    # Each feature beyond the first adds one input for each column that the base reads.
+    return 1 + (inputs - inputs_with_one_feature) // max(1, len(base_columns(columns)))
 
 
 def continuous(columns: Columns) -> list[int]:
@@ -284,9 +303,10 @@ def continuous(columns: Columns) -> list[int]:
 
 def scaled(value: float, column: Mapping[str, Any]) -> float:
     """Scale a number to the model's input, by the column's settings."""
-    if not (spread := column.get("spread", 1.0)):
+    if not (spread := column.get("spread", 1.0)):  # the column was constant in training
         return 0.0
     if around := column.get("log_around"):
+        # A signed logarithm: sign(x) · log(1 + |x| / k). It is defined for 0 and negative numbers.
         value = math.copysign(math.log1p(abs(value) / (KNEE * around)), value)
     standardized: float = (value - column.get("typical", 0.0)) / spread
     return max(-LIMIT, min(LIMIT, standardized))
@@ -347,14 +367,16 @@ def doubts(columns: Columns, row: Mapping[str, Any], source: str = "the job") ->
         cell_inputs = _cell_inputs(name, column, text)
         if column.get("kind") == "category":
             values = column.get("values", ())
-            is_other = not _is_unknown(text, column) and _place(text, column) is None
+            is_unlisted = not _is_unknown(text, column) and _place(text, column) is None
+            # A float cannot tell the code 345.10 from 345.1.
             if column.get("exact") and isinstance(cell, float) and not is_missing(text):
                 yield f"{name} has codes whose zeros count; give them as texts, not as numbers"
-            if is_other and column.get("buckets", 0) < MANY_BUCKETS:
+            if is_unlisted and column.get("buckets", 0) < MANY_BUCKETS:
                 yield f"{name} is none of {source}'s values: {', '.join(values):.300}"
         elif abs(cell_inputs[0]) > UNUSUAL:
             yield f"{name} is far from {usual(column, source)}"
         elif len(levels := column.get("levels", ())) == 2 and number(text) not in (*levels, None):
+            # The column has only two usual numbers, such as 0 and 1.
             yield f"{name} is neither {levels[0]:g} nor {levels[1]:g}, as in {source}"
 
 
@@ -407,10 +429,14 @@ def _cell_text(cell: Any, column: Mapping[str, Any]) -> str:
 
 
 def _has_value(text: str) -> bool:
+    """Whether a cell has a value, in a column where the word "none" means missing."""
     return not is_missing(text) and text.lower() != NONE
 
 
 def _is_unknown(text: str, column: Mapping[str, Any]) -> bool:
+    """Whether a cell is missing. If the column has the setting `missing_words`, words such as
+    "unknown" count as missing too.
+    """
     if column.get("missing_words") and is_missing_word(text, column.get("kind", "number")):
         return True
     return is_missing(text)
@@ -421,20 +447,24 @@ def _cell_inputs(
     column: Mapping[str, Any],
     text: str,
     features: Features | None = None,
-    # Return the inputs for one cell, by the rules at the top of this module.
 ) -> list[float]:
+    """Return the inputs for one cell, by the rules at the top of this module. `features` is given
+    only for a column that the base reads.
+    """
     kind = column.get("kind", "number")
     inputs = [0.0] * inputs_of(column)
     has_value = _has_value(text) and not _is_unknown(text, column)
     if kind == "category":
+        # The inputs are [one for each listed value, one for each bucket, the flag].
         values = column.get("values", ())
         shares = column.get("shares", {})
         word = folded(text, exact=column.get("exact", False))
-        listed = _place(text, column)
+        listed_index = _place(text, column)
         for place, value in enumerate(values):
-            inputs[place] = float(place == listed) - shares.get(value, 0.0)
-        has_value = listed is not None or not _is_unknown(text, column)
-        if has_value and listed is None and column.get("buckets"):
+            inputs[place] = float(place == listed_index) - shares.get(value, 0.0)
+        # A listed value is never missing, even if it is a word such as "none" or "NA".
+        has_value = listed_index is not None or not _is_unknown(text, column)
+        if has_value and listed_index is None and column.get("buckets"):
             inputs[len(values) + bucket(word, column["buckets"])] = 1.0
     elif has_value and features is not None:
         inputs[: column["buckets"]] = features(text)
@@ -456,10 +486,14 @@ def _place(text: str, column: Mapping[str, Any]) -> int | None:
 
 @functools.lru_cache(maxsize=256)
 def _places(values: tuple[str, ...], exact: bool) -> dict[str, int]:
+    """Map each listed value of a category, normalized by `folded`, to its index."""
     return {folded(value, exact=exact): place for place, value in enumerate(values)}
 
 
 def _one_input(name: str, column: Mapping[str, Any], text: str) -> float:
+    """Convert a number, a date or a yes/no to its single input. Raises ValueError if the text
+    cannot be read as the column's kind.
+    """
     kind = column.get("kind", "number")
     if kind == "yes/no":
         value = yes_or_no(text)

@@ -58,13 +58,20 @@ class Model:
     - `job`, `run`, `round`, `versions`: where the model comes from;
     - `figures`: its metrics on the held-out records.
 
-    Files of earlier versions lack the last two groups.
+    Files of earlier versions lack the last two groups. Some models have further facts:
+
+    - `outputs`: the number of the network's outputs;
+    - `inputs`: the names of the input columns, for a table without `columns`;
+    - `normal`: the mean and deviation with which pixels are normalized;
+    - `site_intercepts`: the names of the sites that have their own *intercept*, a bias that is
+      added to the outputs;
+    - `baseline`: a survival model's baseline hazard, which belongs to the site `figures_at`.
     """
 
     def __init__(self, facts: Mapping[str, Any], tensors: dict[str, Tensor]) -> None:
         self.facts = facts
         self.tensors = tensors
-        self._network: nn.Module | None = None
+        self._network: nn.Module | None = None  # built at the first call of `network`
         self._site = ""
 
     @property
@@ -87,6 +94,7 @@ class Model:
         known = {name.casefold(): name for name in self.sites}
         if site.casefold() == str(self.facts.get("site_without_intercept", "")).casefold():
             site = ""  # the exporting site had too few records, and has trained with the median
+        # A survival model has the baseline hazard of only one site, so no other site can be named.
         if site and "baseline" in self.facts:
             if not (exporting_site := str(self.facts.get("figures_at", ""))):
                 raise ValueError(
@@ -111,6 +119,7 @@ class Model:
         """Return the intercepts of each site, by its name. Raises ValueError."""
         if not (names := self.facts.get("site_intercepts")):
             return {}
+        # One tensor holds all intercepts, with a row for each site and a column for each output.
         rows = next(
             (tensor for name, tensor in self.tensors.items() if name.endswith(TENSOR)), None
         )
@@ -137,28 +146,32 @@ class Model:
         if "shape" not in self.facts:
             raise ValueError(f"{BY_SCRIPT}: prepare its inputs as the script does")
         shape = tuple(self.facts["shape"])
+        # Case 1: a table's rows, for a model whose file describes each column.
         if columns := self.facts.get("columns"):
             return self._table_inputs(columns, given)
+        # Case 2: a table's rows, for a model that knows only the names of its numeric inputs.
         if (rows := self._named_rows(given)) is not None:
             names = self.facts.get("inputs", ())
             return torch.tensor([rules.row_numbers(names, row) for row in rows]).reshape(
                 -1, len(names)
             )
+        # Case 3: a picture. A Pillow image is recognized by its method `convert`.
         image_settings = self.facts.get("images")
         if isinstance(given, (str, Path)) or hasattr(given, "convert"):
             if not image_settings:
                 raise ValueError("the model does not know how pictures become its inputs: give an"
                                  " array like those of the training data")  # fmt: skip
             pixel_array = pixels(given, **image_settings, preparation=self.preparation)
-            return self._normal(torch.from_numpy(pixel_array)[None].float() / 255)
-        # `numpy.array` makes a copy, because torch does not accept read-only arrays, such as those
-        # from pictures.
+            return self._normalize(torch.from_numpy(pixel_array)[None].float() / 255)
+        # Case 4: an array. `numpy.array` makes a copy, because torch does not accept read-only
+        # arrays, such as those from pictures.
         x = given if isinstance(given, Tensor) else torch.from_numpy(numpy.array(given))
         are_pixels = x.dtype == torch.uint8 or self.facts.get("have_pixels")
-        x = self._normal(x.float() / 255) if are_pixels else x
+        x = self._normalize(x.float() / 255) if are_pixels else x
         if x.ndim == 3 and x.shape != shape:
             x = x.permute(2, 0, 1)  # the channels were last
         if x.ndim == 2 and shape[0] == 1:
+            # A grey picture may come without the dimension for its single channel.
             x = x[None]
         if x.shape != shape:
             raise ValueError(f"the model needs an input of shape {shape}, not {tuple(x.shape)}")
@@ -180,6 +193,7 @@ class Model:
         return torch.cat(readable_inputs) if readable_inputs else torch.empty(0), damaged
 
     def _rows(self, columns: rules.Columns, records: Any) -> list[Mapping[str, Any]]:
+        """Return the records as a list of rows, each a mapping from a column's name to its cell."""
         if (rows := rows_of(records, rules.read_columns(columns))) is None:
             raise ValueError(
                 "the model needs a row: a dictionary of column names and values, or pandas' rows"
@@ -196,6 +210,9 @@ class Model:
         return columns, None
 
     def _table_inputs(self, columns: rules.Columns, records: Any) -> Tensor:
+        """Convert one row or a DataFrame to inputs [n, width]. Each different warning about unusual
+        cells is given once.
+        """
         rows = self._rows(columns, records)
         input_columns, features = self._encoded_texts(columns, rows)
         x = torch.empty(len(rows), rules.width(input_columns))
@@ -237,7 +254,7 @@ class Model:
         """The version of the preparation with which the model was trained."""
         return int(self.facts.get("preparation", UNNAMED))
 
-    def _normal(self, x: Tensor) -> Tensor:
+    def _normalize(self, x: Tensor) -> Tensor:
         """Normalize pixels from 0 to 1 with the mean and deviation that were used in training."""
         mean, deviation = self.facts.get("normal") or (0.0, 1.0)
         return (x - mean) / deviation
@@ -271,11 +288,10 @@ class Model:
         if name in BUILT_IN:
             shape, columns = self._built_in_inputs()
             options = self.facts["model"].get("options", {})
+            # The file's description is not trusted: building a huge network could take all memory.
             weights_in_file = sum(tensor.numel() for tensor in self.tensors.values())
             weights_described = count_weights(name, shape, self.facts.get("outputs", 1), options)
-            if (
-                weights_described > 2 * weights_in_file + SPARE_WEIGHTS
-            ):  # making it could take all memory
+            if weights_described > 2 * weights_in_file + SPARE_WEIGHTS:
                 raise ValueError(
                     "the weights are not of this network: the file describes a larger one than it"
                     " has; export it again"
@@ -334,6 +350,8 @@ class Model:
         """Like `answers`, but return one float64 tensor [n] for each name."""
         values = outputs.detach().float().cpu()
         names: Sequence[str] = self.classes
+        # The task converts raw outputs, for example logits to probabilities. A script's model has
+        # no task, so its outputs are returned as they are.
         if "target" in self.facts:
             task = task_named(self.facts["target"])
             columns = self.facts.get("columns") or {}
@@ -389,6 +407,7 @@ class Model:
         width = self.facts.get("outputs", 1)
         if event and not task.has_classes:
             raise ValueError("only one of two classes can be the event; the model has no classes")
+        # Get the names of the answers by converting dummy outputs.
         names = [*self.answers(torch.zeros(1, width))[0]]
         event = class_named(self.facts.get("columns") or {}, event)
         scoring = Scoring.of(task, classes=names, event=event or self.facts.get("event", ""))
@@ -411,6 +430,7 @@ def facts_of(metadata: Mapping[str, str], path: Path) -> dict[str, Any]:
         facts = json.loads(metadata[METADATA])
         model = facts.get("model", {})
         shape = facts.get("shape", [1])
+        # The network is built from these values, so all sizes must be positive integers.
         is_sound = isinstance(model.get("options", {}), dict) and all(
             type(size) is int and size > 0 for size in [*shape, facts.get("outputs", 1)]
         )

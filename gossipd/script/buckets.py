@@ -34,7 +34,12 @@ MAX_VALUES = 1 << 25
 
 
 class Bucket:
-    """The layout of some tensors of one device in a flat tensor. It keeps no values."""
+    """The layout of some tensors of one device in a flat tensor. It keeps no values.
+
+    For example, tensors of the shapes [2, 3] and [4] give a flat tensor of 10 values, with the
+    offsets 0 and 6. A *part* is a tensor with the shape of one of these tensors, such as its
+    gradient.
+    """
 
     def __init__(self, tensors: Sequence[Tensor]) -> None:
         self.device = tensors[0].device
@@ -63,6 +68,7 @@ class Bucket:
         if (flat_view := self._as_flat(parts)) is not None and flat_view.dtype == dtype:
             return flat_view
         sources = [plain(part) if is_wrapper(part) else part for part in parts if part is not None]
+        # Collect parts from the CPU in CPU memory first, so that one copy takes them to the device.
         if sources and sources[0].is_cpu:
             flat = self._host_memory(dtype)
         else:
@@ -91,6 +97,8 @@ class Bucket:
         first = parts[0]
         if type(first) is not torch.Tensor or first.device != self.device:
             return None
+        # Each part must be a plain tensor in the first part's storage, at its offset in the layout,
+        # and with the layout's shape and strides.
         offset = first.storage_offset()
         for part, (shape, strides, at) in zip(parts, self._places, strict=True):
             if type(part) is not torch.Tensor or part.storage_offset() != offset + at:
@@ -102,6 +110,7 @@ class Bucket:
         return first.as_strided((self.size,), (1,))
 
     def _views_for(self, flat: Tensor, parts: Sequence[Tensor | None]) -> list[Tensor]:
+        """Return the views of `flat` for those parts that are not None."""
         pairs = zip(self.views(flat), parts, strict=True)
         return [view for view, part in pairs if part is not None]
 
@@ -126,10 +135,12 @@ def batches(
     the tensor. A group has at most `max_values` values on a device, and `max_on_host` on the CPU; 0
     gives each tensor its own group. `pairs` is read lazily, so it may compute its tensors.
     """
+    # By device and dtype: the group that is being filled, and its number of values.
     open_batches: dict[Any, tuple[list[Tensor], list[T]]] = {}
     sizes = Counter[Any]()
     for tensor, companion in pairs:
         limit = max_on_host if tensor.is_cpu else max_values
+        # A tensor subclass that wraps other tensors is never grouped.
         if not limit or is_wrapper(tensor):
             yield [tensor], [companion]
             continue
@@ -151,7 +162,7 @@ def on_host(
     order. The caller must not change the values.
     """
     for tensors, companions in batches(pairs, max_values):
-        if tensors[0].is_cpu:
+        if tensors[0].is_cpu:  # on the CPU, each group has one tensor
             yield tensors[0], companions[0]
         else:
             bucket = Bucket(tensors)
@@ -190,7 +201,7 @@ def norms(tensors: Sequence[Tensor], order: float) -> list[float]:
     for batch, indices in batches(numbered, math.inf):
         values = [plain(tensor) for tensor in batch]
         dtype = torch.float64 if values[0].dtype == torch.float64 else torch.float32
-        if values[0].is_cpu:
+        if values[0].is_cpu:  # on the CPU, each group has one tensor
             results[indices[0]] = _norm_on_host(values[0], order, dtype)
             continue
         computed = torch._foreach_norm(values, order, dtype=dtype)  # noqa: SLF001
@@ -239,6 +250,8 @@ def _dense_strides(tensor: Tensor) -> tuple[int, ...]:
     """Return the tensor's strides without gaps. On the CPU they are row-major, as in the memory
     that the script shares with the daemon.
     """
+    # Order the axes from the innermost to the outermost. Each stride is then the product of the
+    # sizes of all axes further inside.
     axes = list(reversed(range(tensor.dim())))
     if not tensor.is_cpu and not tensor.is_contiguous():
         axes.sort(key=lambda axis: tensor.stride(axis))

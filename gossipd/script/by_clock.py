@@ -80,7 +80,7 @@ class RateScaler:
     def __init__(self, optimizers: Optimizers | None) -> None:
         self._optimizers = optimizers
         self._factor = 1.0
-        self._hooked: list[Any] = []
+        self._hooked: list[Any] = []  # the optimizers that got the hooks at the turn's beginning
         self._original_rates: list[tuple[dict[str, Any], Any]] = []  # by group, during a step
 
     def begin_turn(self, factor: float, parameters: Iterable[Any]) -> None:
@@ -104,10 +104,12 @@ class RateScaler:
         self._restore()
         factor = self._factor
         self._factor = 1.0
+        # If the script has replaced an optimizer during the turn, the new optimizer had no hooks.
         is_replaced = self._optimizers is not None and self._optimizers.all != self._hooked
         return 1.0 if is_replaced else factor
 
     def _scale(self, optimizer: Any, *_: Any) -> None:
+        """The hook before an optimizer's step: multiply its learning rates."""
         self._restore()  # the last step may have raised an error
         if self._factor == 1:
             return
@@ -116,6 +118,7 @@ class RateScaler:
             group["lr"] = group["lr"] * self._factor
 
     def _restore(self, *_: Any) -> None:
+        """The hook after an optimizer's step: put the script's own learning rates back."""
         while self._original_rates:
             group, rate = self._original_rates.pop()
             group["lr"] = rate
@@ -130,7 +133,7 @@ class StepScaler:
         """`values` returns the trained tensors or arrays, which are changed in place."""
         self._values = values
         self._factor = 1.0
-        self._before: list[Any] = []
+        self._before: list[Any] = []  # the weights before the current step; empty if not scaling
 
     def begin_turn(self, factor: float) -> None:
         """Use this factor from now on, unless the model is large or has fewer than 32 bits."""
@@ -148,6 +151,7 @@ class StepScaler:
             return
         # There are no values if the script has replaced an array by one that cannot be changed.
         for value, before in zip(self._values(), self._before, strict=False):
+            # Compute the scaled result in `before`, which is then also the start of the next step.
             before += self._factor * (value - before)
             value[...] = before
 

@@ -8,6 +8,11 @@ Terms:
 - the *lookahead* is a shift of the weights by the outer momentum (`gossipd.script.lookahead`);
 - a *bucket* holds several tensors in one flat tensor (`gossipd.script.buckets`).
 
+With non-IID data, each peer's gradients pull towards that peer's own optimum. SCAFFOLD (Karimireddy
+et al., ICML 2020) adds a *correction* to each gradient: an estimate of the mean gradient of all
+peers, minus this peer's own mean gradient. To measure this peer's own mean gradient, this module
+keeps the *sum* of the script's gradients, and hands their mean to the learner after each turn.
+
 The learner computes the correction (`learner.algorithms.scaffold`). Here it is added to the
 gradients in the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
 
@@ -53,7 +58,7 @@ class _Slot:
 
     weight: Tensor
     total: Tensor | None = None  # the sum of the weight's gradients in `steps` steps
-    steps: int = 0
+    steps: int = 0  # the optimizer steps since the sum was cleared
     lookahead: Tensor | None = None  # kept on the CPU until the weight's first gradient
     shared_weight: Tensor | None = None  # in place only: the weight's part of the shared model
 
@@ -64,11 +69,11 @@ class _Group:
 
     bucket: Bucket
     slots: list[_Slot]
-    total: Tensor
+    total: Tensor  # the gradient sums of all slots, flat and in float32
     # True if `total` counts as zero. The next step clears it, when its pieces are in the cache
     # anyway.
     is_stale: bool = False
-    correction: Tensor | None = None
+    correction: Tensor | None = None  # flat like `total`, in bfloat16; None stands for zeros
     # A flat buffer for the gradients, and each slot's view of it. For small tensors on the CPU,
     # making new views at each step would take longer than computing.
     workspace: tuple[Tensor, list[Tensor]] | None = None
@@ -103,11 +108,12 @@ class GradientCorrection:
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty without a turn
         self._groups: list[_Group] = []
-        self._is_in_place = False
-        self._is_written = False  # from a snapshot until the next turn
+        self._is_in_place = False  # whether the sums are stored directly in the shared memory
+        self._is_written = False  # true from `write_mean` until the next `begin_turn`
         # By fused optimizer: how many steps of the current sum GradScaler has skipped.
         self._skipped: dict[Any, Tensor] = {}
-        self._lookaheads: list[Lookahead] = []  # within a step that has one
+        # The lookaheads that were added in the running step, for `after_step`.
+        self._lookaheads: list[Lookahead] = []
         self._hooks = GradientHooks(optimizers, self._correct, self.after_step)
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
@@ -121,25 +127,32 @@ class GradientCorrection:
         import torch
 
         weights = self._parameters()
+        # Build the slots anew if the shared memory may no longer be used, or if the model has other
+        # parameter tensors than before.
         has_left_place = self._is_in_place and in_place is None
         if has_left_place or list(self._slots) != list(map(id, weights)):
             with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
                 self._make_slots(weights, in_place)
+        # If `write_mean` has cleared the sums, they now hold the steps of the lag, which must stay.
+        # In all other cases, the sums begin at zero.
         if self._is_in_place or not self._is_written:
             self._clear_sums()
         self._is_written = False
         self._drop_lookaheads()
         for group in self._groups:
             group.correction = None
+        # Only the first process knows whether there is a correction, so it tells the others.
         if self._ranks.share(shared is not None):
             self._load(shared, weights)
 
     def write_mean(self, out: memoryview | None) -> bool:
         """Write the mean gradient, float32, and begin a new sum. Returns False without a step."""
+        # `_correct` has counted every step. Subtract the steps that GradScaler has skipped.
         for optimizer, skipped in self._skipped.items():
             count = int(skipped)
             for slot, _ in self._slots_of(optimizer):
                 slot.steps -= count
+        # True if any parameter in any process has had a step.
         has_steps = not self._ranks.all(all(slot.steps <= 0 for slot in self._slots.values()))
         if has_steps:
             self._zero_stale_sums()
@@ -172,15 +185,22 @@ class GradientCorrection:
         """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
         import torch
 
-        if not self._slots or searches_line(optimizer):  # the script may have made a new one
+        # Do nothing outside a turn. Also leave an optimizer with a line search alone. This is
+        # checked at each step, because the script may have created such an optimizer since it
+        # attached.
+        if not self._slots or searches_line(optimizer):
             return
         if self._is_in_place and self._is_written:  # the learner uses the shared memory now
             return
+        # `sign` is −1 for a parameter that the optimizer maximizes, and otherwise 1.
         trained = [(slot, sign, slot.weight.grad) for slot, sign in self._slots_of(optimizer)]
         if all(gradient is None for _, _, gradient in trained):
             return
+        # A fused optimizer skips the step if `found_inf` is set. Count that in a tensor, because
+        # reading the flag would wait for the GPU.
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             self._skipped[optimizer] = (found_inf > 0).int() + self._skipped.get(optimizer, 0)
+        # Group the dense gradients by sign and dtype, so that each group can be one flat tensor.
         by_kind: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
         for slot, sign, gradient in trained:
             slot.steps += 1
@@ -207,28 +227,37 @@ class GradientCorrection:
         which changes nothing."""
         import torch
 
-        parts = [gradients.get(slot) for slot in group.slots]
-        if not (present := [part for part in parts if part is not None]):
+        slot_gradients = [gradients.get(slot) for slot in group.slots]
+        if not (present := [part for part in slot_gradients if part is not None]):
             return
-        is_usual = dtype == group.bucket.dtype and all(type(part) is torch.Tensor for part in parts)
-        if group.workspace is not None and is_usual:
+        # Copy the gradients into one flat tensor, correct that, and copy it back. The prepared
+        # workspace can be used if every slot has a plain gradient of the bucket's dtype.
+        fits_workspace = dtype == group.bucket.dtype and all(
+            type(part) is torch.Tensor for part in slot_gradients
+        )
+        if group.workspace is not None and fits_workspace:
             flat, views = group.workspace
             torch._foreach_copy_(views, present)
-            self._correct_flat(group, optimizer, flat, parts, sign)
+            self._correct_flat(group, optimizer, flat, slot_gradients, sign)
             if group.correction is not None:
                 torch._foreach_copy_(present, views)
         else:
-            flat = group.bucket.gather(parts, dtype)
-            self._correct_flat(group, optimizer, flat, parts, sign)
+            flat = group.bucket.gather(slot_gradients, dtype)
+            self._correct_flat(group, optimizer, flat, slot_gradients, sign)
             if group.correction is not None:
-                group.bucket.scatter(flat, parts)
+                group.bucket.scatter(flat, slot_gradients)
 
     def _correct_flat(
         self, group: _Group, optimizer: Any, flat: Tensor, parts: list[Tensor | None], sign: int
     ) -> None:
+        """Add a bucket's flat gradient to its sum, and then add the correction to `flat` in place.
+        `parts` has each slot's own gradient, or None.
+        """
         import torch
 
-        # GradScaler sets both for a fused optimizer. The scale is None after `unscale_`.
+        # A fused optimizer gets gradients that are still scaled: GradScaler only sets its
+        # attributes `grad_scale` (None after `unscale_`) and `found_inf`. The sum needs the
+        # unscaled gradient, or zero for a skipped step. The correction must be scaled like `flat`.
         unscaled_flat = flat
         correction = group.correction
         if (scale := getattr(optimizer, "grad_scale", None)) is not None:
@@ -238,6 +267,7 @@ class GradientCorrection:
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             unscaled_flat = torch.where(found_inf.to(flat.device) > 0, 0.0, unscaled_flat)
         self._look_ahead(group, unscaled_flat, parts)
+        # Work in pieces, so that each piece stays in the CPU's cache for all operations on it.
         gradients = pieces(flat)
         unscaled = gradients if unscaled_flat is flat else pieces(unscaled_flat)
         correction_pieces = None if correction is None else pieces(correction)
@@ -256,6 +286,7 @@ class GradientCorrection:
         """Add the lookahead to the weights that have their first gradient of the turn."""
         import torch
 
+        # For each slot: the slot if it has a gradient and an unused lookahead, and otherwise None.
         due = [
             None if part is None or slot.lookahead is None else slot
             for slot, part in zip(group.slots, parts, strict=True)
@@ -268,7 +299,9 @@ class GradientCorrection:
         lookahead = Lookahead(group.bucket, [slot.weight if slot else None for slot in due])
         shared_weight = group.slots[0].shared_weight
         if shared_weight is not None and len(due) == 1 and flat.is_cpu:
-            # The sum will be just this gradient, and no optimizer changes it.
+            # In place, with one weight in the bucket, `Lookahead` can refer to tensors that outlast
+            # the step instead of making copies. The shared model usually has the old weight. The
+            # sum will be just this gradient, and no optimizer changes the sum.
             lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), group.total))
         else:
             lookahead.add(flat, gradient)
@@ -288,6 +321,9 @@ class GradientCorrection:
     # The memory.
 
     def _make_slots(self, weights: Sequence[Tensor], in_place: Segments | None) -> None:
+        """Create an empty slot for each weight. The sums are views of `in_place` if that is given
+        and no weight is distributed.
+        """
         import torch
 
         self.end()
@@ -307,7 +343,8 @@ class GradientCorrection:
 
         self._zero_stale_sums()
         self._groups = []
-        workspaces: dict[Any, Tensor] = {}  # by dtype
+        # All groups of one dtype share a workspace, because they are corrected one after the other.
+        workspaces: dict[Any, Tensor] = {}
         pairs = ((local_part(slot.weight), slot) for slot in self._slots.values())
         for parts, slots in batches(pairs, max_on_host=PIECE_VALUES):
             bucket = Bucket(parts)
@@ -344,6 +381,7 @@ class GradientCorrection:
         """Take this process's parts of the correction and the lookahead."""
         import torch
 
+        # `shared` is [correction of each weight, then lookahead of each weight].
         parts = _split_vector(shared, torch.bfloat16, [*weights, *weights])
         corrections = {}
         for index, weight in enumerate(weights):
@@ -354,17 +392,20 @@ class GradientCorrection:
         self._use_corrections(corrections)
 
     def _use_corrections(self, corrections: dict[_Slot, Tensor]) -> None:
+        """Store each slot's correction in its group's flat tensor. This empties `corrections`."""
         import torch
 
         for group in self._groups:
             flat = group.bucket.gather(
                 [corrections.pop(slot) for slot in group.slots], torch.bfloat16
             )
-            # During a lag, the learner writes the next correction.
+            # On the CPU, `flat` may be a view of the shared memory. Copy it if there can be a lag,
+            # because the learner writes the next correction there while the script still takes
+            # steps.
             group.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
 
     def _divide_into(self, out: memoryview | None) -> None:
-        # Divide each sum of gradients by its number of steps, and write the means to `out`.
+        """Divide each sum of gradients by its number of steps, and write the means to `out`."""
         import torch
 
         weights = self._parameters()
@@ -381,10 +422,12 @@ class GradientCorrection:
                 if (part := places.get(id(slot.weight))) is not None:
                     torch.div(total, max(1, slot.steps), out=part)
         for key, part in places.items():
-            if key not in self._slots and part is not None:  # it was replaced in the turn
+            # The script has replaced this parameter during the turn, so it has no sum.
+            if key not in self._slots and part is not None:
                 part.zero_()
 
     def _mean_of_processes(self, slot: _Slot) -> Tensor:
+        """Return a weight's mean gradient over all processes. All of them call this."""
         import torch
 
         total = torch.zeros_like(slot.weight.detach(), dtype=torch.float32)  # with its sharding
@@ -393,6 +436,7 @@ class GradientCorrection:
         return self._ranks.mean(total, slot.steps)
 
     def _clear_sums(self) -> None:
+        """Begin new sums. The tensors are only marked here, and zeroed at their next use."""
         self._skipped.clear()
         for group in self._groups:
             group.is_stale = True

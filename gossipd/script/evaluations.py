@@ -54,6 +54,7 @@ class Evaluations:
         """`models` are the torch modules that `evaluate` uses."""
         self._evaluate = evaluate
         self._ranks = ranks or Ranks()
+        # Estimates the number of records behind an accuracy, from the models' forward passes.
         self._record_counter = RecordCounter(models)
 
     def answer(self) -> dict[str, Any]:
@@ -75,6 +76,8 @@ class Evaluations:
         """
         result = self._call()
         answer = self._read(result if self._ranks.is_first else {})
+        # If the first process has given up on `evaluate`, all must. Otherwise the others would wait
+        # for it in a collective operation.
         if self._ranks.share(self._evaluate is None):
             self._evaluate = None
         return answer
@@ -84,6 +87,9 @@ class Evaluations:
             return self._evaluate() if self._evaluate is not None else {}
 
     def _read(self, result: Any) -> dict[str, Any]:
+        """Convert what `evaluate` has returned to the fields that `answer` describes. If that
+        fails, print why, and never call `evaluate` again.
+        """
         try:
             arrays = {
                 name: value
@@ -102,6 +108,7 @@ class Evaluations:
             )
             return {"figures": {}}
         answer: dict[str, Any] = {"figures": metrics}
+        # An accuracy without predictions: add the number of records behind it, as far as known.
         if not arrays and "accuracy" in metrics:
             if isinstance(result, CountedMetrics):
                 records = result.records
@@ -128,11 +135,14 @@ class LateEvaluations:
 
     def __init__(self, evaluate: Callable[[], Metrics], models: Sequence[Any]) -> None:
         self._models = [weakref.ref(model) for model in models]
+        # `_reference()` returns `evaluate`, or None once that is freed. The reference is weak if
+        # the function could keep the model alive: as a method, by a closure, or by a default
+        # argument.
         self._reference: Callable[[], Callable[[], Metrics] | None] = lambda: evaluate
         if inspect.isfunction(evaluate) and not (evaluate.__closure__ or evaluate.__defaults__):
             return  # it refers only to global names
         make_weak: Any = weak_method if inspect.ismethod(evaluate) else weakref.ref
-        with contextlib.suppress(TypeError):  # an object with __slots__
+        with contextlib.suppress(TypeError):  # an object with __slots__ allows no weak reference
             self._reference = make_weak(evaluate)
 
     def answer(self) -> dict[str, Any]:
@@ -169,6 +179,7 @@ def in_evaluation_mode(model: Any, evaluate: Callable[[], Metrics]) -> Callable[
 
 @contextlib.contextmanager
 def _modes_kept(models: list[Any]) -> Iterator[None]:
+    """After the block, restore the training or evaluation mode of each single module."""
     modes = [(module, module.training) for module in _with_children(models)]
     try:
         yield
@@ -182,7 +193,7 @@ def _with_children(models: list[Any]) -> list[Any]:
 
 
 def _is_array(value: Any) -> bool:
-    """A script may also have scalar metrics with the names in ARRAY_KEYS."""
+    """Whether a value is an array. A script may also use a name in ARRAY_KEYS for a scalar."""
     return isinstance(value, (list, tuple)) or getattr(value, "ndim", 0) > 0
 
 
@@ -195,6 +206,7 @@ def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
     lengths = {name: len(values) for name, values in rows.items()}
     if len(set(lengths.values())) != 1 or not (record_count := lengths["targets"]):
         raise ValueError(f"each array needs a row for each record, not {lengths}")
+    # If there are too many outputs, send a sample. The fixed seed picks the same records each time.
     first_row = rows[output_keys[0]][0]
     max_records = max(
         1, MAX_OUTPUTS // max(1, len(first_row) if isinstance(first_row, list) else 1)
@@ -202,6 +214,7 @@ def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
     if record_count > max_records:
         sampled_indices = sorted(random.Random(0).sample(range(record_count), max_records))
         rows = {name: [values[index] for index in sampled_indices] for name, values in rows.items()}
+    # Each array becomes base64: of float32 values, or of one int64 for each record's group.
     encoded: dict[str, Any] = {"records": min(record_count, max_records)}
     for name in (*output_keys, "targets"):
         encoded[name] = base64.b64encode(_floats(name, rows[name])).decode()
@@ -211,6 +224,7 @@ def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _rows(name: str, values: Any) -> list[Any]:
+    """Convert a tensor, an array or a list to a plain list with one entry for each record."""
     if getattr(values, "ndim", 1) > 2:
         raise ValueError(f"{name} must be [records] or [records, k], not {tuple(values.shape)}")
     if hasattr(values, "to_local"):
@@ -223,6 +237,7 @@ def _rows(name: str, values: Any) -> list[Any]:
 
 
 def _floats(name: str, rows: list[Any]) -> array[float]:
+    """Flatten rows of equal length to float32 values. Raises ValueError."""
     try:
         if not isinstance(rows[0], (list, tuple)):
             return array("f", rows)
@@ -260,6 +275,8 @@ def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
         groups = read("groups", torch.int64).reshape(len(y)) if "groups" in encoded else None
     except (KeyError, TypeError, ValueError, RuntimeError):
         raise ValueError("its outputs and targets cannot be read") from None
+    # Convert probabilities to logits: by the logarithm if they come from a softmax over classes,
+    # and by the logit function if each comes from its own sigmoid.
     if not are_logits:
         if not task.gives_probabilities or not ((outputs >= 0) & (outputs <= 1)).all():
             raise ValueError(
@@ -271,11 +288,14 @@ def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
             if is_softmax
             else outputs.logit(MIN_PROBABILITY)
         )
+    # A single logit z stands for two classes: softmax([0, z]) gives class 1 sigmoid(z).
     if task.has_classes and outputs.shape[1] == 1:
         outputs = torch.cat([torch.zeros_like(outputs), outputs], dim=1)
     try:
         y = task.targets(y.squeeze(1))
         needed = int(y.max()) + 1 if task.has_classes else task.width(y, y, ())
+        # More outputs than needed are allowed only for classes, because these records may lack the
+        # highest classes.
         if outputs.shape[1] < needed or (outputs.shape[1] > needed and not task.has_classes):
             raise ValueError(f"the targets need {needed} outputs, not {outputs.shape[1]}")
     except ValueError as error:

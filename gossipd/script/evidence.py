@@ -52,8 +52,11 @@ GROSS_CHANGE = 0.1
 RECENT_STEPS = 20
 # Momentum spreads one gradient over about ten steps. After three, a third of the harm shows.
 WATCHED_STEPS = 3
-EXTREME_WATCHED_STEPS = 7  # Adam's steps have their usual size, so their harm shows late
-MAX_WATCHED_STEPS = 10  # if no turn has to wait for them
+# After an extreme jump, watch longer. Adam's steps have their usual size, so their harm shows late.
+EXTREME_WATCHED_STEPS = 7
+# Harmless losses are watched for this many steps, unless the turn ends earlier.
+MAX_WATCHED_STEPS = 10
+# How often stage 2 is tried before the steps are kept.
 COMPARISONS = 2
 
 
@@ -77,7 +80,7 @@ class LossHistory:
     max_weighted = MAX_WEIGHTED
 
     def __init__(self) -> None:
-        self.first: float | None = None
+        self.first: float | None = None  # the first finite loss, usually of the untrained model
         self._recent: deque[float] = deque(maxlen=RECENT_STEPS)
         # With non-IID data, the loss jumps after each averaging with other peers. So the first
         # losses of the last two turns are kept too.
@@ -156,12 +159,13 @@ class Inquiry:
         """
         self.stage = Stage.WATCH
         self.jump = jump
+        # The suspected model's losses in stage 1.
         self.watched: list[float] = []
         self._earlier_losses = list(earlier_losses)
         self._has_bad_momentum = has_bad_momentum
         self._is_recurring = is_recurring
         self._good_losses: list[float] = []  # the good model's loss in the current comparison
-        self._comparisons = 0
+        self._comparisons = 0  # the number of the current try of stage 2; 0 before that stage
 
     @property
     def is_single_batch(self) -> bool:
@@ -198,6 +202,9 @@ class Inquiry:
             case Stage.WATCH:
                 self._watch(loss, steps_left, is_latest=is_latest, is_due=is_due)
             case Stage.GOOD:
+                # `loss` is the good model's. It raises the limit, if the new batches are hard. If
+                # the suspected model's last loss is now within the limit, this comparison has shown
+                # no harm.
                 self._good_losses = [loss]
                 if not self._is_worse(self.watched[-1]):
                     self._compare_again(steps_left)
@@ -206,6 +213,7 @@ class Inquiry:
                 else:
                     self.stage = Stage.GOOD_AFTER_STEP
             case Stage.GOOD_AFTER_STEP:
+                # If one step makes the good model bad too, the learning rate may be the cause.
                 if loss > self._limit():
                     self._compare_again(steps_left)
                 else:
@@ -215,15 +223,20 @@ class Inquiry:
 
     def conclusion(self) -> Stage:
         """Return how the inquiry ends if no further step comes."""
+        # These stages are reached only after the good model has proved better.
         if self.stage in (Stage.GOOD_AFTER_STEP, Stage.CONFIRM):
             return Stage.WORSE
+        # A comparison has shown no harm, or the latest watched loss was normal.
         if self._comparisons > 1 or (self.watched and not self._is_worse(self.watched[-1])):
             return Stage.KEEP
+        # The loss is worse, and nothing was compared. A change of the data would have left the loss
+        # near the jump, so a loss far from the jump is taken as harm.
         if self.watched and self._earlier_losses and self._is_far_from_jump(self.watched[-1]):
-            return Stage.WORSE  # after a change of data, it would be near the jump
+            return Stage.WORSE
         return Stage.UNKNOWN
 
     def _watch(self, loss: float, steps_left: int, *, is_latest: bool, is_due: bool) -> None:
+        """Handle a loss in stage 1: keep watching, keep the steps, or go on to stage 2."""
         self.watched.append(loss)
         # Without a jump, the earlier losses have shown the harm of all steps but the last one.
         has_waited = self.jump is None or len(self.watched) >= WATCHED_STEPS
@@ -233,14 +246,19 @@ class Inquiry:
             if may_end or len(self.watched) >= MAX_WATCHED_STEPS:
                 self.stage = Stage.KEEP
         elif is_latest and steps_left and (has_waited or steps_left == 1):
+            # The loss is worse. Compare with the good model once enough steps were watched, or if
+            # only one step is left to do that.
             self._comparisons = 1
             self.stage = Stage.GOOD
 
     def _is_rate_ruled_out(self) -> bool:
-        """Check whether a second step of the good model could prove nothing about the rate."""
+        """Check whether to skip the test of the learning rate (GOOD_AFTER_STEP). The test proves
+        nothing if a single batch has caused the jump, or if bad momentum would spoil the step.
+        """
         return self.is_single_batch or self._has_bad_momentum
 
     def _compare_again(self, steps_left: int) -> None:
+        """End a comparison that has shown no harm. Try another one, or keep the steps."""
         self._good_losses = []
         self._comparisons += 1
         is_over = self._comparisons > COMPARISONS or not steps_left
@@ -260,8 +278,12 @@ class Inquiry:
         return largest + max(largest - median(losses), abs(largest) / len(losses))
 
     def _is_worse(self, loss: float) -> bool:
+        """Check whether a loss shows that its model is worse than the good models."""
+        # A small loss is harmless if the jump was moderate too, or if a rare class explains it.
         if loss <= MIN_SCALE and (self._is_recurring or (self.jump or 0.0) <= JUMP * MIN_SCALE):
             return False
+        # If a good loss was 0 or negative, the loss may not measure an error. Then a higher loss
+        # counts only if its size is far from the jump's.
         are_positive = all(earlier > 0 for earlier in self._earlier_losses + self._good_losses)
         return loss > self._limit() and (are_positive or self._is_far_from_jump(loss))
 

@@ -57,16 +57,17 @@ class Movement(enum.Enum):
     """How far a turn has moved the weights."""
 
     USUAL = enum.auto()
-    FAR = enum.auto()
-    WRECKED = enum.auto()
+    FAR = enum.auto()  # far more than in recent turns, and by a notable part of the weights' norm
+    WRECKED = enum.auto()  # by many times the weights' norm
 
 
 class ChangeHistory:
     """How far a script's recent turns have moved the weights. These lengths are not squared."""
 
     def __init__(self) -> None:
-        self._first_distances: list[float] = []  # after the first two steps
-        self._recent: deque[float] = deque(maxlen=RECENT_TURNS)
+        # How far the weights had moved after the first step, and after the second step.
+        self._first_distances: list[float] = []
+        self._recent: deque[float] = deque(maxlen=RECENT_TURNS)  # each recent turn's change
         self._turns_since_discard = math.inf
 
     @property
@@ -101,6 +102,7 @@ class ChangeHistory:
         scale = max(norm, MIN_SCALE)
         if self.is_large(change, norm) and change > GROSS_CHANGE * norm:
             return Movement.WRECKED if change > JUMP * scale else Movement.FAR
+        # The first turn has no earlier change to compare with. It is far if it exceeds the norm.
         return Movement.FAR if not self._recent and change > scale else Movement.USUAL
 
     def inquiry_into(
@@ -138,6 +140,7 @@ class GradientHistory(LossHistory):
 
     def __init__(self) -> None:
         super().__init__()
+        # The largest squared gradient norm of each turn; the last entry is the current turn's.
         self._peaks: deque[float] = deque([0.0], maxlen=REMEMBERED_TURNS)
 
     def begin_turn(self) -> None:
@@ -153,11 +156,14 @@ class GradientHistory(LossHistory):
             self._peaks[-1] = max(self._peaks[-1], loss)
 
     def is_jump(self, loss: float) -> bool:
+        # The values are squared norms, so the factor JUMP is squared too.
         if not self.losses or loss <= JUMP**2 * max(MIN_SCALE, *self._peaks):
             return False
         return is_extreme(loss, median(self.losses))
 
     def was_first_a_jump(self, loss: float) -> bool:
+        # Count a small second gradient as larger than it is, because a healthy run's first
+        # gradients may fall quickly.
         return loss > 0 and super().was_first_a_jump(max(loss, JUMP * MIN_SCALE))
 
 
@@ -206,13 +212,17 @@ class GradientInquiry(Inquiry):
         return self.movement is Movement.WRECKED
 
     def _is_worse(self, loss: float) -> bool:
+        """Check whether a squared gradient norm shows harm, by this module's rules."""
+        # The good model's gradient is nearly as large as the jump, so the data are the cause.
         if any(JUMP * good > self.jump for good in self._good_losses):
             return False
         if self._is_wrecked():
             return True
+        # Large gradients count only with a second sign: a far movement, or a single extreme batch.
         has_moved = self.movement is Movement.FAR and bool(self._earlier_losses)
         if not has_moved and not self.is_single_batch:
             return False
+        # This gradient and each of the last watched gradients must exceed the limit.
         limit = max(self._limit(), MIN_SCALE) if self._is_recurring else self._limit()
         return min(loss, *self.watched[-WATCHED_STEPS:]) > limit
 
@@ -226,6 +236,8 @@ class StepInquiry(GradientInquiry):
         """`change` is the distance that the weights have moved in a turn of `steps` steps, and
         `usual_change` is that distance for a normal turn.
         """
+        # The squared length of a normal turn's mean step takes the place of the earlier losses, and
+        # the squared length of this turn's mean step takes the place of the jump.
         super().__init__([(usual_change / steps) ** 2], (change / steps) ** 2, movement)
         self._distance = change  # of the suspected model from the good one
 

@@ -21,7 +21,9 @@ Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 
 
 class GradientHooks:
-    """Follows all of a script's optimizers that run hooks, also those that it makes later."""
+    """Hooks into the `step` of each of a script's optimizers, including optimizers that the script
+    creates later. An optimizer whose `step` does not run PyTorch's step hooks is left out.
+    """
 
     def __init__(
         self,
@@ -29,20 +31,27 @@ class GradientHooks:
         on_gradients: Callable[[Any], None],
         on_stepped: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_gradients` is called with the optimizer when its gradients are ready, and
-        `on_stepped` after its step. Both are bound methods and are held weakly. Their object must
-        keep a reference to this `GradientHooks`, because nothing else does.
+        """`on_gradients` is called with the optimizer when its gradients are ready. `on_stepped` is
+        called after the optimizer's step.
+
+        Both must be bound methods. They are held by weak references, so the hooks do not keep the
+        methods' object alive. That object must store this `GradientHooks`, or it is
+        garbage-collected.
         """
         self._optimizers = optimizers
         self._on_gradients = weakly(on_gradients)
         self._on_stepped = weakly(on_stepped)
+        # The optimizers that `before_step` has already handled.
         self._hooked: weakref.WeakSet[Any] = weakref.WeakSet()
         self._stepping: set[int] = set()  # the ids of the optimizers whose `step` is running
         listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
-        """Hook into one of the script's optimizers at its first step. This runs before the
-        optimizer's own hooks."""
+        """Register the hooks on one of the script's optimizers, if this is its first step.
+
+        `listen_to_steps` has this method called before each step of any optimizer in the process.
+        It runs before that optimizer's own hooks, so the new hooks already see this step.
+        """
         if optimizer in self._hooked or not any(
             optimizer is known for known in self._optimizers.all
         ):
@@ -54,12 +63,17 @@ class GradientHooks:
     def _open_step(
         self, optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> Arguments | None:
+        """The pre-hook of `step`. It calls `on_gradients` now, or, if `step` has a closure, wraps
+        the closure. As PyTorch defines for pre-hooks, it returns new arguments for `step`, or None
+        to leave them unchanged.
+        """
         # Hooks run twice if `step` calls the `step` of a base class.
         if id(optimizer) in self._stepping:
             return None
         if is_capturing():  # a CUDA graph only records the step
             return None
         self._stepping.add(id(optimizer))
+        # The closure is passed by keyword, or as the first argument after the optimizer itself.
         if callable(closure := options.get("closure")):
             return arguments, options | {"closure": self._wrap_closure(optimizer, closure)}
         if len(arguments) > 1 and callable(arguments[1]):
@@ -68,10 +82,13 @@ class GradientHooks:
         return None
 
     def _close_step(self, optimizer: Any, *_: Any) -> None:
+        """The post-hook of `step`."""
         self._stepping.discard(id(optimizer))
         self._on_stepped()
 
     def _wrap_closure(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a closure that runs `closure` and then calls `on_gradients`."""
+        # The step may run under `torch.compile`, which must not trace gossipd's callback.
         on_gradients = uncompiled(self._on_gradients)
 
         def followed_closure(*arguments: Any, **options: Any) -> Any:
@@ -79,4 +96,5 @@ class GradientHooks:
             on_gradients(optimizer)
             return loss
 
+        # `torch.compile` skips the wrapper's own frame, but may still compile the script's closure.
         return passed_over(followed_closure)

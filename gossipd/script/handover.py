@@ -62,10 +62,13 @@ class Handover:
         self.guard = ScriptGuard(trained, self._recovery, ranks)
         self._trained = trained
         self._optimizers = optimizers
-        self._optimized_ids: dict[str, int] = {}  # the ids of the parameters that an optimizer has
-        self._idle_sample: list[float] | None = None  # of the weights, from `check_idling`
+        # By name: the id of each parameter that an optimizer had at the last `_check_replaced`.
+        self._optimized_ids: dict[str, int] = {}
+        # A few values of the weights at the last check of `check_idling`.
+        self._idle_sample: list[float] | None = None
         self._has_warned_of_idling = False
-        # Samples of the weights before and after the last mixing.
+        # A few values of the weights before and after the last mixing, until the next step has
+        # been checked with them (`_check_optimizer`).
         self._mixing_samples: tuple[list[float], list[float]] | None = None
         self._has_moved = False  # whether the script's steps have changed the weights yet
         # The watcher exists only in the first process, and only while the script trains.
@@ -109,7 +112,9 @@ class Handover:
 
     def after_step(self) -> None:
         """Finish the work that follows each optimizer step."""
-        if isinstance(self._correction, GradientCorrection):  # its hook may follow an exchange
+        # The correction has its own hook for the step's end, but that hook may run only after the
+        # weights were exchanged. So finish its work now; a second call does nothing.
+        if isinstance(self._correction, GradientCorrection):
             self._correction.after_step()
         self._trained.after_step()
         self._recovery.after_step()
@@ -164,7 +169,7 @@ class Handover:
         has_moved = self._weights.write(segments.model if segments else None, buffers=buffers)
         if attachment.welcome.has_guard:
             self._recovery.keep(attachment)
-        if segments is None:
+        if segments is None:  # only the script's first process has the shared memory
             return
         if self._unshared_watcher is not None:
             self._unshared_watcher.after_turn()
@@ -187,10 +192,16 @@ class Handover:
         self._has_lag = True
 
     def _sent(self, attachment: Attachment) -> memoryview | None:
+        """Return the segment with the weights as they were sent. Returns None if no turn has had a
+        lag, or if this process has no shared memory.
+        """
         return attachment.segments.sent if attachment.segments and self._has_lag else None
 
     def take_correction(self, attachment: Attachment, *, is_zero: bool) -> None:
-        """A turn begins: correct its gradients, if the learner asks for that."""
+        """At the start of a turn, load its correction, if the learner corrects gradients. `is_zero`
+        is true if the learner has written no correction for this turn. The gradients are then only
+        added up.
+        """
         if not attachment.welcome.corrects_gradients:
             return
         if self._correction is None:
@@ -204,6 +215,8 @@ class Handover:
         elif segments.correction is None:  # a daemon of release 0.5.0
             self._correction.begin_turn(None if is_zero else segments.gradient)
         else:
+            # During a lag, the learner uses the shared memory while the script takes steps. So the
+            # sums can be kept there only without a lag.
             in_place = None if self._has_lag else segments
             self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
 
@@ -224,6 +237,8 @@ class Handover:
         mixed = segments.model if segments is not None else None
         sent = self._sent(attachment)
         before = self._weights.sample()
+        # Some optimizers keep their own copies of the weights, such as Lookahead's slow weights.
+        # Move these copies with the weights. After a whole new model, set them to it.
         with moving_along(self._optimizers):
             if keeps_steps and changed is not None:
                 self._weights.add(mixed, sent, buffers=buffers, ranges=changed)
@@ -272,6 +287,8 @@ class Handover:
             return
         before = self._idle_sample
         self._idle_sample = self._weights.sample()
+        # The first check after an optimizer step only takes a sample: the sample before it may be
+        # older than that step.
         if calls > IDLE_CALLS and before is not None and _distance(before, self._idle_sample) > 0:
             self._has_warned_of_idling = True
             say(
@@ -290,6 +307,7 @@ class Handover:
             name: id(weight) for name, weight in parameters.items() if id(weight) in optimized
         }
         for name, earlier_id in earlier_ids.items():
+            # The model has a new tensor under this name, and no optimizer has that tensor.
             is_lost = (
                 name in parameters
                 and name not in self._optimized_ids
@@ -320,8 +338,10 @@ def has_undone_mixing(before: list[float], mixed: list[float], now: list[float])
     """Check whether a step has taken the weights back to where they were before the mixing."""
     if _distance(before, mixed) <= MIN_MIXED_SHARE * max(map(abs, mixed), default=0.0):
         return False
+    # The weights are more than ten times closer to their old values than to the mixed values.
     return 10 * _distance(now, before) < _distance(now, mixed)
 
 
 def _distance(a: list[float], b: list[float]) -> float:
+    """Return the largest absolute difference between two samples of the weights."""
     return max((abs(x - y) for x, y in zip(a, b, strict=True)), default=0.0)

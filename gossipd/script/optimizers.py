@@ -3,7 +3,9 @@ weights. `gossipd.Peer` exchanges the weights with other peers after a number of
 steps between two exchanges are a *turn*.
 
 Optimizers may wrap each other. A *nest* is the list of one optimizer and the optimizers inside it,
-the innermost last.
+the innermost last. For `Lookahead(Adam(…))`, it is [Lookahead, Adam]. The *counted* nest is the
+nest whose steps are counted. SAM (sharpness-aware minimization) is a wrapper that first moves the
+weights to a trial point, and computes the gradient there.
 
 Rules kept here:
 - a step counts when the innermost optimizer has done it. So a call does not count if accelerate
@@ -67,20 +69,26 @@ class Optimizers:
             optimizers = list(optimizers.values())
         elif not isinstance(optimizers, list | tuple):
             optimizers = [optimizers]
+        # One nest for each of the script's optimizers. The last nest is the counted nest.
         self._nests = [nest_of(optimizer) for optimizer in optimizers]
         if not self._nests:
             raise TypeError("attach got an empty list of optimizers")
+        # The number of steps that GradScaler has skipped, on the device; None stands for 0.
         self._skipped: torch.Tensor | None = None
-        self._callback: Callable[[int], None] | None = None
+        self._callback: Callable[[int], None] | None = None  # set by `on_step`
+        # Returns the model's weights. It returns no weights until `follow` is called.
         self._weights: Callable[[], Iterable[torch.Tensor]] = tuple
         self._stepping: set[int] = set()  # the ids of the optimizers whose `step` is running
-        self._is_perturbed = False
+        self._is_perturbed = False  # whether SAM has moved the weights to its trial point
+        # Whether the innermost optimizer has done a step that is not reported yet.
         self._has_stepped = False
         self._unreported = 0  # steps of a new optimizer before it was recognised
+        # The optimizers that `before_step` need not examine: they are in a nest or have been, or
+        # they train another model.
         self._known = weakref.WeakSet(self.with_wrappers)
         # For each unknown optimizer: the steps that it has begun since the last counted step.
         self._streaks: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
-        self._has_streaks = False
+        self._has_streaks = False  # whether `_streaks` has entries
 
     @property
     def all(self) -> list[torch.optim.Optimizer]:
@@ -147,27 +155,33 @@ class Optimizers:
         streak = self._streaks.get(optimizer, 0) + 1
         self._streaks[optimizer] = streak
         self._has_streaks = True
+        # An unknown optimizer is examined twice: at its second step in a row, and again after
+        # PATIENCE steps in a row if it has replaced no optimizer the first time.
         if streak not in (2, PATIENCE):
             return
         nest = nest_of(optimizer)
         model_ids = {id(weight) for weight in self._weights()}
         trained_ids = weights_in(nest)
+        # It trains no weight of the attached model, so ignore it from now on.
         if not model_ids & trained_ids:
             self._known.update(nest)
             return
-        last = len(self._nests) - 1
+        # It can replace the nests that train some of the same weights.
+        counted_index = len(self._nests) - 1
         ids_by_nest = [weights_in(known) & model_ids for known in self._nests]
         replaceable_nests = [
             index for index, weights in enumerate(ids_by_nest) if weights & trained_ids
         ]
-        if streak == PATIENCE or (last == 0 and not ids_by_nest[0]):
-            replaceable_nests = [last]
+        # It replaces the counted nest even without common weights in two cases: the counted nest
+        # has been idle for PATIENCE steps, or the only nest trains no weight of the model.
+        if streak == PATIENCE or (counted_index == 0 and not ids_by_nest[0]):
+            replaceable_nests = [counted_index]
         if not replaceable_nests:
             return
         self._known.update(nest)
         self._nests[replaceable_nests[-1]] = nest
-        if replaceable_nests[-1] == last:
-            self._unreported = 1
+        if replaceable_nests[-1] == counted_index:
+            self._unreported = 1  # its first step has passed without hooks
             self._stepping.clear()
             self._watch(nest)
         if streak == PATIENCE:
@@ -177,6 +191,9 @@ class Optimizers:
             )
 
     def _watch(self, nest: list[Any]) -> None:
+        """Put the counting hooks on each optimizer of a nest. An optimizer whose `step` does not
+        run PyTorch's hooks gets that method wrapped instead.
+        """
         for optimizer in nest:
             after = self._after_real_step if optimizer is nest[-1] else self._after_step
             if runs_hooks(optimizer):
@@ -188,12 +205,15 @@ class Optimizers:
                     hook_method(optimizer, name, self._perturb)
 
     def _perturb(self, _: Any) -> None:
+        """The hook before SAM moves the weights to its trial point."""
         self._is_perturbed = True
 
     def _open_step(self, optimizer: Any, *_: Any) -> None:
+        """The hook before the `step` of each optimizer in the counted nest."""
         self._stepping.add(id(optimizer))
 
     def _after_real_step(self, optimizer: Any, *_: Any) -> None:
+        """The hook after the innermost optimizer's `step`, which really changes the weights."""
         # Hooks run twice if `step` calls that of a base class.
         if id(optimizer) not in self._stepping:
             return
@@ -204,12 +224,16 @@ class Optimizers:
         self._after_step(optimizer)
 
     def _after_step(self, optimizer: Any, *_: Any) -> None:
+        """The hook after an outer optimizer's `step`, and the end of `_after_real_step`. It reports
+        the step once the outermost `step` has ended, if the innermost has run.
+        """
         self._stepping.discard(id(optimizer))
         if self._stepping or not self._has_stepped or self._callback is None:
             return
         steps = 1 + self._unreported
         self._unreported = 0
         self._has_stepped = False
+        # The counted optimizer is still in use, so no unknown optimizer has had steps in a row.
         if self._has_streaks:
             self._streaks.clear()
             self._has_streaks = False
@@ -229,12 +253,13 @@ def _first_settings(optimizer: Any) -> dict[str, list[str]]:
     has_stepped = any(isinstance(state, dict) and state for state in optimizer.state.values())
     settings = {}
     for name in dict.fromkeys(name for group in groups for name in group):
+        # OneCycleLR and CyclicLR vary the momentum, and mark that by the key `base_momentum`.
         is_cycled = name in ("momentum", "betas") and "base_momentum" in groups[0]
         if name in ("params", "initial_lr") or is_cycled:
             continue
-        is_kept = name == "lr" and "initial_lr" in groups[0]
-        texts = [_text_of(group.get("initial_lr" if is_kept else name)) for group in groups]
-        if is_kept or not has_stepped or _text_of(optimizer.defaults.get(name)) in texts:
+        has_initial_lr = name == "lr" and "initial_lr" in groups[0]
+        texts = [_text_of(group.get("initial_lr" if has_initial_lr else name)) for group in groups]
+        if has_initial_lr or not has_stepped or _text_of(optimizer.defaults.get(name)) in texts:
             settings[name] = [text for text in texts if text]
     return {name: texts for name, texts in settings.items() if texts}
 
@@ -254,6 +279,7 @@ def nest_of(outermost: Any) -> list[Any]:
     steps on. Raises TypeError if the innermost is no torch optimizer."""
     from torch.optim import Optimizer
 
+    # Search breadth first. An optimizer may hold others in any attribute, also in a list.
     nest: list[Any] = []
     queue = [outermost]
     while queue:

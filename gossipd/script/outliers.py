@@ -7,7 +7,9 @@ Terms:
 - a *jump* is a loss far above the recent losses;
 - an *inquiry* decides, in a few further steps, whether a jump or a large update has made the model
   worse. Until then, the script's current model is *suspected*;
-- to *cut* an optimizer's second moments is to clamp them to their last good size.
+- to *cut* an optimizer's second moments is to clamp them to their last good size;
+- a turn's *change* is the Euclidean distance by which it has moved the parameters. It is *gross* if
+  it exceeds the fraction GROSS_CHANGE of their norm.
 
 A suspicion only delays an update. Steps are discarded on evidence that they have made the model
 worse (`gossipd.script.evidence`), or by the learner if a value is not finite. A script that
@@ -17,6 +19,11 @@ Theory of operation. The learner's copy of the model does not change during a tu
 the last good model. An inquiry loads the good model into the script for a step or two, and keeps
 the suspected model aside meanwhile. A turn is not handed in while an inquiry is open. The next turn
 is shorter by the extra steps.
+
+Example: the losses are 0.4, 0.5, 0.4 and then 900, which opens an inquiry. The next three losses
+are about 8. The guard loads the good model, whose loss on the next batch is 0.4. It brings the
+suspected model back, whose loss is still 8. So it discards the turn's steps, and the script goes on
+from the good model.
 
 Rules kept here:
 - without a suspicion, nothing is changed, and no step is moved to another turn;
@@ -53,6 +60,7 @@ MAX_EXTRA_STEPS = 12
 # In this many steps, a momentum of 0.9 falls to a billionth.
 BAD_MOMENTUM_STEPS = 200
 
+# The stages of an inquiry in which the script trains the good model, not the suspected model.
 ON_GOOD_MODEL = (Stage.GOOD, Stage.GOOD_AFTER_STEP)
 FINAL_STAGES = (Stage.KEEP, Stage.WORSE, Stage.UNKNOWN)
 
@@ -67,11 +75,14 @@ class _Turn:
     statistics: RunningStatistics
     earlier_losses: list[float]  # the losses of earlier turns
     checked_steps: int = 0  # the turn's number of steps at the last check
-    has_loss: bool = False
+    has_loss: bool = False  # whether the script has reported a loss in this turn
     # Whether `_judge_size` has checked how far the turn has moved the weights.
     is_size_judged: bool = False
+    # False once the weights have a NaN or an infinity. The guard then stops judging the turn,
+    # because the learner discards it anyway.
     is_finite: bool = True
-    # Whether its change is large enough to ask for steps beyond the run's end.
+    # Whether the turn's change is gross and still undecided. Only then, or for suspected running
+    # statistics, may the guard ask for steps beyond the run's end.
     is_gross: bool = False
 
 
@@ -80,7 +91,7 @@ class ScriptGuard:
 
     def __init__(self, trained: TrainedModel, recovery: Recovery, ranks: Ranks) -> None:
         self.changes = 0
-        """How often the guard has changed the script's model."""
+        """How often the guard has overwritten the script's weights or running statistics."""
         self.discarded = 0
         """How many of this turn's first steps were discarded."""
         self.finding = ""
@@ -89,17 +100,23 @@ class ScriptGuard:
         undecided).
         """
         self.has_interfered = False
-        """Whether this turn has steps of another model, or second moments that were cut."""
+        """Whether the guard has loaded the good model or cut second moments in this turn."""
         self._trained = trained
         self._recovery = recovery
         self._ranks = ranks
         self._turn: _Turn | None = None
+        # Collects each step's loss and gradient norm until they are read.
         self._signals = StepSignals(recovery.gradient_norms, ranks)
+        # The recent values with which a new value is compared. It is replaced by a
+        # `GradientHistory` if the script reports no losses.
         self._history = LossHistory()
         self._turn_changes = ChangeHistory()
         self._inquiry: Inquiry | None = None
-        self._suspect: SuspectedModel | None = None  # while the script has the good model
-        self._bad_momentum_steps = 0  # for how long an unknown optimizer may repeat an accident
+        # The suspected model, set aside while the script has the good model; otherwise None.
+        self._suspect: SuspectedModel | None = None
+        # The guard cannot reset the momentum of an optimizer that it does not know. For this many
+        # further steps, that momentum may still hold the gradient of a discarded batch.
+        self._bad_momentum_steps = 0
 
     @property
     def has_judged(self) -> bool:
@@ -114,7 +131,9 @@ class ScriptGuard:
         return self._inquiry is not None or self._turn.statistics.is_suspected
 
     def begin_turn(self, attachment: Attachment, norm: float) -> None:
-        """Judge the turn that begins. `norm` is that of the learner's parameters."""
+        """Begin to watch a turn. `attachment` gives access to the learner's copy of the model, and
+        `norm` is the norm of that copy's parameters.
+        """
         statistics = RunningStatistics(self._trained.modules, self._ranks)
         self._turn = _Turn(attachment, norm, statistics, self._history.losses)
         self._history.begin_turn()
@@ -151,19 +170,27 @@ class ScriptGuard:
         self._signals.add_steps(max(1, steps - turn.checked_steps))
         turn.checked_steps = steps
         self._recovery.measure_first_step()
+        # In the first turn, there is no earlier turn to compare with. Measure the first two steps
+        # instead.
         if self._turn_changes.needs_distance:
             self._turn_changes.add_distance(self._change(turn))
+        # Reading the losses may be slow. It is necessary while a suspicion is open, at the turn's
+        # end, and near the run's end, where later there would be no steps left for an inquiry.
         needs_check = self.is_waiting or turn_left <= 0 or run_left <= MAX_EXTRA_STEPS
         if not needs_check and not self._signals.is_free_to_read:
             return
+        # First check: each step's loss. Several steps may be read at once, but the model can be
+        # switched only after the latest step. `is_due` means that the turn would end now.
         steps_left = self._steps_left(turn, turn_left, run_left)
         values = self._read(turn)
         for number, value in enumerate(values, 1):
             is_latest = number == len(values)
             is_due = is_latest and turn_left <= 0
             self._judge(turn, value, steps_left, is_latest=is_latest, is_due=is_due)
+        # Second check, at the turn's end: how far the weights have moved.
         if turn.is_finite and turn_left <= 0 and not turn.is_size_judged:
             self._judge_size(turn)
+        # Third check: BatchNorm's running statistics. `check` returns True if it has repaired them.
         if turn.is_finite and needs_check and self._inquiry is None and turn.statistics.check():
             self.finding = self.finding or "statistics"
             self.changes += 1
@@ -188,13 +215,18 @@ class ScriptGuard:
         return max(0, steps if may_pass_end else int(min(steps, run_left)))
 
     def _read(self, turn: _Turn) -> list[float]:
-        """Return the new steps' losses, or what takes their place."""
+        """Return the values by which the new steps are judged: their losses or, for a script
+        without losses, their squared gradient norms. During a `StepInquiry`, the value is the
+        squared length of the step.
+        """
         readings = self._signals.read()
         if readings.losses:
             turn.has_loss = True
         if isinstance(self._inquiry, StepInquiry):
             return [self._inquiry.step_to(self._change(turn))]
         needs_gradients = self._signals.lacks_losses and self._recovery.gradient_norms.can_measure
+        # Losses and gradient norms cannot be compared with each other, so a switch between them
+        # starts a new history. An open inquiry keeps the kind of value with which it began.
         if self._inquiry is None and needs_gradients != self._uses_gradients:
             self._history = GradientHistory() if needs_gradients else LossHistory()
             turn.earlier_losses = []
@@ -210,9 +242,13 @@ class ScriptGuard:
         return self._uses_gradients and self._signals.steps_since_gradient < turn.checked_steps / 2
 
     def _change(self, turn: _Turn) -> float:
+        """Return the distance of the script's parameters from the last good model. All processes
+        get the same number.
+        """
         return self._ranks.largest([self._recovery.change(turn.attachment)])[0]
 
     def _movement(self, turn: _Turn) -> Movement:
+        """Classify the turn's change so far, by comparing it with earlier turns."""
         return self._turn_changes.movement(self._change(turn), turn.norm)
 
     def _judge(
@@ -222,6 +258,7 @@ class ScriptGuard:
         the value is a jump.
         """
         self._bad_momentum_steps = max(0, self._bad_momentum_steps - 1)
+        # Infinity also stands for NaN. Such a loss need not have spoilt the weights, so check them.
         if value == math.inf and turn.is_finite and self._suspect is None:
             turn.is_finite = self._recovery.are_finite(turn.attachment)
         if not turn.is_finite:  # the learner needs no further evidence
@@ -229,6 +266,9 @@ class ScriptGuard:
             self._history.forget_turn()
             return
         if self._inquiry is None:
+            # The run's first value has nothing to be compared with. It is recognized as a jump only
+            # now, because the second value is far lower. The inquiry has no earlier good values,
+            # and gets the second value below. The history forgets the first value.
             if self._history.was_first_a_jump(value):
                 self._open_inquiry(turn, [], self._history.first)
                 self._history = type(self._history)()
@@ -241,19 +281,26 @@ class ScriptGuard:
                 return
         inquiry = self._inquiry
         assert inquiry is not None
+        # Gradients alone are weak evidence, so this inquiry also needs to know how far the
+        # suspected model has moved. Subclasses are excluded on purpose.
         if type(inquiry) is GradientInquiry and inquiry.stage is Stage.WATCH:
             inquiry.movement = self._movement(turn)
         inquiry.add(value, steps_left=steps_left, is_latest=is_latest, is_due=is_due)
         self._apply_stage(turn, inquiry)
 
     def _judge_size(self, turn: _Turn) -> None:
-        """Suspect a turn whose change is large. A bad record need not have a large loss itself."""
+        """Open an inquiry if the turn has moved the weights unusually far. This catches a bad
+        record that does not have a large loss itself.
+        """
+        # The change says nothing about the turn while the good model is loaded, or after a discard.
         if self._suspect is not None or self.discarded:
             return
         turn.is_size_judged = True
         change = self._change(turn)
         is_large = self._turn_changes.is_large(change, turn.norm)
         inquiry = self._inquiry
+        # Step 1: decide whether the guard may ask for steps beyond the run's end. That needs a
+        # gross change, and a suspicion that the evidence so far cannot settle.
         if inquiry is None:
             is_undecided = is_large
         else:
@@ -261,20 +308,25 @@ class ScriptGuard:
                 is_large or inquiry.is_extreme
             )
         turn.is_gross = is_undecided and change > GROSS_CHANGE * turn.norm
+        # Step 2: decide whether a new inquiry is needed. An open inquiry is enough, unless it waits
+        # for gradients that no longer come.
         have_gradients_ended = self._uses_gradients and not self._has_gradients(turn)
         if self.has_interfered or (inquiry is not None and not have_gradients_ended):
             return
         if not is_large or change == math.inf:  # the learner holds back what is not finite
             return
+        # Step 3: open the inquiry. Without losses, it compares the lengths of the steps.
         if self._signals.lacks_losses or not turn.has_loss:
-            by_steps = self._turn_changes.inquiry_into(
+            step_inquiry = self._turn_changes.inquiry_into(
                 change, turn.norm, steps=turn.checked_steps, has_gradients=self._has_gradients(turn)
             )
-            if by_steps is not None:
-                self._inquiry = by_steps
+            if step_inquiry is not None:
+                self._inquiry = step_inquiry
                 turn.statistics.drop_suspicion()
             return
-        # A higher learning rate may raise the loss slowly, but not beyond an untrained model's.
+        # With losses, it needs to know which losses count as good. A higher learning rate may raise
+        # the loss slowly, but not beyond an untrained model's loss. So MIN_SCALE and the run's
+        # first loss count as good too. In the first turn, that first loss is not trusted.
         good_losses = [MIN_SCALE, *turn.earlier_losses]
         if turn.earlier_losses and self._history.first is not None:
             good_losses.append(self._history.first)
@@ -283,6 +335,9 @@ class ScriptGuard:
         self._open_inquiry(turn, good_losses, None)
 
     def _open_inquiry(self, turn: _Turn, earlier: list[float], jump: float | None) -> None:
+        """Open an inquiry. `earlier` has the values of good models. `jump` is the suspicious value,
+        or None if the turn's large change is the reason.
+        """
         is_recurring = jump is not None and self._history.is_recurring(jump)
         if self._uses_gradients and jump is not None:
             self._inquiry = GradientInquiry(
@@ -298,7 +353,11 @@ class ScriptGuard:
         turn.statistics.drop_suspicion()
 
     def _apply_stage(self, turn: _Turn, inquiry: Inquiry) -> None:
-        """Give the script the model that the inquiry's stage needs."""
+        """Give the script the model that the inquiry's stage needs. If the stage is final, close
+        the inquiry, and discard or keep the steps.
+        """
+        # Load the good model: for a comparison (GOOD), which first saves the suspected model, or
+        # for good (WORSE).
         if inquiry.stage in (Stage.GOOD, Stage.WORSE):
             if self._suspect is None and inquiry.stage is Stage.GOOD:
                 self._suspect = self._recovery.set_aside(turn.attachment)
@@ -306,6 +365,7 @@ class ScriptGuard:
             self.has_interfered = True
             self.changes += 1
         elif inquiry.stage not in ON_GOOD_MODEL and self._suspect is not None:
+            # The comparison is over, so go on with the suspected model.
             self._recovery.bring_back(turn.attachment, self._suspect)
             self._suspect = None
             self.changes += 1
@@ -319,6 +379,7 @@ class ScriptGuard:
             self._keep(inquiry)
 
     def _discard(self, turn: _Turn, inquiry: Inquiry) -> None:
+        """Record that the turn's steps so far are discarded. The good model is already loaded."""
         self.discarded = turn.checked_steps
         self.finding = "worse"
         self._turn_changes.on_discard()
@@ -338,12 +399,14 @@ class ScriptGuard:
         """
         if inquiry.stage is Stage.UNKNOWN:
             self.finding = self.finding or "unknown"
+        # A huge gradient inflates Adam's second moments, which would make later steps tiny. The
+        # jump is kept out of the history, so that the same batch is noticed when it comes again.
         if inquiry.is_single_batch and not inquiry.is_rare_class and self._recovery.cut_moments():
             assert inquiry.jump is not None
             self._history.on_undone(inquiry.jump)
             self.finding = self.finding or "moments"
             self.has_interfered = True
-            self._history.add(inquiry.watched[-1])  # so that the batch is noticed again
+            self._history.add(inquiry.watched[-1])
             return
         for value in inquiry.accepted:
             self._history.add(value)

@@ -7,6 +7,9 @@ Terms:
 - a job *as written* has only the keys of the length that its owner has set. The other keys of the
   length are missing from its table [training].
 
+Example: a job leaves its length open, so it has the default of 100 rounds of 10 steps. The leader's
+script plans 2,505 steps. The plan is then 250 rounds of 10 steps, and the last 5 steps are dropped.
+
 The script says how many steps it trains. If the job names no algorithm, the daemon chooses one. For
 that it needs to know whether the script's gradients can be corrected, as SCAFFOLD does, and whether
 the script knows its number of records (`samples`). For a Flower client, peers are weighted by their
@@ -88,6 +91,8 @@ class _ScriptJob:
         """Whether this peer may submit a plan for the job. A run of an experiment has its plan
         already."""
         is_planned = bool(self.settings.get("experiment", {}).get("number"))
+        # An older daemon would accept a late plan and restart the run. So with such a daemon, this
+        # peer checks for itself that no round has been trained.
         return self.is_own and not is_planned and (self.knows_plans or not self.has_rounds)
 
     def as_written(self, job: JobTable) -> JobTable:
@@ -95,6 +100,8 @@ class _ScriptJob:
         training = dict(job["training"])
         for key, default in DEFAULT_LENGTH.items():
             value = training.pop(key)
+            # An older daemon does not say what was written. A default value then counts as left
+            # open.
             if self.written_length is not None:
                 value = self.written_length[key]
             elif value == default:
@@ -130,8 +137,9 @@ class Planner:
         self.steps = steps
         self._has_samples = has_samples
         self._passes_samples = passes_samples
+        # The id of the last run for which this script has made a plan, so that it makes only one.
         self._planned_run = ""
-        self._explained: set[str] = set()
+        self._explained: set[str] = set()  # the lines that `explain` has printed
 
     def plan(self, uncorrected: str) -> None:
         """Submit what the script decides about the current run, once for each run. `uncorrected`
@@ -143,10 +151,12 @@ class Planner:
         written = job.as_written(job.settings)
         planned = _with_length(job.settings, _length_of(self.planned(written)))
         has_other_length = planned != job.settings
+        # With the same length, there is only one reason to submit: the daemon has chosen settings
+        # itself, and may choose better when it knows the script. That is useless after a round.
         if not has_other_length and (job.has_rounds or not job.chosen_keys):
             return
         params: dict[str, Any] = {"job": planned, **job.guard}
-        if job.chosen_keys or job.knows_plans:
+        if job.chosen_keys or job.knows_plans:  # older daemons do not know these parameters
             params |= {"uncorrected": uncorrected, "has_samples": self._has_samples}
         try:
             self._planned_run = call(self._target, "job.submit", params)["run"]
@@ -154,6 +164,7 @@ class Planner:
             kept = "length" if has_other_length else "algorithm"
             say(f"the run keeps the {kept} of its job: {error}")
             return
+        # A daemon that ignores a late plan answers with the id of the unchanged run.
         is_too_late = job.knows_plans and self._planned_run == job.run
         if has_other_length and not is_too_late:
             self._announce_length(written, planned)
@@ -171,6 +182,7 @@ class Planner:
             "copy_of": replaces,
         }
         self._planned_run = call(self._target, "job.submit", params)["run"]
+        # An unchanged id means that the daemon has not begun a new run.
         if self._planned_run != replaces:
             self._announce_length(written, planned)
         elif current.settings and not current.knows_plans:
@@ -202,6 +214,7 @@ class Planner:
             text += ", as the script plans"
             if rest := self.steps % local_steps:
                 text += f"; the last {rest} of its {self.steps} steps fill no round"
+        # Name each value of the job file that the plan has overridden.
         if (written_steps := written["training"].get("local_steps", local_steps)) != local_steps:
             text += (
                 f"; the job's training.local_steps = {written_steps} is more than that, and ignored"
@@ -294,6 +307,8 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
         script_params["uncorrected"] = IS_FLOWER
     planned = _with_one_step_a_round(current.as_written(job), rounds)
     training = planned["training"]
+    # First try to submit the length and the weighting together. If the daemon refuses that, submit
+    # the length alone.
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
         params = {"job": {**planned, "algorithm": algorithm}, **script_params}
@@ -316,6 +331,9 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
 
 
 def _with_one_step_a_round(written: JobTable, rounds: int) -> JobTable:
+    """Return the job with `rounds` rounds (unless that is 0) of one step each. Values that the
+    owner has set are kept. So are the steps of a job with a delay.
+    """
     training = written["training"]
     length = _length_of(written)
     if rounds and not _sets_own(written, "rounds"):
@@ -330,10 +348,13 @@ def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
     planned = _with_one_step_a_round(job, rounds)
     algorithm = job.get("algorithm", {})
     is_equal = algorithm.get("weighting", "equal") == "equal"
+    # Differential privacy and robust averaging (`liars` above 0) allow no weighting by records.
     may_weigh = job["privacy"]["mechanism"] == "none" and not job["robust"]["liars"]
     if weighted and is_equal and may_weigh:
         planned["algorithm"] = algorithm | {"weighting": "samples"}
-    if job.get("plan") == {}:  # left to gossipd, whose compression needs many short rounds
+    # The job's table [plan] is another kind of plan: compression and overlap on slow connections.
+    # An empty table leaves that to gossipd, whose compression needs many short rounds.
+    if job.get("plan") == {}:
         planned["plan"] = {"auto": False}
     return planned
 
@@ -355,6 +376,9 @@ def goes_by_clock(target: Target) -> bool:
 
 
 def _script_job(target: Target) -> _ScriptJob:
+    """Ask the daemon for its current job. The result is empty if the daemon does not answer, or has
+    no job for scripts.
+    """
     try:
         job_reply = call(target, "job.show")
         status = call(target, "train.status")

@@ -84,21 +84,25 @@ class Recovery:
         self._trained = trained
         self._optimizers = optimizers
         self._ranks = ranks
-        self._rate_sums: dict[int, Any] = {}  # this turn's learning rates, by group
-        self._rate_terms = 0  # the number of steps in each sum
-        self._mixed_statistics = 0.0
+        # By the index of a parameter group: the sum of its learning rates in this turn's steps.
+        self._rate_sums: dict[int, Any] = {}
+        self._steps_in_rate_sums = 0  # the number of steps in each sum
+        self._mixed_statistics = 0.0  # the norm of BatchNorm's statistics after the last mixing
+        # Each tensor that is trained but not exchanged, with its copy from the last good turn.
         self._copies: list[tuple[Tensor, ExactCopy]] = []
         # The largest second moments, by a weight's id and the key in its state: at the last
         # measurement, and after the last good turn.
         self._moments: dict[tuple[int, str], float] = {}
         self._good_moments: dict[tuple[int, str], float] = {}
-        self._steps = 0
+        self._steps = 0  # all steps of the script so far
         self._good_steps = 0  # the value of `_steps` when `_good_moments` were measured
         # Whether `_good_moments` were measured after the very first step.
         self._has_first_step = False
         self._were_optimizers_given = optimizers is not None
-        self._seen_optimizers: weakref.WeakSet[Any] = weakref.WeakSet()  # optimizers of the process
-        self._change: float | None = None  # cached until the weights change
+        # The optimizers that `before_step` has examined, whether or not it has adopted them.
+        self._seen_optimizers: weakref.WeakSet[Any] = weakref.WeakSet()
+        # The result of `change`, cached until the weights change.
+        self._change: float | None = None
 
     @property
     def knows_optimizers(self) -> bool:
@@ -134,7 +138,7 @@ class Recovery:
     def after_step(self) -> None:
         """Note the learning rate."""
         self._steps += 1
-        self._rate_terms += 1
+        self._steps_in_rate_sums += 1
         self._change = None
         for number, group in enumerate(self._groups()):
             if group.get("lr") is not None:
@@ -150,12 +154,12 @@ class Recovery:
         """Check whether all values are finite that would be written. All processes call this."""
         # If the distance from the learner's model is finite, the parameters are finite too. That
         # shortcut is valid only for a single process.
-        is_shown = (
+        are_parameters_finite = (
             self._ranks.count == 1 and self._change is not None and math.isfinite(self._change)
         )
         buffers = attachment.welcome.exchanges_buffers
         return self._ranks.all(
-            self._trained.weights.are_finite(buffers=buffers, parameters=not is_shown)
+            self._trained.weights.are_finite(buffers=buffers, parameters=not are_parameters_finite)
         )
 
     def forget_change(self) -> None:
@@ -172,6 +176,8 @@ class Recovery:
         self._change = None
         self._measure_moments()
         exchanged = set(map(id, self._trained.exchanged()))
+        # A second moment is a squared gradient. So the root of the sum of each tensor's largest
+        # moment has the scale of a gradient's norm.
         squares = sum(value for (weight, _), value in self._moments.items() if weight in exchanged)
         moments, statistics = self._ranks.largest([math.sqrt(squares), self._statistics_norm()])
         return {
@@ -255,14 +261,16 @@ class Recovery:
         self._measure_moments()
         limits = [self._moment_limit(key) for key in self._moments]
         current, good = self._ranks.largest([sum(self._moments.values()), sum(limits)])
+        # Compare on the scale of gradients. The moments have jumped only if they are JUMP times
+        # their good size, and also large in absolute terms.
         if math.sqrt(current) <= max(JUMP * math.sqrt(good), MIN_SCALE):
             return False
-        if not self._good_moments:
+        if not self._good_moments:  # there is no good size to cut to, so reset the state
             self._repair_optimizers()
             return True
         for state in weight_states(self._all_optimizers()):
             for key, tensor in state.floats.items():
-                if key == "grad_avg":
+                if key == "grad_avg":  # centred RMSprop's mean gradient; see `_repair`
                     with editing(tensor) as values:
                         values.zero_()
                 elif (id(state.weight), key) in self._good_moments:
@@ -276,6 +284,9 @@ class Recovery:
         self._repair_optimizers()
 
     def _repair_optimizers(self) -> None:
+        """Remove the traces of discarded steps from the optimizers: drop the momentum, and repair
+        all other state.
+        """
         if self._optimizers is None:
             return
         drop_momentum(self._optimizers.all)
@@ -288,20 +299,27 @@ class Recovery:
                 optimizer.state.clear()
 
     def _repair(self, state: WeightState, key: str, values: Tensor) -> None:
+        """Repair one tensor of a weight's optimizer state, in place. Second moments are cut to
+        their good size. In other tensors, only NaN and infinity are replaced, by 0.
+        """
         if key == "grad_avg":  # centred RMSprop subtracts its square from the second moment
             values.zero_()
         elif key not in SECOND_MOMENTS:
             values.nan_to_num_(0.0, 0.0, 0.0)
         elif limit := self._moment_limit((id(state.weight), key)):
             values.nan_to_num_(limit).clamp_(max=limit)
-        else:  # it had no good step yet
+        else:
             values.zero_()
+            # The weight has had no good step, so its state starts anew, and Adam's bias correction
+            # with it. Multiplying by 0 keeps the counter's type, tensor or number.
             if "step" in state.entries:
                 state.entries["step"] = state.entries["step"] * 0
 
     def _moment_limit(self, key: tuple[int, str]) -> float:
-        """Return the largest good second moment of a tensor. In a new optimizer they grow with the
-        number of steps, so the limit does too."""
+        """Return the value to which a tensor of second moments is cut; 0 if no good value is known.
+        `key` is the weight's id and the key in its state. In a new optimizer, second moments grow
+        with the number of steps, so the limit grows in the same proportion.
+        """
         growth = self._steps / self._good_steps if self._good_steps else 1.0
         return growth * self._good_moments.get(key, 0.0)
 
@@ -322,12 +340,13 @@ class Recovery:
             ]
             values = sum(weight.numel() for weight in trained)
             total += float(self._rate_sums.get(number, 0.0)) * math.sqrt(max(1, values))
-        rate = total / max(1, self._rate_terms)
+        rate = total / max(1, self._steps_in_rate_sums)
         self._rate_sums.clear()
-        self._rate_terms = 0
+        self._steps_in_rate_sums = 0
         return rate
 
     def _measure_moments(self) -> None:
+        """Store the largest value of each tensor of second moments in `_moments`."""
         moments = {
             (id(state.weight), key): tensor
             for state in weight_states(self._all_optimizers())
@@ -337,6 +356,7 @@ class Recovery:
         self._moments = dict(zip(moments, norms(list(moments.values()), math.inf), strict=True))
 
     def _statistics_norm(self) -> float:
+        """Return the Euclidean norm of all running statistics, such as BatchNorm's."""
         tensors = running_statistics(self._trained.modules)
         return math.hypot(*norms([local_part(tensor) for tensor in tensors], 2))
 
@@ -347,6 +367,8 @@ class Recovery:
         for group in self._groups():
             tensors += [weight for weight in group["params"] if weight.requires_grad]
         exchanged = trained.exchanged()
+        # `exchanged` has the parameters first, and then the buffers. If the job exchanges no
+        # buffers, the learner does not have them, so they must be copied here.
         if not attachment.welcome.exchanges_buffers:
             tensors += exchanged[len(trained.weights.parameters) :]
             exchanged = exchanged[: len(trained.weights.parameters)]
@@ -375,6 +397,7 @@ def _cut_moment(state: WeightState, key: str, limit: float) -> None:
     """
     with editing(state.floats[key]) as values:
         if key in ("exp_avg_sq", "exp_inf") and "exp_avg" in state.floats:
+            # Adam's step is exp_avg / √exp_avg_sq, and Adamax's step is exp_avg / exp_inf.
             factor = (limit / values.float()).clamp_(max=1)
             with editing(state.floats["exp_avg"]) as momentum:
                 momentum.mul_(factor if key == "exp_inf" else factor.sqrt())

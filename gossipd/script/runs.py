@@ -96,13 +96,17 @@ class RunRequest:
         self._target = target
         self._name = name
         self._planner = planner
+        # What the script has declared with `gossipd.config`.
         self._declared = declared_config()
         self._is_plain = not (name or self._declared.values)
+        # The number of the experiment to which the script belongs; None while that is unknown.
         self._experiment = None if self._is_plain else self._declared.experiments.get(self.socket)
-        self._fetched_at = -math.inf
+        self._fetched_at = -math.inf  # when a missed run's model was last requested
         config = json.dumps(self._declared.values, sort_keys=True)
+        # `set_texts` has the values of the flag --set, which need a config to apply to.
         if set_texts() and not self._declared.values and not self._declared.followed:
             raise wrong_flag(NO_CONFIG)
+        # Every process compares its config with the first process's config.
         if not ranks.all(ranks.share(config) == config):
             raise Refused(OTHER_CONFIGS)
         last_config, last_name = _history.last.get(self.socket, ("", ""))
@@ -114,17 +118,20 @@ class RunRequest:
         return run_in_words(self._name, self._declared.values)
 
     def locate(self, hello: Hello) -> Location:
-        """Ask the daemon once, and do what it says. Raises NotRunning or Refused."""
+        """Ask the daemon once, and do what it says. Raises NotRunning or Refused.
+
+        The daemon may tell the script to submit the run, to wait, or to attach, or it may refuse.
+        """
         try:
             answer = self._ask()
             if answer["action"] == "submit":
                 return self._submit(answer, hello)
         except ControlError as error:
+            # Only a plain script without --fresh can do without the daemon's answer.
             if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
                 return self._after_error(error)
-            return self._attach_to_current_job(
-                hello
-            )  # the script tries to connect, and learns the cause of the error there
+            # The script tries to connect, and learns the cause of the error there.
+            return self._attach_to_current_job(hello)
         if answer["action"] == "refuse":
             raise (Refused if self._is_plain else RunRefused)(answer["reason"])
         if answer["action"] == "wait":
@@ -132,6 +139,8 @@ class RunRequest:
             return Location(answer["reason"])
         if self._is_plain:
             return self._attach_to_current_job(hello)
+        # The daemon has a run to attach to. A script that has not joined any experiment yet may
+        # have to wait for the next experiment instead.
         is_first = self._experiment is None and not self._declared.followed
         if is_first and (reason := why_await_next_experiment(answer)):
             return Location(reason)
@@ -171,11 +180,17 @@ class RunRequest:
         except ControlError as error:
             if error.exit_code in (UNREACHABLE, TIMED_OUT):
                 return self._after_error(error)
+            # If the current run is still the same, the job itself was refused. Otherwise another
+            # submission was faster, and the script asks again.
             if self._ask()["run"] == answer["run"]:
                 raise Refused(f"{self} cannot begin: {error}") from None
+        # A location with a reason makes the script wait and ask again; it then finds the new run.
         return Location(f"{self} begins")
 
     def _after_error(self, error: ControlError) -> Location:
+        """Handle a failed call of the daemon. After a timeout, return a location that makes the
+        script wait. Otherwise raise NotRunning or Refused.
+        """
         if error.exit_code == UNREACHABLE:
             raise NotRunning(f"{error}, or set GOSSIPD_ALONE=1 to train without a network")
         if error.exit_code == TIMED_OUT:
@@ -194,9 +209,8 @@ class RunRequest:
         if not is_wanted or time.monotonic() - self._fetched_at < FETCH_S:
             return
         max_bytes = BYTES_PER_VALUE * dimension([*hello.parameters, *hello.buffers])
-        long_timeout_target = self._target._replace(
-            timeout_s=MAX_TIMEOUT_S
-        )  # a large model, a slow line
+        # A large model may take long on a slow connection.
+        long_timeout_target = self._target._replace(timeout_s=MAX_TIMEOUT_S)
         try:
             call(
                 long_timeout_target,

@@ -1,6 +1,11 @@
 """Copies the weights of a training script to one flat vector in shared memory, and back. The
 daemon's learner process mixes that vector with those of other peers.
 
+A script may have several processes (`gossipd.script.ranks`), each with a *shard* of a tensor, as
+with FSDP. Only the first process has the vector. A *whole* tensor was gathered from all shards. A
+tensor's *part* is its slice of the vector, whereas its *own* or *local* part is this process's
+shard.
+
 Rules kept here:
 - the vector is float32. It has the parameters first, and then the buffers;
 - a tensor has the name that it has in the state_dict of the model without wrappers such as
@@ -108,7 +113,7 @@ class Tensors:
         self._ranks = ranks
         self._say = say
         self._model = model
-        self._reported: set[str] = set()
+        self._reported: set[str] = set()  # the names of the tensors with a printed warning
         self._paths: dict[str, list[str]] = {}  # by name, the attributes that lead to a tensor
         if isinstance(model, Mapping):
             self._parameters = dict(model)
@@ -117,11 +122,14 @@ class Tensors:
             ranks.check(self._parameters.values())
         else:
             _refuse_without_values(model)
+            # The vector's first section: the parameters that are trained.
             trained = (
                 (name, weight) for name, weight in model.named_parameters() if weight.requires_grad
             )
             self._parameters = by_unwrapped_name(model, trained)
             ranks.check(self._parameters.values())
+            # Its second section: the buffers that hold statistics, and the frozen parameters that
+            # the caller wants exchanged.
             frozen = (
                 (name, weight)
                 for name, weight in model.named_parameters()
@@ -135,6 +143,7 @@ class Tensors:
             self._buffers = by_unwrapped_name(model, [*_averaged_buffers(model), *shared_frozen])
             self.state_extras = _state_extras(model, {**self._parameters, **self._buffers})
             self._find_paths(model)
+            # The names of all buffers so far, to notice buffers that the script adds later.
             self._seen_buffers = {name for name, _ in model.named_buffers()}
         not_float = [
             name for name, tensor in self._parameters.items() if not tensor.dtype.is_floating_point
@@ -149,6 +158,7 @@ class Tensors:
             )
         self.parameters = [(name, tuple(tensor.shape)) for name, tensor in self._parameters.items()]
         self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
+        # The most values that are copied as one flat tensor.
         self._bucket_values = min(MAX_VALUES, dimension(self.parameters)) // 4
 
     def write(self, out: memoryview | None, *, buffers: bool) -> bool:
@@ -173,9 +183,12 @@ class Tensors:
         new_parts = list(self._parts(source, buffers, ranges))
         changes = list(self._parts(sent, buffers, ranges))
         parameter_count = len(list(self._parts(None, False, ranges)))  # the parameters come first
+        # Overwrite `sent` with the mixing's change, mixed − sent. `changes` has views of `sent`, so
+        # only from here on does it hold what its name says.
         for (_, new), (_, old) in zip(new_parts, changes, strict=True):
             if new is not None and old is not None:
                 torch.sub(new, old, out=old)
+        # Add the change to the parameters, one bucket at a time.
         for targets, parts in self._own_batches(changes[:parameter_count]):
             bucket = Bucket(targets)
             values = bucket.gather(targets, bucket.dtype)
@@ -183,9 +196,12 @@ class Tensors:
         self._add_to_buffers(new_parts[parameter_count:], changes[parameter_count:])
 
     def _add_to_buffers(self, mixed: Sequence[Part], changes: Sequence[Part]) -> None:
-        """Keep what the buffers have gathered since they were sent, such as BatchNorm's statistics.
-        If a value of a non-negative buffer, such as a variance, would become negative, it takes the
-        mixed value instead."""
+        """Add the mixing's change to the buffers, so that they keep what they have gathered since
+        they were sent, such as BatchNorm's statistics.
+
+        A buffer whose mixed values are all non-negative may be a variance. Where the addition would
+        not leave such a buffer's value positive, the mixed value is used instead.
+        """
         wholes = (
             (self._ranks.whole(tensor), new, change)
             for (tensor, new), (_, change) in zip(mixed, changes, strict=True)
@@ -196,6 +212,7 @@ class Tensors:
             if new is not None and change is not None
         )
         for values, (new, change) in on_host(needed, self._bucket_values):
+            # Compute the buffer's new value in the memory of `change`.
             change.add_(values)
             if (new >= 0).all():
                 change.copy_(change.where(change > 0, new))
@@ -243,16 +260,22 @@ class Tensors:
     def _own_batches(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]]
     ) -> Iterator[tuple[list[torch.Tensor], list[torch.Tensor]]]:
-        """Group this process's parts of tensors and of the values for them."""
+        """Take pairs of a tensor and its slice of the vector. Yield them in groups that fit into
+        one bucket, each as two lists: this process's shards of the tensors, and of the slices.
+        """
         own = ((local_part(tensor), own_part(part, tensor, self._ranks)) for tensor, part in pairs)
         return batches(own, self._bucket_values)
 
     def _assign(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, rounds_alike: bool
     ) -> None:
+        """Copy each slice of the vector into its tensor. With `rounds_alike`, all peers round to 16
+        bits in the same direction (see `_for_rounding`).
+        """
         import torch
 
         for targets, parts in self._own_batches(pairs):
+            # On the CPU, a group has a single tensor. Without rounding, it is copied directly.
             if targets[0].is_cpu and targets[0].dtype.itemsize >= 4:
                 assign(targets[0], parts[0])
                 continue
@@ -275,8 +298,12 @@ class Tensors:
         return list(self._parameters.values())
 
     def _current_buffers(self) -> list[torch.Tensor]:
-        """Return the buffers that the model has now. If one has another shape, such as a cache that
-        grows, return the old tensor. Raises Refused if that has changed its shape too."""
+        """Return the buffers that the model has now.
+
+        If the model has dropped a buffer or replaced it by a tensor of another shape, such as a
+        cache that grows, the old tensor takes its place, so that the vector keeps its layout.
+        Raises Refused if the old tensor itself has changed its shape.
+        """
         for name, shape in self.buffers:
             old = self._buffers[name]
             current = self._current(name, old)
@@ -311,6 +338,9 @@ class Tensors:
         return old if is_gathered else current
 
     def _find_paths(self, model: torch.nn.Module) -> None:
+        """Record where in the model each exchanged tensor is now. A tensor is recognized by its
+        identity, or else by its name.
+        """
         known = {**self._parameters, **self._buffers}
         names = {id(tensor): name for name, tensor in known.items()}
         for path, tensor in [*model.named_parameters(), *model.named_buffers()]:
@@ -318,13 +348,14 @@ class Tensors:
                 self._paths[name] = path.split(".")
 
     def _look_for_more_buffers(self) -> None:
+        """Warn that buffers which the script has added since it attached are not exchanged."""
         model = self._model
         if isinstance(model, Mapping):
             return
         if not (new := {name for name, _ in model.named_buffers()} - self._seen_buffers):
             return
         self._seen_buffers |= new
-        self._current_buffers()
+        self._current_buffers()  # refreshes `_buffers`: a new name may belong to a moved buffer
         exchanged = {id(buffer) for buffer in self._buffers.values()}
         for name, buffer in _averaged_buffers(model):
             if name in new and id(buffer) not in exchanged:
@@ -395,6 +426,8 @@ def _for_rounding(value: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
 
     if target.dtype.itemsize >= 4:
         return value
+    # Round the bit pattern to the nearest multiple of `unit`: add half of it, then clear the low
+    # bits.
     unit = 1 << NOISY_BITS
     return (value.view(torch.int32) + unit // 2).bitwise_and_(-unit).view(torch.float32)
 
@@ -466,6 +499,7 @@ def is_ordinary(tensor: torch.Tensor) -> bool:
 
 
 def _state_extras(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> StateExtras:
+    """Collect what the model's state_dict has besides the `exchanged` tensors (`StateExtras`)."""
     first_names = {id(tensor): name for name, tensor in exchanged.items()}
     buffers = {
         id(buffer)

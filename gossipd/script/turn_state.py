@@ -73,7 +73,7 @@ class State:
     """The version of the shared model that was applied last."""
     held: Received | None = None
     """A message that came before the lag was over. It has to be handled again before any other."""
-    is_paused: bool = False
+    is_paused: bool = False  # true between the learner's Pause and its Resume
     # True from the beginning of a turn until the next event STEPPED.
     is_turn_new: bool = False
 
@@ -87,6 +87,8 @@ class State:
             case Phase.EXCHANGING if steps >= self.lag:
                 return True
             case Phase.TRAINING | Phase.EXCHANGING:
+                # A held message blocks all later messages, including the Resume. So with a held
+                # message, the script must go on until its lag is over.
                 return self.is_paused and self.held is None
             case _:
                 return False
@@ -133,10 +135,10 @@ class Apply:
 class Do(Enum):
     """The effects that carry no data."""
 
-    CHECK_LAYERS = auto()
-    DISCONNECT = auto()
-    ATTACH = auto()
-    LEAVE = auto()
+    CHECK_LAYERS = auto()  # check whether the script has unfrozen further layers
+    DISCONNECT = auto()  # close the connection to the learner
+    ATTACH = auto()  # try to connect to a learner again
+    LEAVE = auto()  # release the script's model, because no further turn comes
 
 
 Event = Script | TurnDone | Received
@@ -157,11 +159,14 @@ def handle(state: State, event: Event, steps: int) -> Transition:
                 return state, []
             return replace(state, is_turn_new=False), [Do.CHECK_LAYERS]
         case Script.ATTACHED:
+            # With a lag of 0 in this phase, the script waits for its first turn.
             return State(Phase.EXCHANGING, round=state.round, rounds_done=state.round), []
         case Script.WAITS:
+            # A script that has ended must block too, which it does in EXCHANGING without a lag.
             phase: Phase = Phase.EXCHANGING if state.phase is Phase.ENDED else state.phase
             return replace(state, phase=phase, lag=0), []
         case Script.GREW:
+            # The shared vector gets another layout, which needs a new connection.
             return _detached(state), [Do.DISCONNECT, Do.ATTACH]
         case Script.LEAVES:
             return replace(state, phase=Phase.LEFT), [Do.DISCONNECT, Do.LEAVE]
@@ -169,14 +174,18 @@ def handle(state: State, event: Event, steps: int) -> Transition:
             if state.phase is Phase.DETACHED:
                 return state, [Do.ATTACH]
             phase = Phase.ENDING if event.ends else Phase.OFFERING
-            if not event.has_steps:
+            if not event.has_steps:  # the learner has nothing to judge, so do not wait for that
                 phase = _AFTER_VERDICT[phase]
             lag = max(0, state.lag - event.borrowed)
             return replace(state, phase=phase, rounds_done=state.round, lag=lag), []
         case Received():
+            # A message has a request, and may announce a model in shared memory. Load that model
+            # first, if it is new.
             model = event.model
             if model is None or model.version == state.model_version:
                 return _answer(state, event.request)
+            # A mixed model must wait until the lag is over. A model that replaces all weights
+            # (`changed` is None) is loaded at once.
             is_mixed = model.changed is not None
             if is_mixed and steps < state.lag and state.phase in (Phase.TRAINING, Phase.EXCHANGING):
                 return replace(state, held=event), []
@@ -188,6 +197,9 @@ def handle(state: State, event: Event, steps: int) -> Transition:
 
 
 def _answer(state: State, request: Request | None) -> Transition:
+    """Return the next state and the effects for one of the learner's requests. Most requests are
+    themselves the effect.
+    """
     match request:
         case Turn():
             state = replace(state, round=request.last_round, rounds_done=request.round - 1)
@@ -204,6 +216,7 @@ def _answer(state: State, request: Request | None) -> Transition:
         case Finish():
             return replace(state, phase=Phase.LEFT), [request, Do.DISCONNECT, Do.LEAVE]
         case Closed():
+            # The connection has ended. In a turn, train on, and attach again when the turn is done.
             if state.phase is Phase.TRAINING:
                 return _detached(state), [Do.DISCONNECT]
             return _detached(state), [Do.DISCONNECT, Do.ATTACH]

@@ -6,6 +6,10 @@ The *learner* is the daemon's process that mixes the script's weights with those
 *lag* is the steps that the script takes while its weights are being mixed. A *plan* makes turns
 longer, or overlaps them with the exchange, on slow connections.
 
+The *guard* discards steps that have wrecked the model (`gossipd.script.outliers`). It may extend a
+turn by a few steps to decide. These steps are *borrowed* from the next turn, which is shorter by as
+many.
+
 `gossipd.script.step_counter` decides when a turn is over, `gossipd.script.local_steps` reports on
 its steps, and `gossipd.script.handover` moves the weights.
 
@@ -95,13 +99,14 @@ class Turns:
     ) -> None:
         """`on_left` is called when the job is finished, or the script has left it for good."""
         self.local = LocalSteps(handover, optimizers, ranks)
-        self.steps = self.local.steps
+        self.steps = self.local.steps  # counts the steps of the current turn
         self._state = State()
         self._peer: ScriptPeer = weakref.proxy(peer)  # which owns this object
         self._connection = connection
         self._handover = handover
         self._evaluations = evaluations
         self._ranks = ranks
+        # None unless the script trains with differential privacy.
         self._privately = privately
         self._end_warnings = end_warnings
         self._on_left = on_left
@@ -119,6 +124,7 @@ class Turns:
         self._peer.part = welcome.part
         self._peer.parts = welcome.parts
         self._handover.on_attached(attachment)
+        # The learner has no model yet, so it starts from this script's weights.
         if welcome.needs_initial_weights:
             self._handover.write_first(attachment)
             self._connection.send("ready")
@@ -129,6 +135,8 @@ class Turns:
     def after_step(self) -> None:
         """Answer the learner, and offer the weights at the end of a turn."""
         self.local.after_step()
+        # Block if the script may take no further step, for example because its lag is used up.
+        # Otherwise only handle the messages that have arrived.
         if self._state.must_wait(self.steps.taken):
             self._wait_for_learner()
         else:
@@ -136,11 +144,13 @@ class Turns:
         is_done = self.has_done_turn()
         if self._is_attached:
             self.local.ask_guard(later_rounds=self._later_rounds, is_done=is_done)
+        # The guard needs further steps to decide on a suspicion, so the turn goes on.
         if is_done and self._handover.guard.is_waiting:
             self.steps.is_extended = True
         elif is_done:
             self._offer()
-            while self.steps.borrowed and self.has_done_turn():  # all its steps were borrowed
+            # If the extension has borrowed all steps of the next turn, that turn is done at once.
+            while self.steps.borrowed and self.has_done_turn():
                 self._offer()
         self._count_round()
         self._handle(Script.STEPPED)
@@ -178,9 +188,9 @@ class Turns:
         # At its exit, a process cannot rely on the other processes. So a script of several
         # processes cannot load the mixed model that the next turn would need.
         is_overlapping = self._is_planned and self._state.phase is Phase.EXCHANGING
-        has_no_turn = leaves and is_overlapping and self._ranks.count > 1
+        skips_last_turn = leaves and is_overlapping and self._ranks.count > 1
         # The steps of a lag belong to the next turn, so that turn is needed to offer them.
-        if not has_no_turn and not self._wait_for_turn():
+        if not skips_last_turn and not self._wait_for_turn():
             return False
         self.local.conclude()
         if not is_preempted(waits=True):
@@ -188,7 +198,7 @@ class Turns:
                 f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its"
                 " model is mixed until the other scripts have ended as well"
             )
-        if has_no_turn:
+        if skips_last_turn:
             self._connection.send("left", ends=True)
         else:
             self._offer(ends=True)
@@ -218,6 +228,7 @@ class Turns:
         round.
         """
         state = self._state
+        # The script has never had a round and will not attach: it trains alone.
         if self._connection.attach is None and not state.round:
             return self.steps.taken
         if self._peer.finished:
@@ -228,6 +239,7 @@ class Turns:
 
     @property
     def _position(self) -> int:
+        """The run's steps so far, computed from the rounds. Unlike `steps_done`, it can go back."""
         state = self._state
         if self.steps.is_by_clock and state.rounds_done < state.round:
             in_turn = (self.steps.per_turn - 1) // 2
@@ -237,6 +249,7 @@ class Turns:
 
     @property
     def _later_rounds(self) -> int:
+        """The number of rounds that follow the current turn's round."""
         return self._peer.rounds - self._state.round
 
     def _count_round(self) -> None:
@@ -278,19 +291,26 @@ class Turns:
         return self._state.phase is Phase.TRAINING
 
     def _wait_for_learner(self) -> None:
+        """Handle the learner's messages until the script may take its next step."""
         while self._state.must_wait(self.steps.taken):
             self._receive(wait=True)
 
     def _poll(self) -> None:
+        """Handle the messages that have arrived, and report the progress; at most once in POLL_S. A
+        script of several processes reads no messages here, because they would get out of step.
+        """
         if (now := time.monotonic()) - self._polled_at <= POLL_S:
             return
         self._polled_at = now
         while self._ranks.count == 1 and self._is_attached and self._receive(wait=False):
-            self._wait_for_learner()  # during a pause
+            # The message may have paused the training. Then block until the pause ends.
+            self._wait_for_learner()
         self._connection.send_progress(self.steps.taken)
 
     def _receive(self, *, wait: bool) -> bool:
         """Handle the next message. Returns False if there is none, or it is too early for it."""
+        # This time does not count as training. `held` is a message that came too early for the
+        # state machine; it is tried again before any new message is read.
         with self.local.times.paused():
             if (event := self._state.held) is None:
                 if (message := self._connection.receive(wait=wait)) is None:
@@ -300,6 +320,7 @@ class Turns:
         return self._state.held is None
 
     def _handle(self, event: Event) -> None:
+        """Feed one event to the state machine, and perform the effects that it returns."""
         self._state, effects = handle(self._state, event, self.steps.taken)
         for effect in effects:
             self._perform(effect)
@@ -315,6 +336,8 @@ class Turns:
                 has_gradient = self._handover.snapshot(self._attachment, self.steps.per_turn)
                 self._connection.send("written", gradient=has_gradient)
             case Apply(changed, keeps_steps):
+                # `changed` has the ranges of the vector that the mixing has changed. None means
+                # that the whole model is replaced.
                 if changed is None:
                     self.local.forget_model()
                 self._handover.apply(self._attachment, changed, keeps_steps=keeps_steps)
@@ -360,8 +383,14 @@ class Turns:
         self._peer.rounds = turn.rounds
         self._peer.round_s = turn.seconds
         self._peer.steps = turn.rounds * turn.steps
+        # `turn.steps` is the number of steps in one round. `turn.span` is the number of rounds that
+        # a planned turn covers, and 0 without a plan. `turn.seconds` is set if rounds end after a
+        # fixed time.
         has_plan = turn.span > 0 and not turn.seconds
+        # A plan matters only if the turn differs from a plain round: it is longer, it has a lag
+        # after it, or it begins with the steps of the previous lag.
         self._is_planned = has_plan and (turn.span > 1 or turn.delay > 0 or self.steps.taken > 0)
+        # This turn is the last of a run with several rounds.
         if turn.last_round == turn.rounds > 1:
             steps_left = turn.total_steps - (self.steps.taken if has_plan else 0)
             self._end_warnings.on_last_round(steps=steps_left, seconds=turn.seconds)

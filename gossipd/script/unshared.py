@@ -62,18 +62,20 @@ class UnsharedWatcher:
 
     def __init__(self, trained: TrainedModel, optimizers: Optimizers | None) -> None:
         self._trained = trained
-        self._turns = 0
+        self._finished_rounds = 0
+        # The threads in which the script trains. Optimizers of other threads are ignored.
         self._threads = {threading.current_thread()}
         self._checked: weakref.WeakSet[Any] = weakref.WeakSet()  # optimizers that have stepped
-        # If the model loses one of these, `gossipd.script.handover` says so.
+        # The ids of the model's parameters that the optimizers had at the start. If the script
+        # replaces such a parameter, `gossipd.script.handover` warns, so this module does not.
         self._initial_ids = weights_in(optimizers.all if optimizers else ())
         self._initial_ids &= set(map(id, trained.parameters().values()))
         # By a tensor's name and the index of its model: its (dtype, shape), and its hash.
         self._hashes: dict[tuple[str, int], tuple[object, str]] = {}
         self._reported_names: set[str] = set()
-        self._warnings: list[str] = []
+        self._warnings: list[str] = []  # the printed warnings, which `finish` repeats
         # Record the first hashes of all tensors.
-        self._changed_tensors(is_last=True)
+        self._changed_tensors(is_last=True)  # `is_last` includes the large tensors
         listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
@@ -85,8 +87,8 @@ class UnsharedWatcher:
     def after_turn(self) -> None:
         """Check for changed tensors now and then. The script has just finished a round."""
         self._threads.add(threading.current_thread())
-        self._turns += 1
-        if self._turns.bit_count() == 1:
+        self._finished_rounds += 1
+        if self._finished_rounds.bit_count() == 1:  # a power of two
             self._check(is_last=False)
 
     def finish(self) -> None:
@@ -98,10 +100,14 @@ class UnsharedWatcher:
         self._check(is_last=True)
 
     def _check(self, *, is_last: bool) -> None:
-        for optimizer in list(self._checked):  # it may have got more groups
+        """Warn about optimizers that train other tensors, and about tensors that have changed.
+        Large tensors are checked only if `is_last` is true.
+        """
+        for optimizer in list(self._checked):  # the script may have added parameter groups
             self._check_optimizer(optimizer)
         changed = self._changed_tensors(is_last=is_last)
         self._reported_names |= changed.keys()
+        # Frozen parameters and other tensors need different advice.
         weights = {
             id(weight)
             for weight in self._trained.parameters().values()
@@ -118,6 +124,7 @@ class UnsharedWatcher:
         trained = self._trained
         known = [*trained.tensors(), *trained.exchanged(), *trained.declared.personal().values()]
         addresses = set(map(_address, known))
+        # The trained tensors that share no memory with a known tensor.
         outside = [
             weight
             for group in optimizer.param_groups
@@ -127,6 +134,8 @@ class UnsharedWatcher:
         ]
         name = type(optimizer).__name__
         shapes = [tuple(weight.shape) for weight in outside]
+        # If the optimizer has no tensor of the model, but tensors of exactly the same shapes, it
+        # probably trains a copy of the model.
         has_same_shapes = sorted(shapes) == sorted(shape for _, shape in trained.weights.parameters)
         if has_same_shapes and not weights_in([optimizer]) & set(map(id, known)):
             self._say_once(COPY.format(name))
@@ -143,7 +152,8 @@ class UnsharedWatcher:
             dtype_and_shape = (tensor.dtype, tensor.shape)
             before = self._hashes.get((name, number))
             is_known = before is not None and before[0] == dtype_and_shape
-            # A layer that was unfrozen in this turn is exchanged from the next one on.
+            # Skip two kinds of tensors until the end: large tensors, which are slow to hash, and
+            # layers that were unfrozen in this round, which are exchanged from the next round on.
             if is_known and not is_last and (tensor.numel() > CHUNK or tensor.requires_grad):
                 continue
             current = dtype_and_shape, TensorHash.parse(hash_tensor(name, local_part(tensor))).exact
@@ -167,7 +177,10 @@ class UnsharedWatcher:
                     yield number, name, tensor
 
     def _patterns(self, names: list[str]) -> list[str]:
-        """Return a few patterns, by prefix or suffix, that match these tensors and no others."""
+        """Return a few patterns, by prefix or suffix, that match these tensors and no others.
+
+        For example, "a.mask" and "b.mask" give "*mask" if no other tensor's name ends in "mask".
+        """
         others = {name for name, _ in named_tensors(self._trained.modules)} - set(names)
         patterns = []
         for name in names:
@@ -196,7 +209,7 @@ def _address(tensor: Tensor) -> int:
 
 
 def _is_metric(layer: object) -> bool:
-    """Metrics of torchmetrics are layers, but their sums are no part of the model."""
+    """Whether a layer is a metric of torchmetrics. Its running sums are no part of the model."""
     return any(
         base_class.__module__.startswith("torchmetrics.") for base_class in type(layer).__mro__
     )

@@ -25,15 +25,21 @@ from typing import Any
 
 from gossipd.system.shared_memory import MFD_CLOEXEC
 
-F_GET_SEALS = 1034  # conda's builds of Python lack this constant and MADV_HUGEPAGE
+# Two constants of Linux, written out because conda's builds of Python lack them. The first is the
+# `fcntl` command that reads a memory file's seals. The second asks `madvise` for huge pages.
+F_GET_SEALS = 1034
 MADV_HUGEPAGE = 14
-DESCRIPTOR_BYTES = 4
+DESCRIPTOR_BYTES = 4  # a file descriptor is a C int
 # As in numpy: a buffer of 4 MiB contains a whole huge page of 2 MiB, wherever it begins.
 MIN_LARGE_PAGES_BYTES = 1 << 22
 
 
 class PassedMemory:
-    """Owns the descriptor of a memory file. Reading and writing release the GIL."""
+    """Owns the descriptor of a memory file. Reading and writing release the GIL.
+
+    Objects of this class are created only on Linux. The methods test `sys.platform` for the sake of
+    type checkers on other systems.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
@@ -75,7 +81,7 @@ class PassedMemory:
 
     def free(self) -> None:
         """Free the pages, also if a forked child has the descriptor, and close it."""
-        with suppress(OSError):  # they are then freed with the last descriptor
+        with suppress(OSError):  # after a failure, closing the last descriptor frees the pages
             os.ftruncate(self.descriptor, 0)
         self.close()
 
@@ -120,6 +126,7 @@ def prefer_large_pages(destination: memoryview) -> None:
     """
     if sys.platform == "linux" and destination.nbytes >= MIN_LARGE_PAGES_BYTES:
         address = ctypes.addressof(ctypes.c_char.from_buffer(destination))
+        # `madvise` needs an address at a page boundary, so skip the bytes up to the next one.
         skipped = -address % mmap.PAGESIZE
         size = ctypes.c_size_t(destination.nbytes - skipped)
         ctypes.CDLL(None).madvise(ctypes.c_void_p(address + skipped), size, MADV_HUGEPAGE)

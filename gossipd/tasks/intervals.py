@@ -14,6 +14,10 @@ Official Statistics 17, 2001). So a figure need not be a mean over records, and 
 group need not be independent. With many records, the figure is computed on each block alone
 instead, which gives the same estimate in one pass over the data.
 
+Example: 500 records of 200 patients give 50 blocks of 4 patients. The accuracy is computed 50
+times, each time without one block. The more these 50 values differ, the wider is the interval. A
+*margin* is the distance from the figure to one end of its interval.
+
 Rules kept here:
 - a share gets the interval of Agresti & Coull (1998) for its effective number of records (Korn &
   Graubard, 1998), so a perfect score has an interval too;
@@ -145,6 +149,7 @@ class Blocks:
 
         self._y = y
         self._classes = classes
+        # For each record, the number of its group, from 0 to `self.groups` − 1.
         group = (
             torch.arange(len(y)) if groups is None else torch.unique(groups, return_inverse=True)[1]
         )
@@ -152,10 +157,11 @@ class Blocks:
         generator = torch.Generator().manual_seed(0)
         # For each record, the position of its group in a random order. That decides its block.
         self._place = torch.randperm(self.groups, generator=generator)[group]
+        # Encode each (class, group) as one integer, to count each group once for each class.
         pairs = torch.unique(classes * self.groups + group)
-        numbers, counts = torch.unique(pairs // self.groups, return_counts=True)
+        class_numbers, counts = torch.unique(pairs // self.groups, return_counts=True)
         # For each class, the number of groups with a record of that class.
-        self._groups_of = dict(zip(numbers.tolist(), counts.tolist(), strict=True))
+        self._groups_of = dict(zip(class_numbers.tolist(), counts.tolist(), strict=True))
 
     def spreads(self, measure: Measure, outputs: Tensor) -> dict[str, Spread]:
         """Compute each figure and its shifts, for a model with these outputs [n, k]."""
@@ -164,19 +170,35 @@ class Blocks:
         is_constant = bool((outputs == outputs[:1]).all())
         # With two classes, the loss comes mostly from the rare class, even if no record here has
         # that class.
-        has_two = outputs.shape[1:] == (2,) and not self._y.is_floating_point()
-        rarest = min(self._groups_of.get(number, 0) for number in (0, 1)) if has_two else math.inf
-        class_dependencies = list(self._needs(measure, outputs))
+        has_two_classes = outputs.shape[1:] == (2,) and not self._y.is_floating_point()
+        rarest = (
+            min(self._groups_of.get(number, 0) for number in (0, 1))
+            if has_two_classes
+            else math.inf
+        )
+        class_dependencies = list(self._class_dependencies(measure, outputs))
+        # The number of mistakes is (1 − accuracy) · targets; 0.5 allows for rounding. Without an
+        # accuracy, the default of −1 makes this true.
         has_mistakes = (
             1 - figures_on_all.get("accuracy", -1.0)
         ) * self._y.numel() > MIN_MISTAKES - 0.5
         spreads = {}
         for name, value in figures_on_all.items():
-            needed = (sizes for sizes, without in class_dependencies if name not in without)
-            groups, records = min(needed, default=(self.groups, len(self._y)))
-            of_class = groups if name == "accuracy" else min(groups, rarest)
+            # A figure depends on a class if it is undefined without that class. Its sample size is
+            # then that class's numbers of groups and records, and otherwise those of all records.
+            class_sizes = (
+                sizes
+                for sizes, defined_without in class_dependencies
+                if name not in defined_without
+            )
+            groups, records = min(class_sizes, default=(self.groups, len(self._y)))
+            groups_of_rarest_class = groups if name == "accuracy" else min(groups, rarest)
             are_shifts_finite = all(map(math.isfinite, shifts[name]))
-            is_enough = are_shifts_finite and self.groups >= MIN_GROUPS and of_class >= MIN_OF_CLASS
+            is_enough = (
+                are_shifts_finite
+                and self.groups >= MIN_GROUPS
+                and groups_of_rarest_class >= MIN_OF_CLASS
+            )
             finite_shifts = tuple(shift if math.isfinite(shift) else 0.0 for shift in shifts[name])
             is_exact = is_constant and name != "accuracy" and not any(finite_shifts)
             spreads[name] = Spread(
@@ -194,6 +216,8 @@ class Blocks:
         count = min(self.groups, BLOCKS_OF_MANY if is_many else BLOCKS)
         if count < 2:
             return {name: [math.nan] for name in whole}
+        # The jackknife makes one pass over nearly all records for each block. With many records,
+        # measure each block alone instead, if every block has enough groups of each class.
         each_alone = is_many and min(self._groups_of.values()) >= MIN_IN_BLOCK * count
         block = self._place % count
         block_figures = []
@@ -205,13 +229,14 @@ class Blocks:
         scale = (count * (count - 1)) ** -0.5 if each_alone else -math.sqrt((count - 1) / count)
         shifts = {}
         for name, value in whole.items():
+            # A shift is the block's deviation from the mean of all blocks, times `scale`.
             changes = [figures.get(name, math.nan) - value for figures in block_figures]
             known = [change for change in changes if math.isfinite(change)]
             mean = math.fsum(known) / max(1, len(known))
             shifts[name] = [scale * (change - mean) for change in changes]
         return shifts
 
-    def _needs(
+    def _class_dependencies(
         self, measure: Measure, outputs: Tensor
     ) -> Iterator[tuple[tuple[int, int], Mapping[str, float]]]:
         """Find out which figures depend on one class. For the rarest and the most common class,
@@ -247,7 +272,9 @@ def interval(
         low, high = _share_interval(value, moments, groups, records)
     else:
         below, above = _margins(moments)
-        # Near a bound, the error of a figure grows with its distance from the bound.
+        # Near a bound, the error of a figure grows with its distance from the bound (`room`). So
+        # the margin towards the bound is taken on a logarithmic scale: it becomes room · (1 −
+        # exp(−margin / room)), which never crosses the bound. The other margin is widened.
         if 0 < (room := value - lowest) < math.inf:
             below = -room * math.expm1(-below / room)
             above = _widened_margin(above, room, moments)
@@ -264,6 +291,7 @@ def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
     the same `Blocks`.
     """
     value = spread.value - other.value
+    # Subtract block by block, so that errors which both models share cancel.
     shifts = [
         shift - other_shift for shift, other_shift in zip(spread.shifts, other.shifts, strict=True)
     ]
@@ -272,7 +300,9 @@ def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
         least_below, least_above = _margins_of_shares(spread, other)
         below = max(below, least_below)
         above = max(above, least_above)
-        # The models agree on every record, so use the rule of three.
+        # The models score alike in every block, so the variance says nothing. Use the rule of
+        # three: an event that was not seen in n trials has a probability below 3 / n, with 95 %
+        # confidence.
         if math.hypot(*shifts) < 1e-9:
             below = above = 3 / spread.groups
     span = bounds[1] - bounds[0]
@@ -283,6 +313,7 @@ def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
 
 
 def _holds(spread: Spread, bounds: Bounds) -> bool:
+    """Whether the records suffice to trust an interval (see MIN_GROUPS and MIN_MISTAKES)."""
     return spread.is_enough and (spread.has_mistakes or bounds == SHARE)
 
 
@@ -290,14 +321,18 @@ def _share_interval(share: float, moments: Moments, groups: int, rows: int) -> B
     """Compute the Agresti-Coull interval of a proportion, with an effective number of records that
     matches its variance.
     """
+    # A proportion p of n independent records has the variance p (1 − p) / n. Solving for n gives
+    # the effective number of records. It is lowered because the variance is itself estimated (Korn
+    # & Graubard). Without any variance, use the number of groups.
     variance = moments.error**2
-    records = float(groups)
+    effective_records = float(groups)
     if variance > 1e-18 and 0 < share < 1:
         freedom = min(groups, moments.count) - 1
-        records = min(share * (1 - share) / variance, MAX_EFFECTIVE * rows)
-        records *= (Z / student(freedom)) ** 2
-    middle = (share * records + Z**2 / 2) / (records + Z**2)
-    half = Z * math.sqrt(middle * (1 - middle) / (records + Z**2))
+        effective_records = min(share * (1 - share) / variance, MAX_EFFECTIVE * rows)
+        effective_records *= (Z / student(freedom)) ** 2
+    # Agresti & Coull: add Z² / 2, about two, successes and as many failures.
+    middle = (share * effective_records + Z**2 / 2) / (effective_records + Z**2)
+    half = Z * math.sqrt(middle * (1 - middle) / (effective_records + Z**2))
     return middle - half, middle + half
 
 
@@ -313,6 +348,7 @@ def _margins_of_shares(spread: Spread, other: Spread) -> Bounds:
     )
     correlation = together / errors if errors else 0.0
 
+    # Combine two margins as standard deviations combine in a difference of correlated values.
     def reach(a: float, b: float) -> float:
         return math.sqrt(max(0.0, a * a + b * b - 2 * correlation * a * b))
 
@@ -328,6 +364,7 @@ def _margins(moments: Moments) -> Bounds:
     """
     if not (error := moments.error):
         return 0.0, 0.0
+    # Johnson's correction for skew. `third` is positive if the long tail is above the figure.
     tail = abs(moments.third) * (2 * Z**2 + 1) / 6 * error
     short = student(moments.count - 1) * error
     long = _quantile(moments) * error + tail
@@ -341,6 +378,7 @@ def _widened_margin(reach: float, room: float, moments: Moments) -> float:
     The margin becomes at least that of an interval for log(room). Then the largest shift is added,
     because a small sample usually lacks the largest losses.
     """
+    # The exponent is limited to 10, so that a tiny `room` causes no overflow.
     logarithmic = room * math.expm1(min(Z * moments.error / room, 10.0))
     return max(reach, logarithmic) + moments.largest
 
@@ -350,6 +388,8 @@ def _quantile(moments: Moments) -> float:
     shifts dominate the variance.
     """
     count = moments.count
+    # `fourth` is 1 / count if all shifts have the same size, and 1 if one shift has all the
+    # variance. So the degrees of freedom fall from count − 1 to about 2.
     uneven = moments.fourth - 1 / moments.count
     return student(min(count - 1, 2 / uneven) if uneven > 0 else count - 1)
 
@@ -358,7 +398,7 @@ def student(freedom: float) -> float:
     """The 97.5 % quantile of Student's t distribution (Abramowitz & Stegun, 26.7.5). It is right to
     1 % from 2 degrees of freedom on."""
     if freedom < 2:
-        return 12.706
+        return 12.706  # the exact quantile for 1 degree of freedom
     terms = (
         (Z**3 + Z) / 4,
         (5 * Z**5 + 16 * Z**3 + 3 * Z) / 96,

@@ -6,7 +6,10 @@ Terms:
 - a member's *fate* is its state (suspect, dead or left), with the accusations that prove that
   state. Inside a fate, an accusation is called a *vote*;
 - the *rings* are several cyclic orders of all members (`overlay.topology.rings`);
-- this peer *misses* a member if it has accused that member itself, and still has no link to it.
+- a member's *observers* are its neighbours on the rings. An *accusation* is an observer's signed
+  report that the member, its *subject*, is silent or refuses connections;
+- this peer *misses* a member if it cannot reach that member: it has accused the member itself, and
+  still has no link to it. It is *alone* if it misses all other live members.
 
 Theory of operation. The observers of a member are its neighbours on the membership rings. An
 observer floods a signed accusation if the member is silent or its port refuses connections. The
@@ -14,6 +17,21 @@ accusation asks the other observers to check the member too, and asks the member
 indirect probe). Every peer keeps the accusations against each member as a set. The state of the
 member follows from this set and the clock, so peers with equal sets agree without sending their
 conclusions. A record of the member with a higher incarnation (a refutation) clears the set.
+
+Example, with a single ring A-B-C-D-E-A. The observers of C are B and D. If C fails, both accuse it,
+and C becomes suspect and then dead. If B and C fail together, each has only one observer left,
+which is not enough. So A, which misses B, goes on to observe C, and D goes on to observe B. Then A
+and D both miss B and C, and each counts the other's accusations against both.
+
+The owner of a `Detector` reports what happens by these calls:
+- `accuse`: this peer has found a member silent, or its dial was refused;
+- `hear`: accusations have arrived by flooding;
+- `read`: fates have arrived from another peer's table;
+- `meet` and `lost`: a link has opened or ended;
+- `listen`: any message has arrived;
+- `beat`: a heartbeat interval has passed;
+- `excuse`: this process was stalled;
+- `run`: a timeout may have ended (see `wake_at`).
 
 Rules kept here:
 - an accusation counts if its author and the accused member (its *subject*) are adjacent among the
@@ -26,9 +44,8 @@ Rules kept here:
   while, except by the accused member;
 - two accusations make the member suspect. The member is dead after Lifeguard's suspicion timeout,
   which is shorter if more observers agree, and longer if this peer itself is slow (`local_health`);
-- the member is dead at once if its port refuses the dials of a majority of its observers. An
-  observer is left out of that majority if it has not accused the member, and is itself accused by
-  this peer or by a member other than the accusers;
+- the member is dead at once if its port refuses the dials of a majority of its observers. Observers
+  that seem to have failed too are not needed for that majority (see `_judge`);
 - this peer does not declare a member dead while it has a live link to that member;
 - accusations that come with another peer's table may be old, so a refused dial among them counts
   only as silence. If that table has a member as dead, and the accusations do not prove the death
@@ -57,6 +74,8 @@ from overlay.timing import Profile
 from overlay.wire.messages import Accusation
 from overlay.wire.records import AGREEING, MAX_VOTES, Fate, State, Vote
 
+# An accusation is stored and forwarded if its author is at most this many ring positions away from
+# its subject.
 REACH = 3
 
 
@@ -80,17 +99,22 @@ class Detector:
         self._table = known.table
         self._profile = profile
         self._is_linked = is_linked
-        self._against: dict[str, dict[str, Accusation]] = {}  # by subject and author
-        # By subject: the authors of accusations known only from other peers' tables
-        self._old: dict[str, set[str]] = {}
-        # By subject: since when enough observers have accused it.
-        self._since: dict[str, float] = {}
+        # The stored accusations: `_against[subject][author]`. Not all of them count (`_judge`).
+        self._against: dict[str, dict[str, Accusation]] = {}
+        # By subject: the authors whose accusations are known only from other peers' tables. Such an
+        # accusation may be old, so it never counts as a refused dial.
+        self._authors_from_tables: dict[str, set[str]] = {}
+        # By subject: since when enough observers have accused it. The suspicion timeout starts at
+        # this time.
+        self._accused_since: dict[str, float] = {}
         self._due: dict[str, float] = {}  # by subject: when to compute its state again
         self._accused_at: dict[str, float] = {}  # by subject: when it was accused last
         self._changed: set[str] = set()  # accused members whose observers changed
-        self._heard_at = now  # when the last message of any neighbour arrived
-        self._unheard: list[str] = []  # linked members that have not refuted their suspicion
-        self._answer_at = now  # the earliest time for this peer's next refutation
+        self._last_message_at = now  # when the last message of any neighbour arrived
+        # Suspects whose timeout has ended although this peer has a link to them. They may not know
+        # of the suspicion, so it is sent to them again (`take_unheard`).
+        self._unrefuted: list[str] = []
+        self._next_refutation_at = now  # the earliest time for this peer's next refutation
         self.health = LocalHealth(profile.heartbeat_s, profile.silence_longest_s)
         self.missed = MissedMembers(known.table, known.graph, wait_s=profile.hard_wait_s)
         self.disputes = Disputes(known, profile)
@@ -103,6 +127,8 @@ class Detector:
         if self._table.has_expired(self._table.me):  # all peers refuse an expired certificate
             return
         record = self._table.live_record(peer)
+        # `missed.observed` holds this peer's ring neighbours (`graph.watched`), and the members
+        # further along the rings that it observes in place of missed members.
         if record is None or peer not in self.missed.observed:
             return
         signature = self._signer.accusation(peer, record.incarnation, refused)
@@ -110,6 +136,7 @@ class Detector:
         was_alone = self.missed.is_alone
         self.missed.add(accusation, now)
         self.hear([accusation], "", now)
+        # This accusation may have been against the last member that this peer could reach.
         if not was_alone:
             self._judge_alone(now)
 
@@ -128,6 +155,8 @@ class Detector:
         if record is None or accusation.incarnation != record.incarnation:
             return False
         held = self._against.get(accusation.subject, {}).get(accusation.observer)
+        # A second accusation by the same author is news only if it is stronger: a fresh refused
+        # dial, where the stored accusation counts only as silence.
         return held is None or (accusation.refused and not old and not self._is_refusal(held))
 
     def is_accused(self, peer: str) -> bool:
@@ -169,10 +198,17 @@ class Detector:
             if state is State.LEFT:
                 self._known.judge([fate], source, now)
             elif peer == me:
-                accusers = {vote.observer: _accusation(me, vote) for vote in votes}
-                if len(accusers) >= AGREEING and fate.incarnation >= self._table.me.incarnation:
-                    self._refute(accusers, now)
+                # The other table has this peer as suspect or dead. Refute that only if enough
+                # observers have signed it, and if this peer has not refuted it already.
+                accusation_by_author = {vote.observer: _accusation(me, vote) for vote in votes}
+                if (
+                    len(accusation_by_author) >= AGREEING
+                    and fate.incarnation >= self._table.me.incarnation
+                ):
+                    self._refute(accusation_by_author, now)
             else:
+                # Do not copy the other table's conclusion. Store its votes as accusations, and
+                # derive the state here.
                 if self._keep([_accusation(peer, vote) for vote in votes], now, old=True):
                     self._known.outbox.add_fates([fate], source)
                     self._judge(peer, now)
@@ -183,24 +219,29 @@ class Detector:
 
     def take_unheard(self) -> list[Fate]:
         """The suspicions to send again to linked members that have not refuted them."""
-        fates = [self._table.fate(peer) for peer in self._unheard]
-        self._unheard = []
+        fates = [self._table.fate(peer) for peer in self._unrefuted]
+        self._unrefuted = []
         return [fate for fate in fates if fate is not None and fate.can_be_told]
 
     def meet(self, peer: str, now: float) -> tuple[tuple[Fate, ...], tuple[Accusation, ...]]:
-        """A link to a member is up: withdraw this peer's accusation. Returns what to send to the
-        member: its own fate, so that it can refute it, and this peer's accusations against
-        others."""
+        """Handle a new link to a member: withdraw this peer's accusation against it.
+
+        Returns two things to send to the member: the member's fate, if it has one to refute, and
+        this peer's accusations against other members.
+        """
         me = self._table.my_id
         fate = self.disputes.found(peer, now)
         self.missed.discard(peer)
         self._against.get(peer, {}).pop(me, None)
         fates = (fate,) if fate is not None and fate.can_be_told else ()
+        # This peer observes the member although they are not ring neighbours, so it misses all
+        # members between them (A and D in the module's example).
         if peer in self.missed.observed and peer not in self._known.graph.watched:
-            # This member is not a direct ring neighbour, so this peer has reached it by passing
-            # over missed members. It may miss the same members, so send it all these accusations.
+            # The member may miss the same members, so send it all these accusations.
             return fates, tuple(self.missed.accusations)
-        return fates, tuple(by[me] for by in self._against.values() if me in by)
+        return fates, tuple(
+            by_author[me] for by_author in self._against.values() if me in by_author
+        )
 
     def _keep(self, incoming: Iterable[Accusation], now: float, *, old: bool) -> list[Accusation]:
         """Store the accusations that are new, and return them. `old` is true if they come from
@@ -213,9 +254,9 @@ class Detector:
             if self.is_news(accusation, old=old) and self._is_near(observer, subject):
                 self._against.setdefault(subject, {})[observer] = accusation
                 if old:
-                    self._old.setdefault(subject, set()).add(observer)
-                elif subject in self._old:
-                    self._old[subject].discard(observer)
+                    self._authors_from_tables.setdefault(subject, set()).add(observer)
+                elif subject in self._authors_from_tables:
+                    self._authors_from_tables[subject].discard(observer)
                 self._accused_at[subject] = now
                 news.append(accusation)
                 self._mark_around(subject)
@@ -229,6 +270,8 @@ class Detector:
             return True
         if observer in self._known.graph.nearby(subject, REACH):
             return True
+        # A more distant author is accepted if this peer misses the subject and all members between
+        # the two.
         return subject in self.missed and observer in self.missed.observers(subject)
 
     # Deriving the state of members.
@@ -244,12 +287,13 @@ class Detector:
         """Note that a message has arrived from a neighbour. If no message had arrived for a long
         time, extend the suspicion timeouts by that time, because this peer may have been cut off.
         """
-        if now - self._heard_at > self._max_quiet_s:
-            self._extend_timeouts(now - self._heard_at)
-        self._heard_at = now
+        if now - self._last_message_at > self._max_quiet_s:
+            self._extend_timeouts(now - self._last_message_at)
+        self._last_message_at = now
 
     @property
     def _max_quiet_s(self) -> float:
+        """The longest normal pause between two messages from any of the neighbours."""
         return self._profile.heartbeat_s + 2 * self._profile.trip_s
 
     def _mark_around(self, peer: str) -> None:
@@ -261,6 +305,8 @@ class Detector:
 
     def run(self, now: float) -> None:
         """Compute the state of the members whose timeout has passed or whose observers changed."""
+        # A member's death gives its ring neighbours new observers, so judging one member can mark
+        # further members.
         while self._changed:
             changed = sorted(self._changed)
             self._changed = set()
@@ -275,30 +321,34 @@ class Detector:
         return min(self._due.values(), default=math.inf)
 
     def beat(self, now: float) -> None:
-        """A heartbeat interval has passed: forget accusations that no second observer confirmed."""
+        """Do the periodic work, once in each heartbeat interval: forget accusations that no second
+        observer has confirmed, and update the missed members and the local health.
+        """
         memory_s = self._profile.suspicion_longest_s
         for peer in [p for p, at in self._accused_at.items() if now - at > memory_s]:
-            if peer not in self._since and peer != self._table.my_id:
+            if peer not in self._accused_since and peer != self._table.my_id:
                 self._drop(peer)
         self.missed.beat(now)
         self._judge_alone(now)
         self.health.beat()
+        # Having had to refute a suspicion is a sign that this peer itself is slow.
         if self._known.take_doubted():
             self.health.doubted()
 
     def excuse(self, stalled_s: float) -> None:
-        """This process was stalled for `stalled_s` and could not receive refutations: extend the
-        suspicion timeouts by that time."""
+        """Compensate for a stall. This process did not run for `stalled_s` and could not receive
+        refutations, so extend the suspicion timeouts by that time.
+        """
         self.health.lagged(stalled_s)
         self._extend_timeouts(stalled_s)
 
     def reconnected(self, now: float) -> None:
         """This peer was cut off and has a link again. Restart the suspicion timeouts, because the
         refutations that it missed arrive only now."""
-        self._since = dict.fromkeys(self._since, now)
+        self._accused_since = dict.fromkeys(self._accused_since, now)
 
     def _extend_timeouts(self, more_s: float) -> None:
-        self._since = {peer: since + more_s for peer, since in self._since.items()}
+        self._accused_since = {peer: since + more_s for peer, since in self._accused_since.items()}
         self._due = {peer: due + more_s for peer, due in self._due.items()}
 
     def _follow(self, changes: list[Change], now: float) -> None:
@@ -308,11 +358,13 @@ class Detector:
         self.disputes.follow(changes)
         for record, state, before in changes if self._against else ():
             peer = record.peer_id
+            # A member that joins, dies or returns changes who observes its ring neighbours.
             if State.SUSPECT not in (state, before):
                 self._mark_around(peer)
             accusations = self._against.get(peer)
             if accusations is None or state is State.SUSPECT:
                 continue
+            # Keep accusations only against a member that is alive and has not refuted them.
             is_alive = state is State.ALIVE
             remaining = {
                 o: a
@@ -325,44 +377,65 @@ class Detector:
                 self._drop(peer)
 
     def _is_refusal(self, held: Accusation) -> bool:
-        return held.refused and held.observer not in self._old.get(held.subject, ())
+        """Whether a stored accusation counts as a refused dial, and not only as silence."""
+        return held.refused and held.observer not in self._authors_from_tables.get(held.subject, ())
 
     def _judge(self, subject: str, now: float) -> None:
-        """Derive a member's state from the accusations that count now and the clock."""
+        """Derive a member's state from the accusations that count now and the clock.
+
+        Two collections decide:
+        - `stored`: all known accusations against the subject, by author;
+        - `counted`: the part of `stored` whose authors this peer accepts as observers now.
+        """
         table = self._table
         me = self._table.my_id
         against = self._against
         observers = self._known.graph.observers(subject)
-        accusers = against.get(subject, {})
+        stored = against.get(subject, {})
+
+        # Step 1: choose the accusations that count. Normally, the author must be an observer.
         # If this peer itself is the subject, every accusation counts. Other peers may have a
         # different table, in which the author is an observer.
-        counted = {o: a for o, a in accusers.items() if subject == me or o in observers}
+        counted = {o: a for o, a in stored.items() if subject == me or o in observers}
+        # Only regular observers can prove a death by refused dials, so count the refusals before
+        # `counted` is extended below.
         refusals = sum(self._is_refusal(a) for o, a in counted.items() if table.is_live(o))
-        is_alone = me in accusers and subject in self.missed and self.missed.is_alone
+        is_alone = me in stored and subject in self.missed and self.missed.is_alone
         if is_alone:
-            counted = dict(accusers)
-        elif len(counted) < len(accusers) and len(accusers) >= AGREEING and subject in self.missed:
-            further = self.missed.observers(subject)
-            counted = {o: a for o, a in accusers.items() if o in further}
+            # This peer reaches no member, so it cannot wait for a second observer.
+            counted = dict(stored)
+        elif len(counted) < len(stored) and len(stored) >= AGREEING and subject in self.missed:
+            # Some authors are not regular observers, and this peer cannot reach the subject either.
+            # Also accept an author if this peer misses all members between that author and the
+            # subject.
+            extended_observers = self.missed.observers(subject)
+            counted = {o: a for o, a in stored.items() if o in extended_observers}
+        # Step 2: with too few accusers, stop the timeout and end any suspicion. In a network of two
+        # members, the only observer is enough.
         min_accusers = 1 if is_alone else min(AGREEING, max(1, len(observers)))
         if len(counted) < min_accusers:
-            self._since.pop(subject, None)
+            self._accused_since.pop(subject, None)
             self._due.pop(subject, None)
             if table.state(subject) is State.SUSPECT:
                 self._known.acquit(subject, now)
             return
-        # `standing` is the number of observers from which the majority is computed. An observer is
-        # left out only if a member other than the subject's accusers accuses it. So the accusers
-        # cannot lower the majority by accusing the other observers too.
-        authors = counted.keys() - {me}
-        standing = sum(o in counted or against.get(o, {}).keys() <= authors for o in observers)
-        if subject != me and refusals >= max(min_accusers, quorum(standing)):
+        # Step 3: a majority of refused dials proves the death at once. `voter_count` is the number
+        # of observers of which a majority is needed. An observer is left out as probably failed if
+        # it has not accused the subject, and is itself accused by a member outside `other_accusers`
+        # (this peer is always outside). So the accusers cannot lower the majority by accusing the
+        # remaining observers too.
+        other_accusers = counted.keys() - {me}
+        voter_count = sum(
+            o in counted or against.get(o, {}).keys() <= other_accusers for o in observers
+        )
+        if subject != me and refusals >= max(min_accusers, quorum(voter_count)):
             self._declare(subject, counted, State.DEAD, now)
             return
         if subject == me:
             self._refute(counted, now)
             return
-        since = self._since.setdefault(subject, now)
+        # Step 4: enough observers agree, so the member becomes suspect.
+        since = self._accused_since.setdefault(subject, now)
         if table.state(subject) is State.ALIVE:
             all_refused = all(map(self._is_refusal, counted.values()))
             # If all accusations are refused dials, wait a little before declaring a suspicion. A
@@ -372,17 +445,22 @@ class Detector:
                 self._due[subject] = due
                 return
             self._declare(subject, counted, State.SUSPECT, now)
+        # Step 5: the suspect is dead when its timeout ends. Each live accuser after the first is a
+        # confirmation, and a majority of the observers gives the shortest timeout.
         wait_s = timeout_s(
             max(0, sum(map(table.is_live, counted)) - 1),
             wanted=min(quorum(len(observers)), len(observers)) - 1,
             shortest_s=self._profile.suspicion_shortest_s,
             longest_s=self._profile.suspicion_longest_s,
         )
+        # A slow peer receives refutations late, so it stretches the timeout: by Lifeguard's
+        # multiplier (`patience`), or by the ratio of its own round-trip time to the profile's,
+        # whichever is larger.
         slowness = self._profile.observed(self.health.trip_s).trip_s / self._profile.trip_s
         self._due[subject] = due = since + wait_s * max(self.health.patience, slowness)
         # If this peer has heard nothing for a while, it may be cut off itself, so it postpones the
         # verdict.
-        if now >= due and not is_alone and now - self._heard_at > self._max_quiet_s:
+        if now >= due and not is_alone and now - self._last_message_at > self._max_quiet_s:
             self._due[subject] = now + self._max_quiet_s  # check again later
         elif now >= due:
             self._declare(subject, counted, State.DEAD, now)
@@ -390,10 +468,12 @@ class Detector:
     def _refute(self, accusers: dict[str, Accusation], now: float) -> None:
         """Refute the accusations against this peer with a new incarnation. Each refutation floods
         the network, so at most one is sent per half of the shortest suspicion timeout."""
-        if now < self._answer_at:
-            self._due[self._table.my_id] = self._answer_at
+        if now < self._next_refutation_at:
+            self._due[self._table.my_id] = self._next_refutation_at
             return
-        self._answer_at = now + self._profile.suspicion_shortest_s / 2
+        self._next_refutation_at = now + self._profile.suspicion_shortest_s / 2
+        # The table never stores a suspicion of this peer itself. It answers one by raising this
+        # peer's incarnation, and the new record is then flooded.
         self._declare(self._table.my_id, accusers, State.SUSPECT, now)
 
     def _declare(
@@ -403,19 +483,29 @@ class Detector:
         if state is State.DEAD and self._is_linked(subject):
             # The member is alive but has not refuted: the accusations may not have reached it.
             self._due[subject] = now + self._profile.suspicion_longest_s
-            self._unheard.append(subject)
+            self._unrefuted.append(subject)
             return
+        # The table ignores a fate with an outdated incarnation, so use the highest known one.
         fate = self._table.fate(subject)
         record = self._table.live_record(subject)
-        held = [fate.incarnation] if fate else []
-        incarnation = max([*held, record.incarnation if record else 0])
+        fate_incarnations = [fate.incarnation] if fate else []
+        incarnation = max([*fate_incarnations, record.incarnation if record else 0])
         votes = tuple(accusation.vote for accusation in counted.values())[:MAX_VOTES]
+        # The source '' is this peer. The fate is not forwarded, because the other peers derive it
+        # from the same accusations.
         self._known.judge([Fate(subject, incarnation, state, votes)], "", now, tell=False)
         if state is State.DEAD or subject == self._table.my_id:
             self._drop(subject)
 
     def _drop(self, subject: str) -> None:
-        for held in (self._against, self._since, self._due, self._accused_at, self._old):
+        """Forget all accusations against a member, and its timers."""
+        for held in (
+            self._against,
+            self._accused_since,
+            self._due,
+            self._accused_at,
+            self._authors_from_tables,
+        ):
             held.pop(subject, None)
 
 

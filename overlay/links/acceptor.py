@@ -4,7 +4,8 @@ path.
 There are four paths:
 - a *control link* is the lasting connection between two members, for all small messages;
 - a *data link* accompanies a control link, and transfers tensors;
-- a *relay* connection asks this peer to join two other members that cannot dial each other;
+- on a *relay* connection, this peer forwards bytes between two other members that cannot dial each
+  other;
 - *enrolment* gives a new peer its certificate.
 
 Rules kept here:
@@ -101,11 +102,15 @@ class Acceptor:
         pending: Pending,
         way: Way,
     ) -> None:
+        # The handler of each path calls this once it has accepted the caller. That lifts the
+        # deadline and frees the connection's slot.
         def handshake_done() -> None:
             scope.deadline = float("inf")
             self._admission.remove(pending)
 
         connected = await self._links.transport.accept(stream)
+        # `peer_id` is the id that the caller's certificate proves, or '' without a certificate. A
+        # direct connection from a member shows that others can dial this peer.
         if connected.peer_id and way == "direct":
             self._links.step(Arrived(connected.peer_id))
         async with open_server(
@@ -132,7 +137,9 @@ class Acceptor:
                 await self._accept_data(socket, hello, connected.peer_id, handshake_done)
 
     def _allowed_paths(self, connected: PeerStream) -> tuple[str, ...]:
-        """The request paths that this peer may use: without a certificate, only enrolment."""
+        """Return the request paths that the caller may use. In a network with certificates, a
+        caller without a certificate may only enrol.
+        """
         may_link = connected.peer_id or not self._links.transport.secured
         links: tuple[str, ...] = (CONTROL_PATH, DATA_PATH) if may_link else ()
         if connected.peer_id:
@@ -147,19 +154,29 @@ class Acceptor:
         handshake_done: Callable[[], None],
         way: Way,
     ) -> None:
+        """Answer the first message of a control link, and run the link until it ends. `verified_id`
+        is the id that the caller's certificate proves, or '' in a network without certificates.
+        Raises HandshakeFailed if the caller is refused.
+        """
         if not isinstance(hello, Hello):
             raise HandshakeFailed("the first message is not a hello")
         links = self._links
         machine = self._links.machine
         peer = hello.record.peer_id
+        # Four checks follow, and the first refusal wins. First: is there a protocol version that
+        # both peers speak? If not, also report the conflict to this peer's owner.
         if refuse := version_refusal(hello, machine.table.me):
             links.speaks_otherwise(
                 verified_id or peer, hello.record.name, hello.oldest or hello.version, hello.version
             )
+        # Second: is the member record in the hello the caller's own, with a valid certificate?
         refuse = refuse or check_author(hello.record, verified_id, links.signer)
+        # Third: is the caller still banned for having exceeded a limit?
         if refuse is None and (wait_s := links.penalty_s(peer)):
             reason = f"you exceeded a limit of this peer; it refuses you for {wait_s} s"
             refuse = Refuse("busy", reason)
+        # Fourth: may the caller link to this peer's network? `is_adopting` means that another
+        # handshake is under way in which this peer may change its network.
         now = trio.current_time()
         is_adopting = links.adopting > 0
         refuse = refuse or refusal(hello, machine, is_adopting=is_adopting, now=now)
@@ -167,10 +184,12 @@ class Acceptor:
             # "homeless" means that this peer has no network yet. If the other peer has none either,
             # the two compare their ids to decide which of them founds the network.
             if refuse.kind == "homeless" and hello.candidacy is not None:
+                # The address is '' because this peer has not dialled.
                 links.step(MetHomeless(hello.candidacy, ""))
             await socket.send(CONTROL.encode(refuse))
             await socket.close(refuse.kind)
             raise HandshakeFailed(f"refused {short(peer)}: {refuse.reason}")
+        # A peer that has no network yet joins the caller's network.
         if not machine.network_id:
             links.adopt(hello.network)
         await socket.send(CONTROL.encode(make_welcome(machine, links.instance)))
@@ -184,14 +203,18 @@ class Acceptor:
         verified_id: str,
         handshake_done: Callable[[], None],
     ) -> None:
+        """Attach a data link to its control link, and run it until either of the two ends."""
         if not isinstance(hello, DataHello):
             raise HandshakeFailed("the first message is not a data hello")
         link = next((x for x in self._links.by_peer.values() if x.link_id == hello.link_id), None)
+        # The peer that has dialled the control link also dials the data link. So the control link
+        # must exist, must be an incoming link, and must belong to the same caller.
         if link is None or link.dialled or (verified_id and link.peer != verified_id):
             raise HandshakeFailed("a data link without its control link")
         if link.is_relay:
             raise HandshakeFailed("a relay gets no data link")
         async with (
+            # Tensors use a faster websocket implementation, which takes over the connection.
             self._links.data.take_over(socket, is_client=False) as data_socket,
             trio.open_nursery() as nursery,
         ):

@@ -28,16 +28,21 @@ from overlay.wire.messages import CONTROL, ControlMessage
 # comparison, a member table of 10,000 members has 1.3 MB.
 OUTBOX_MESSAGES = 4096
 OUTBOX_BYTES = 16 * 1024 * 1024
+# How long `close` may take to send the queued messages.
 CLOSE_S = 1.0
 
 
 @dataclass(slots=True)
 class _Close:
+    """The last entry of an outbox: it tells `write` to close the websocket."""
+
     reason: str
 
 
 @dataclass(slots=True)
 class _Queued:
+    """A message in the outbox, with the size that it adds to `waiting_bytes`."""
+
     message: ControlMessage
     size_bytes: int
 
@@ -50,7 +55,7 @@ class Link:
     # The random id that the dialling peer chose. A data link presents it to find its control link.
     link_id: bytes
     socket: WebSocket
-    # The neighbour's rate limits.
+    # Limits how fast the neighbour may send to this peer.
     rates: PeerRates
     address: str  # the address that this peer has dialled; '' if the neighbour dialled
     # Whether the connection is direct, hole-punched or relayed.
@@ -62,15 +67,19 @@ class Link:
     data: DataLink | None = None
     # The measured speeds of transfers.
     speeds: Speeds = field(default_factory=Speeds)
-    # Set while there is a data link, and when the link has ended.
+    # Senders of tensors wait for this event. It is set while there is a data link. It is also set
+    # when the whole link has ended, so that no sender waits for ever.
     data_ready: trio.Event = field(default_factory=trio.Event)
     # Set once a data link is needed, which makes the dialling peer open it.
     data_wanted: trio.Event = field(default_factory=trio.Event)
     # The last comparison with the neighbour's clock.
     clock: Reading | None = None
+    # Whether `close` was called. Messages that are queued after that are dropped.
     closing: bool = False
+    # Set when the link has ended, for whatever reason.
     ended: trio.Event = field(default_factory=trio.Event)
     waiting_bytes: int = 0  # the bytes in the outbox
+    # The two ends of the outbox.
     _send: trio.MemorySendChannel[_Queued | _Close] = field(init=False)
     _receive: trio.MemoryReceiveChannel[_Queued | _Close] = field(init=False)
 
@@ -83,7 +92,9 @@ class Link:
         self._send, self._receive = trio.open_memory_channel(OUTBOX_MESSAGES)
 
     def round_trip_s(self) -> float | None:
-        """The round-trip time that the kernel has measured, None where it does not tell."""
+        """Return the data link's round-trip time as the kernel has measured it. Returns None if
+        there is no data link, or if the operating system does not report this time.
+        """
         return None if self.data is None else self.data.round_trip_s()
 
     def put(self, message: ControlMessage) -> None:

@@ -108,16 +108,18 @@ class LiveLinks:
         self.without_relays: dict[str, Link] = {}
         self.machine = machine
         self.signer = signer
+        # `transport` makes direct connections. `network` adds relayed and hole-punched connections.
         self.transport = network
         self.network = RelayedNetwork(network, self._addresses, machine.table.my_id, self._ring)
         self.step = step
         self.instance = secrets.token_bytes(16)  # identifies this run of the process
         self.adopting = 0  # handshakes in progress in which this peer may change its network
-        self.meter = Meter()
+        self.meter = Meter()  # counts the bytes of all links
+        # Every member can forward connections for others, not only a member that is a relay.
         self.relay = Relay(self.network, self.by_peer, self._may_call, resources)
         self.data = DataLinks(self, listener.provide, profile.dial_timeout_s, resources)
         self._listener = listener
-        self.conflicts = VersionConflicts()
+        self.conflicts = VersionConflicts()  # the peers without a common protocol version
         self._rates = RateTable(Limits())
         self._penalties = Penalties(PenaltySettings())
         # A cache: the version of the member table, and the ids of the issuers in that version.
@@ -137,6 +139,7 @@ class LiveLinks:
         return record.own_addresses
 
     async def _ring(self, peer: str) -> trio.abc.Stream:
+        """Call `Relay.ring`. This method exists because `network` is created before `relay`."""
         return await self.relay.ring(peer)
 
     def ways_to(self, peer: str) -> list[str]:
@@ -152,6 +155,7 @@ class LiveLinks:
             # The neighbour has dialled this peer, so it can be asked over the link to dial again.
             ways.append(relayed_address(self.machine.table.my_id, peer))
         ways += self.machine.reach.ways_to(peer, record.addresses)
+        # NOWHERE is the address of a member that accepts no connections.
         return [way for way in dict.fromkeys(ways) if way != NOWHERE]
 
     def ways_to_issuers(self) -> list[str]:
@@ -182,6 +186,7 @@ class LiveLinks:
         """Whether this peer may join the network of a peer that it dials."""
         if not self.machine.network_id:
             return True
+        # A peer with a certificate belongs to its network for good.
         return not self.transport.secured and self._listener.may_change_network()
 
     def adopt(self, network_id: str) -> None:
@@ -242,6 +247,7 @@ class LiveLinks:
             is_relay(record.chain),
         )
         orderly = False
+        # Register the link. A newer link to the same peer replaces the older link.
         if (older := self.remove(peer)) is not None:
             older.scope.cancel()
         self.by_peer[peer] = link
@@ -254,6 +260,8 @@ class LiveLinks:
                 self.step(link_up(greeting, target, way))
                 if not link.is_relay:
                     self._listener.linked(peer)
+                # Write and read until the connection ends. The peer that has dialled the control
+                # link also dials the data link, once that is wanted.
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(link.write)
                     nursery.start_soon(_send_clock, link)
@@ -269,11 +277,13 @@ class LiveLinks:
             self.meter.closed(link.socket)
             link.ended.set()
             link.data_ready.set()  # wake the tasks that still wait for a data link
+            # Tell the machine, unless the link was replaced or its end is already reported.
             if self.by_peer.get(peer) is link:
                 self.remove(peer)
                 self.step(LinkDown(peer, orderly))
 
     def _needs_data_link(self, link: Link, record: Record) -> bool:
+        """Whether a new link gets a data link at once. `record` describes the other peer."""
         me = self.machine.table.me
         # An older member does not know that this peer is a relay, and asks it for blobs. It would
         # wait for a data link, so it gets one, on which its requests are declined.
@@ -305,10 +315,13 @@ class LiveLinks:
                 log.debug("link to %s ended: %s", short(link.peer), error)
                 return error.orderly
             except (WireError, Forged) as error:
+                # The loop goes on until the connection has closed, so that the reason is sent.
                 self.drop_misbehaving(link, str(error))
 
     def _handle_message(self, link: Link, data: bytes) -> None:
-        """Raises WireError for a malformed message or an exceeded limit, and Forged."""
+        """Decode one message, count it against the rate limits, and pass it on. Raises WireError
+        for a malformed message or an exceeded limit, and Forged for a wrong signature.
+        """
         message = CONTROL.decode(data)
         if isinstance(message, (Hello, Welcome, Refuse)):
             raise WireError("a handshake message after the handshake")
@@ -321,6 +334,8 @@ class LiveLinks:
             raise WireError(exceeded)
         match message:
             case Ring():
+                # A Ring says that a member wants to connect through this neighbour. Rings for hole
+                # punching have a further limit; `count` returns a text if that is exceeded.
                 if not (message.punched and link.rates.count(PUNCH, 1, now)):
                     self.relay.on_ring(link.peer, message)
             case Note():
@@ -330,6 +345,7 @@ class LiveLinks:
             case Clock():
                 link.clock = read_clock(message.unix_s, wall_s=time.time(), monotonic_s=now)
             case _:
+                # A message about membership. Keep only the parts that can be verified.
                 machine = self.machine
                 verified = believed(message, self.signer, machine.table, machine.is_news)
                 self.step(Received(link.peer, verified))
@@ -337,7 +353,7 @@ class LiveLinks:
     def drop_misbehaving(self, link: Link, reason: str) -> None:
         """End the link of a peer that broke the protocol or exceeded a limit, tell it the reason,
         and refuse it for a while."""
-        if self.by_peer.get(link.peer) is not link:
+        if self.by_peer.get(link.peer) is not link:  # it is already closing, or replaced
             link.scope.cancel()
             return
         wait_s = self._penalties.punish(link.peer, trio.current_time())
@@ -346,6 +362,7 @@ class LiveLinks:
         self._drop(link, reason)
 
     def _drop(self, link: Link, reason: str) -> None:
+        """Close a link with a reason for the other peer, and tell the machine that it is down."""
         self.remove(link.peer)
         link.close(reason)
         self.step(LinkDown(link.peer, orderly=False))

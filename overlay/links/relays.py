@@ -6,6 +6,15 @@ their existing link (`Ring`). The target dials the relay (`Pick`), and the relay
 connections. From then on, the relay only copies bytes. The caller and the target start TLS with
 each other, and open a link as on any other connection.
 
+The names are those of a telephone call:
+
+    caller            relay            target
+      | -- Call -->     |                |
+      |                 | -- Ring -->    |    on their existing link, with a random token
+      |                 | <-- Pick --    |    on a new connection, with that token
+      | <-- Joined --   |                |
+      | <=========== TLS, copied ======> |
+
 A member can also be its own relay (`relay://ITSELF/TARGET`), to get a further connection to a
 neighbour that it cannot dial. It sends the Ring itself. After the Pick, it acts as the TLS client
 on the connection that the target has opened. The target sees no difference.
@@ -106,6 +115,7 @@ class RelayedNetwork:
             return await self._network.connect(address)
         if is_relayed(address):
             return await self._network.secure(await self.open_stream(address))
+        # The address is `punch://…`. No stream means that both peers are behind the same router.
         self._check_punching()
         stream = await self._ask(relay, partial(_meet, Call(target, punched=True)))
         return await (self._neighbour(target) if stream is None else self._network.secure(stream))
@@ -157,7 +167,9 @@ class RelayedNetwork:
         *,
         only_reached: bool = False,
     ) -> T:
-        """Connect to a relay and return the result of `talk`. Raises OSError."""
+        """Connect to a relay, at the first of its addresses that works. Then run `talk`, which
+        exchanges the messages on that websocket, and return its result. Raises OSError.
+        """
         reason = "has no address"
         for address in self._addresses(relay, only_reached):
             connection = open_connection(
@@ -170,7 +182,7 @@ class RelayedNetwork:
                     return await talk(socket)
             except Declined as error:
                 reason = str(error)
-                break
+                break  # the relay has answered, so its other addresses would not help
             except (
                 OSError, ValueError, DialRefused, HandshakeFailed, ConnectionLost,
             ) as error:  # fmt: skip
@@ -189,6 +201,8 @@ async def _call(target: str, socket: WebSocket) -> trio.abc.Stream:
 
 async def _pick(pick: Pick, socket: WebSocket) -> trio.abc.Stream:
     """Answer a call; returns the connection to the caller, who speaks next."""
+    # `leave_tls` only returns the TCP connection below. The Pick is still sent with TLS, as the
+    # last message of this session.
     stream = await leave_tls(socket)
     await socket.send(RELAY.encode(pick))
     socket.keep_open()
@@ -199,6 +213,8 @@ async def _meet(message: Call | Pick, socket: WebSocket) -> trio.abc.Stream | No
     """Punch a hole: learn the other peer's public address from the relay, and dial it while it
     dials this peer. Returns None if both peers are behind the same router.
     """
+    # The punching dial must leave from the same local port as this connection, because the relay
+    # tells the other peer the public port that it sees here.
     share_port(socket.stream)
     await socket.send(RELAY.encode(message))
     meet = _check(RELAY.decode(await socket.receive()), Meet)
@@ -224,6 +240,7 @@ def may_meet(host: str, relay: str) -> bool:
 
 
 def _check(answer: object, expected: type[M]) -> M:
+    """Return the relay's answer if it has the expected type. Raises Declined otherwise."""
     if isinstance(answer, Busy):
         raise Declined(answer.reason)
     if not isinstance(answer, expected):
@@ -269,14 +286,15 @@ class Relay:
         self._network = network
         self._links = links
         self._resources = resources
-        self._waiting: dict[bytes, _Waiting] = {}
-        self._callers: Counter[str] = Counter()
+        self._waiting: dict[bytes, _Waiting] = {}  # by the token of the Ring
+        self._callers: Counter[str] = Counter()  # by caller: its calls and connections now
         # Limits the calls of each caller and the rings to each target.
         self._rates = RateTable(Limits())
-        self._answering = 0
+        self._answering = 0  # the rings for this peer that are queued or being answered
         self.passed_bytes = 0  # the bytes relayed between other members so far
         # Shared by all connections. Data stay in it only between a read and the next copy.
         self._buffer = memoryview(bytearray(COPY_BYTES))
+        # The two ends of the queue of rings for this peer, each with the id of its relay.
         self._rings, self._to_answer = trio.open_memory_channel[tuple[str, Ring]](MAX_RINGS)
 
     @property
@@ -331,6 +349,8 @@ class Relay:
             case Call():
                 await self._serve_caller(socket, message, peer, done)
             case Pick():
+                # Hand the target's connection to the task that serves the call. This task must stay
+                # until the call ends, because returning would close the connection.
                 waiting = self._waiting.pop(message.token, None)
                 if waiting is None or waiting.target != peer:
                     raise HandshakeFailed("no caller waits for this peer")
@@ -361,6 +381,9 @@ class Relay:
             waiting.ended.set()
 
     async def _wait_for_pick(self, waiting: _Waiting, *, punched: bool) -> None:
+        """Send a Ring to the target, and wait up to RING_S for its Pick. If the Pick comes,
+        `waiting.socket` is set.
+        """
         token = secrets.token_bytes(16)
         self._waiting[token] = waiting
         try:
@@ -373,6 +396,9 @@ class Relay:
     async def _serve_caller(
         self, socket: WebSocket, call: Call, caller: str, done: Callable[[], None]
     ) -> None:
+        """Ring the target of a call. Then join the two connections until one of them ends or, for
+        hole punching, only tell each peer the other's address.
+        """
         if refused := self._refusal(call.target, caller):
             await socket.send(RELAY.encode(Busy(refused)))
             return
@@ -400,11 +426,13 @@ class Relay:
             return "has no link to that peer"
         if not self._is_member(caller):
             return "does not know you yet"
-        # The double negation rounds the division up.
+        # The relay is full, or this caller has its whole part of the connections. The double
+        # negation rounds the division up.
         is_busy = self._callers.total() >= max_connections or self._callers[caller] >= -(
             -max_connections // MEMBERS_PART
         )
         now = trio.current_time()
+        # `count` counts one event, and returns a text if that exceeds the rate limit.
         if is_busy or self._rates.of(caller).count(CALL, 1, now):
             return "has too many connections of you"
         if self._rates.of(target).count(Ring, 1, now):
@@ -432,16 +460,21 @@ class Relay:
                 nursery.start_soon(tell, target, caller_end)
 
     async def _join(self, caller: trio.abc.Stream, callee: trio.abc.Stream) -> None:
+        """Copy bytes between two connections in both directions, until one of them ends."""
         ends = end_of(caller), end_of(callee)
 
         async def pass_on(source: End, target: End) -> None:
             with suppress(OSError, trio.ClosedResourceError):
                 while True:
                     await source.readable()
+                    # `size` is 0 at the end of the stream, and None if there were no data after
+                    # all.
                     size = source.read_into(self._buffer)
                     if size == 0:
                         break
+                    # Copy the data out of the shared buffer before the next `await`.
                     data = memoryview(bytes(self._buffer[: size or 0]))
+                    # Wait for the bandwidth limit, and then write until nothing is left.
                     await self._resources.upload.pay(len(data))
                     while data := data[target.write(data) :]:
                         await target.writable()

@@ -48,6 +48,8 @@ MAX_CHECKS = 8
 
 @dataclass(slots=True)
 class _Attempt:
+    """The schedule for dialling one target, with exponential backoff."""
+
     # When to dial next.
     at: float
     # The wait after the next failure.
@@ -57,8 +59,10 @@ class _Attempt:
 
 @dataclass(slots=True)
 class _Seed(_Attempt):
+    """The schedule for dialling a seed, and the reasons to dial it although this peer has links."""
+
     asked: bool = True  # true until the seed is dialled after `ask`
-    # Dial it once more, because this peer has a network now, and the seed may have none.
+    # Whether to dial the seed once more because this peer has joined a network (`tell_seeds`).
     again: bool = False
     # The id of the member that has answered there; this peer's own id if the dials have crossed.
     member: str = ""
@@ -79,24 +83,28 @@ class Dialler:
         *,
         links: Container[str] = (),
     ) -> None:
-        """`links` has the linked members at any time."""
+        """`links` is a live view of the members to which this peer has a link."""
         self._table = table
         self._links = links
         self._profile = profile
         self._rng = rng
-        self._attempts: dict[str, _Attempt] = {}
-        self._seeds: dict[str, _Seed] = {}
-        self._in_flight: dict[str, float] = {}  # target -> start time
+        self._attempts: dict[str, _Attempt] = {}  # by the id of a neighbour without a link
+        self._seeds: dict[str, _Seed] = {}  # by address
+        # The dials in progress, each with its start time. A target is a peer id or a seed's
+        # address.
+        self._in_flight: dict[str, float] = {}
         # The members to verify by one dial, each with its `_view_of` when the check was planned.
         self._checks: dict[str, tuple[int, bool]] = {}
-        self._checking: set[str] = set()
-        self._check_at = now
+        self._checking: set[str] = set()  # the members whose verifying dial is in progress
+        self._check_at = now  # the earliest time for the next verifying dial
+        # When absent members are dialled next, to heal a split of the network.
         self._heal_at = now + self._jitter(profile.heal_s)
         self._redials = Redials(table, profile, rng)
 
     def has_just_dialled(self, target: str, now: float) -> bool:
-        """Whether a dial of `target` started less than half of its timeout ago. An older one will
-        probably fail, so it no longer prevents a link that `target` dials."""
+        """Whether a dial of `target` is in progress and has used less than half of its timeout. An
+        older dial will probably fail, so it is no reason to refuse a link that `target` dials.
+        """
         since = self._in_flight.get(target)
         return since is not None and now - since < self._profile.dial_timeout_s / 2
 
@@ -173,10 +181,12 @@ class Dialler:
         timeout, so only a refused connection is evidence of a failure.
         """
         self._end_dial(target)
+        # The seed's id is unknown, because its own dial makes the link. Enter this peer's id, which
+        # is always live, so that the seed is not dialled again as if its member were absent.
         if crossed and target in self._seeds and not self._seeds[target].member:
             self._seeds[target].member = self._table.my_id
         attempt = self._attempts.get(target) or self._seeds.get(target)
-        if attempt is None:
+        if attempt is None:  # dials that verify a member or seek an absent member are not repeated
             return False
         if attempt.quick:
             attempt.quick = False
@@ -203,6 +213,7 @@ class Dialler:
         idle = not (missing or self._attempts or self._seeds or self._checks)
         if idle and now < self._heal_at:
             return []
+        # Forget the schedules of members that have a link by now, or are no longer neighbours.
         for peer in self._attempts.keys() - missing - self._in_flight.keys():
             del self._attempts[peer]
         return [
@@ -213,6 +224,7 @@ class Dialler:
         ]
 
     def _due_neighbours(self, missing: list[str], now: float) -> list[Dial]:
+        """Plan a dial for each newly missing neighbour, and return the dials that are due."""
         for peer in missing:
             if peer not in self._attempts:
                 first = self._dials_before(peer)
@@ -228,11 +240,16 @@ class Dialler:
         me = self._table.me
         record = self._table.get(peer)
         is_hidden = record is not None and bool(record.relays)
+        # The smaller tuple dials first. False sorts before True, so a peer with relays goes first.
         return (not me.relays, me.peer_id) < (not is_hidden, peer)
 
     def _due_seeds(self, now: float, *, alone: bool) -> list[Dial]:
+        """Return the dials of seeds that are due. A seed that is not needed now is considered again
+        after `heal_s`.
+        """
         dials = []
         for address, seed in self._seeds.items():
+            # A live member has this address, so the seed is in the network already.
             if seed.again and self._table.holder(address) is not None:
                 seed.again = False
             if now < seed.at or address in self._in_flight:
@@ -253,6 +270,8 @@ class Dialler:
             seed.absent_since = seed.retry_at = math.inf
             return False
         is_due = now >= seed.retry_at
+        # Plan the next dial, also when the absence is noticed for the first time (`retry_at` is
+        # infinite). The longer the absence has lasted, the longer the wait.
         if is_due or seed.retry_at == math.inf:
             seed.absent_since = min(seed.absent_since, now)
             wait_s = self._profile.redial_absent_s(now - seed.absent_since)
@@ -260,6 +279,9 @@ class Dialler:
         return is_due
 
     def _due_check(self, now: float) -> list[Dial]:
+        """Return at most one dial that verifies a randomly chosen member. Planned checks of members
+        whose state has changed meanwhile are dropped.
+        """
         if not self._checks or now < self._check_at or len(self._checking) >= MAX_CHECKS:
             return []
         peers = list(self._checks)
@@ -282,6 +304,7 @@ class Dialler:
         self._checking.discard(target)
 
     def _due_absent(self, now: float, *, alone: bool) -> list[Dial]:
+        """Return the dials of dead or departed members, about once in `heal_s`."""
         if now < self._heal_at:
             return []
         self._heal_at = now + self._jitter(self._profile.heal_s)
@@ -296,16 +319,21 @@ class Dialler:
         return dials
 
     def _dial_member(self, peer: str, now: float) -> Dial | None:
+        """Mark a dial of a member as in progress, and return it. Returns None if the member has no
+        address, is being dialled, or has a link.
+        """
         addresses = self._addresses(peer)
         if not addresses or peer in self._in_flight or peer in self._links:
             return None
         self._in_flight[peer] = now
         attempt = self._attempts.get(peer)
+        # A dial through a relay takes longer, so it never gets the short timeout.
         quick = attempt is not None and attempt.quick and not any(map(is_relayed, addresses))
         timeout_s = self._profile.quick_dial_s if quick else self._profile.dial_timeout_s
         return Dial(peer, addresses, timeout_s)
 
     def _addresses(self, peer: str) -> tuple[str, ...]:
+        """Return a member's addresses, also if the table keeps it only as a former member."""
         former = self._table.former.get(peer)
         record = former.member.record if former is not None else self._table.get(peer)
         return record.addresses if record is not None else ()

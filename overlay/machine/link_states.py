@@ -51,13 +51,14 @@ class LinkState:
     relays: bool = False  # whether the peer relays connections for others
     beaten_at: float = math.inf  # when the last heartbeat arrived
     late_s: float = 0.0  # the longest recent delay of a heartbeat
+    # Since when the link is not needed; infinity while it is.
     unwanted_since: float = math.inf
     # When others first suspected the neighbour after its last message; infinity if they have not.
     asked_at: float = math.inf
     # The digests at the last comparison: this peer's, and the neighbour's.
     compared: tuple[int, int] = (0, 0)
     compared_at: float = -math.inf
-    # Infinity while the two tables are equal.
+    # Since when the two digests have differed; infinity while the tables are equal.
     differs_since: float = math.inf
 
 
@@ -153,13 +154,20 @@ class Links:
         self.look_at = -math.inf
 
     def excuse(self, stalled_s: float) -> None:
-        """This process was stopped for `stalled_s`: do not count that time as silence."""
+        """Compensate for a stall: this process did not run for `stalled_s`, so do not count that
+        time as silence.
+        """
         for link in self._links.values():
             link.pulse.last_heard_s += stalled_s
             link.asked_at += stalled_s
             link.beaten_at += stalled_s
 
     def _silent_at(self, link: LinkState) -> float:
+        """Return the time from which a link counts as silent. It is the latest of three times:
+        - the normal timeout, times Lifeguard's multiplier (`patience`);
+        - the timeout for the delays that were really observed, in this process or on this link;
+        - the end of the pause that begins when most neighbours fall silent together.
+        """
         observed = self._profile.observed(max(self._health.trip_s, link.late_s))
         return max(
             _timeout_at(link, self._profile, self._health.patience),
@@ -181,6 +189,8 @@ class Links:
         unchanged = link.compared == (own_digest, their_digest)
         link.compared = (own_digest, their_digest)
         link.compared_at = now
+        # Ask for a repair, and start to observe anew, so that the next heartbeat does not ask
+        # again.
         if unchanged or now - link.differs_since > DIFFERENT_BEATS * period:
             link.compared = (0, 0)
             link.differs_since = math.inf
@@ -203,12 +213,14 @@ class Links:
         drained = []
         self.drain_at = math.inf
         for peer, link in self._links.items():
+            # Keep a guest while its table differs, because it may still be learning the members.
             is_being_repaired = link.differs_since < math.inf and now - link.up_since < longest_s
             if peer in wanted or is_being_repaired:
                 link.unwanted_since = math.inf
                 continue
             link.unwanted_since = min(link.unwanted_since, now)
             ends = link.unwanted_since + wait_s
+            # Only the dialling end closes early, and only when it has all its wanted links.
             if not (has_all_wanted and link.dialled):
                 ends = max(ends, link.up_since + longest_s)
             if now >= ends:
@@ -218,10 +230,14 @@ class Links:
         return drained
 
     def _schedule_check(self, link: LinkState) -> None:
+        """Make sure that `look_at` is no later than this link's timeout."""
         self.look_at = min(self.look_at, self._silent_at(link))
 
 
 def _timeout_at(link: LinkState, profile: Profile, patience: int) -> float:
+    """Return when a link times out: after the adaptive timeout from its last message, or earlier if
+    others suspect the neighbour (`asked_at`). `patience` multiplies both timeouts.
+    """
     longest_s = link.pulse.longest_silence_s(
         shortest_s=profile.silence_shortest_s, longest_s=profile.silence_longest_s
     )

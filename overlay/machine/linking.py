@@ -11,6 +11,10 @@ dead. `overlay.machine.reach` decides whether a failed dial is evidence for that
 A member's *record* is its signed entry in the table, and its *fate* is its state if it is suspect,
 dead or has left. A member *refutes* a false fate by announcing a record with a higher incarnation
 number.
+
+A peer *observes* the members next to it on the membership rings, which are cyclic orders of all
+members. It *misses* a member that it has accused and still cannot reach, and then also observes the
+members beyond it (`overlay.detection.missed`).
 """
 
 from __future__ import annotations
@@ -63,10 +67,12 @@ class Linking:
         self._graph = known.graph
         self._links = links
         self._detector = detector
+        # The members that this peer misses. `sought` in it has the members to keep links to.
         self._missed = detector.missed
         self._dialler = dialler
         self._founding = founding
         self._reach = reach
+        # Compares this peer's member table with a neighbour's, and repairs the differences.
         self._tables = tables
         self._profile = profile
         self._effects = effects
@@ -81,13 +87,17 @@ class Linking:
         refute.
         """
         peer = event.record.peer_id
-        is_stranger = not self._table.is_live(peer)
+        was_not_live = not self._table.is_live(peer)
+        # This peer has dialled one member, and another member has answered at that address. For the
+        # dialled member, that is a failed dial.
         if is_id(event.target) and event.target != peer:
             self.on_dial_failed(DialFailed(event.target, "unreachable", "another answers"), now)
         wanted = self._graph.all_wanted
-        # If this peer had fewer than half of its wanted links, it was probably cut off.
+        # If this peer had fewer than half of its wanted links, it was probably cut off. Guests, the
+        # links that it does not want itself, are not counted.
         if 2 * (len(self._links) - self._links.guests(wanted)) < len(wanted):
             self._detector.reconnected(now)
+        # Tell each part of the state machine about the link.
         self._links.up(
             peer,
             now,
@@ -112,7 +122,7 @@ class Linking:
         fates, accusations = self._detector.meet(peer, now)
         if records or fates or accusations:
             self.send(peer, *pages(records, fates, accusations))
-        if is_stranger and event.digest != self._table.digest:
+        if was_not_live and event.digest != self._table.digest:
             self.ask_for_table(peer, now)  # for known members, heartbeats trigger the repair
 
     def on_link_down(self, event: LinkDown, now: float) -> None:
@@ -120,6 +130,8 @@ class Linking:
         link = self._lose(event.peer, lost=not event.orderly, now=now)
         if link is None:
             return
+        # A link that has ended within one heartbeat is dialled again after a pause. A link that was
+        # lost later is dialled at once. After an orderly close, `reconcile` decides.
         if self._table.is_live(event.peer):
             if now - link.up_since < self._profile.heartbeat_s:
                 self._dialler.broken(event.peer, now)
@@ -129,9 +141,12 @@ class Linking:
     def on_dial_failed(self, event: DialFailed, now: float) -> None:
         """Plan the next attempt, and accuse the member if the failure is evidence."""
         target = event.target
+        # A dial has one of three outcomes: "unreachable" (no answer), "refused" (the port is
+        # closed), or "declined" (the peer has answered, but accepts no link). The first dial after
+        # a lost link has a short timeout, so "unreachable" proves nothing then.
         is_retry = self._dialler.is_retry(target)
-        is_first = self._dialler.failed(target, now, crossed=event.crossed)
-        is_inconclusive = is_first and event.outcome == "unreachable"
+        is_first_after_loss = self._dialler.failed(target, now, crossed=event.crossed)
+        is_inconclusive = is_first_after_loss and event.outcome == "unreachable"
         # The target is an address that the user has given for joining, not a known member.
         if not is_id(target):
             has_answered = event.outcome == "declined"
@@ -156,6 +171,9 @@ class Linking:
         if refused:
             others.refused(peer)
         others.missed(peer, record.incarnation)
+        # A failed dial is evidence only if the address is known to work: this peer, or the author
+        # of another accusation, has reached it before. Otherwise the member may be behind a router,
+        # and gets time to dial this peer (`accuse_absent`).
         if self._reach.is_reached(peer) or self._detector.is_refusing(peer):
             self._detector.accuse(peer, refused=refused, now=now)
         # This member is not a direct ring neighbour, so it has no reason to dial this peer. Do not
@@ -171,6 +189,7 @@ class Linking:
             self._close(peer, "silent", lost=True, now=now)
             self._dialler.lost(peer, now)
             return
+        # If most neighbours have fallen silent together, the fault is probably at this peer.
         if self._detector.health.is_it_me(len(self._links), now):
             return
         self._close(peer, "silent", lost=True, now=now)
@@ -181,8 +200,8 @@ class Linking:
     def accuse_absent(self, now: float) -> None:
         """Accuse the observed members that have had no link to this peer for too long."""
         missing = sorted(self._missed.observed.difference(self._links))
-        records = {p: r.incarnation for p in missing if (r := self._table.live_record(p))}
-        for peer in self._reach.others.absent(records, now):
+        incarnations = {p: r.incarnation for p in missing if (r := self._table.live_record(p))}
+        for peer in self._reach.others.absent(incarnations, now):
             # The failure detector has moved on to members beyond this one, so no other dial checks
             # it.
             if peer not in self._missed.sought:
@@ -215,6 +234,8 @@ class Linking:
             self._close(peer, "not a neighbour", lost=False, now=now)
         missing = [peer for peer in wanted if peer not in self._links]
         for peer in missing:
+            # Usually, one of two neighbours waits for the other to dial. Do not wait for a member
+            # that is accused, or that is no regular neighbour and so will not dial this peer.
             if self._detector.is_accused(peer) or peer not in self._graph.all_wanted:
                 self._dialler.hurry(peer, now)
         self._effects += self._dialler.due(missing, alone=not self._links, now=now)
@@ -235,6 +256,7 @@ class Linking:
         self._effects += [Send(peer, message) for message in messages]
 
     def _close(self, peer: str, reason: str, *, lost: bool, now: float) -> None:
+        """Close a link. `lost` is true if it has failed, and false if it is no longer wanted."""
         self._effects.append(CloseLink(peer, reason))
         self._lose(peer, lost=lost, now=now)
 

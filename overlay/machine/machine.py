@@ -105,6 +105,7 @@ class OverlayMachine:
         self._detector = Detector(
             self._known, profile, now, signer=signer, is_linked=lambda peer: peer in self._links
         )
+        # Compares this peer's member table with a neighbour's, and repairs the differences.
         self._tables = AntiEntropy(self._known, profile)
         self._founding = Founding(me.peer_id, profile.founding_s)
         self._links = Links(profile, self._detector.health)
@@ -112,9 +113,11 @@ class OverlayMachine:
         self.reach = Reach(
             self._known, self._links, self._dialler, profile, rng, is_active=signer is not None
         )
-        self._heartbeat_at = now
-        self._beaten_at = -math.inf
+        self._next_heartbeat_at = now
+        self._last_heartbeat_at = -math.inf
         self._wake_at = now
+        # The effects of the current event. `Linking` appends to this same list, so it is emptied
+        # and never replaced.
         self._effects: list[Effect] = []
         self._linking = Linking(
             self._known,
@@ -153,6 +156,8 @@ class OverlayMachine:
         link = self._links.get(peer)
         if link is None:
             return self._dialler.has_just_dialled(peer, now)
+        # This peer's own dial has just opened a link to the same process, so the two dials have
+        # crossed. Otherwise the incoming link replaces a link that is probably broken.
         return link.dialled and link.instance == instance and now - link.up_since < RACE_S
 
     def yields_own_dial(self, peer: str, instance: bytes, now: float) -> bool:
@@ -160,6 +165,7 @@ class OverlayMachine:
         that `peer` dialled. On a slow connection both dials can be accepted; if each peer then kept
         its own, each would close the other's."""
         link = self._links.get(peer)
+        # Give way only to an incoming link of a peer with a lower id, and not to a relayed link.
         if link is None or link.dialled or link.way == "relayed" or self.table.my_id < peer:
             return False
         return link.instance == instance and now - link.up_since < RACE_S
@@ -192,8 +198,11 @@ class OverlayMachine:
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """Process one event. The driver must perform the returned effects in order."""
+        # If this call comes later than the planned wake-up, this process may have been stalled.
         if now >= self._wake_at:
             self._excuse_stall(now - self._wake_at)
+        # Most events are messages, which seldom change the needed links. After any other event,
+        # compare the needed links with the existing links again.
         if not isinstance(event, Received):
             self._linking.look_again()
         match event:
@@ -248,6 +257,7 @@ class OverlayMachine:
         """Exclude a member. `source` is the neighbour that sent the revocation ('' for this peer).
         The next `handle` returns the effects."""
         revoked_peers = self._known.revoke(revocation, source, now) or []
+        # If this peer itself is revoked, it closes all its links.
         if self.table.my_id in revoked_peers:
             revoked_peers = list(self._links)
         for peer in revoked_peers:
@@ -302,6 +312,7 @@ class OverlayMachine:
     # Events.
 
     def _on_received(self, peer: str, message: LinkMessage, now: float) -> None:
+        """Handle a neighbour's message. Any message shows that the neighbour is alive."""
         link = self._links.get(peer)
         if link is None:
             return
@@ -309,6 +320,8 @@ class OverlayMachine:
         self._detector.listen(now)
         match message:
             case Heartbeat():
+                # A heartbeat carries the digest of the sender's table. If the digests keep
+                # differing, compare the tables.
                 if self._links.differs(link, message.digest, self.table.digest, now):
                     self._linking.ask_for_table(peer, now)
             case News():
@@ -325,8 +338,11 @@ class OverlayMachine:
                 assert_never(message)
 
     def _on_page(self, peer: str, page: SyncPage, now: float) -> None:
+        """Merge a *page*, one message with a part of a neighbour's member table."""
         disputes = self._detector.disputes
         live = self._tables.learn(page, peer, now)
+        # These members are live in the neighbour's table. If one is dead in this peer's table, the
+        # two tables are in dispute, and a dial may have to decide (the last line).
         for record in live:
             disputes.live_elsewhere(record, now)
         self._linking.send(peer, *self._tables.corrections(live))
@@ -334,20 +350,30 @@ class OverlayMachine:
         self._linking.look_for(disputes.take_looks())
 
     def _on_news(self, peer: str, news: News, now: float) -> None:
+        """Handle flooded news: member records, fates (suspect, dead or left) and accusations."""
         for record in news.records:
             self._known.learn(record, peer, now)
         if news.fates:
             self._linking.confirm(self._detector.read(news.fates, peer, now), now)
+        # `hear` returns the accused members that this peer observes, and this peer if it is
+        # accused.
         for subject in self._detector.hear(news.accusations, peer, now) if news.accusations else ():
             if subject != self.table.my_id:
+                # This is SWIM's indirect probe: check the member too. Shorten the time that its
+                # link may stay silent.
                 self._links.ask(subject, now)
+                # This peer's own dial was refused, which proved nothing while the address was not
+                # known to work. Another observer has now reported a refusal, so it counts.
                 if self.reach.others.is_refusing(subject) and self._detector.is_refusing(subject):
                     self._detector.accuse(subject, refused=True, now=now)
                 self._linking.confirm([subject], now)
-            elif now - self._beaten_at >= self._profile.trip_s:
-                self._heartbeat_at = now  # this peer is accused: send a heartbeat on all links now
+            elif now - self._last_heartbeat_at >= self._profile.trip_s:
+                # This peer is accused: send a heartbeat on all links now, but at most once in each
+                # round-trip time.
+                self._next_heartbeat_at = now
 
     def _on_homeless(self, event: MetHomeless, now: float) -> None:
+        """Handle contact with another peer that has no network yet."""
         self._founding.meet(event.candidacy, now)
         if event.seed:
             self._founding.reached(event.seed)
@@ -358,10 +384,11 @@ class OverlayMachine:
     def _finish(self, now: float) -> list[Effect]:
         """The steps after every event: timers, sending news, dials. Returns all effects."""
         self._detector.run(now)
-        if now >= min(self._wake_at, self._heartbeat_at, self._links.look_at):
+        if now >= min(self._wake_at, self._next_heartbeat_at, self._links.look_at):
             self._run_timers(now)
         if now >= self._known.outbox.due_at():
             self._flush(now)
+        # It is this peer's turn to found the network.
         if not self.network_id and self._founding.take(now):
             self._effects.append(Found())
         self._linking.reconcile(now, is_timer_due=now >= self._wake_at)
@@ -373,11 +400,13 @@ class OverlayMachine:
         return effects
 
     def _run_timers(self, now: float) -> None:
-        if now >= self._heartbeat_at:
-            self._heartbeat_at = now + self._profile.heartbeat_s
-            self._beaten_at = now
+        """Do the periodic work if a heartbeat is due, and handle the links that are silent."""
+        if now >= self._next_heartbeat_at:
+            self._next_heartbeat_at = now + self._profile.heartbeat_s
+            self._last_heartbeat_at = now
             self._known.forget(now)
             self._detector.beat(now)
+            # Send a suspicion again to a linked suspect that has not refuted it.
             for fate in self._detector.take_unheard():
                 if fate.peer_id in self._links:
                     self._linking.send(fate.peer_id, *pages((), [fate]))
@@ -397,11 +426,13 @@ class OverlayMachine:
                 self._linking.on_silence(peer, now)
 
     def _flush(self, now: float) -> None:
+        """Send the collected news to the neighbours."""
         for peer, news in self._known.outbox.flush(self._links, now):
             self._linking.send(peer, news)
 
     def _next_wake(self, now: float) -> float:
-        at = min(self._heartbeat_at, self._links.wake_at(now), self._known.outbox.due_at())
+        """Return the earliest time at which any part of the machine has work to do."""
+        at = min(self._next_heartbeat_at, self._links.wake_at(now), self._known.outbox.due_at())
         at = min(at, self._detector.wake_at())
         if not self.table.has_left:  # a peer that has left neither dials nor closes unwanted links
             at = min(at, self._dialler.wake_at(), self._links.drain_at)
@@ -413,6 +444,7 @@ class OverlayMachine:
         """Do not count the time in which this process was stalled towards the silence and suspicion
         timeouts."""
         if not self._detector.health.is_lag(late_s):
+            # A small delay is no stall. It only updates the estimate of this process's speed.
             self._detector.health.woke(late_s)
             return
         self._detector.excuse(late_s)

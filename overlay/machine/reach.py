@@ -1,5 +1,6 @@
 """Chooses between direct and relayed connections, to other members and to this peer.
 
+A member's *own addresses* are those at which it listens itself.
 A peer is *hidden* if others cannot dial it, for example behind a router. A *relay* is a member that
 forwards connections to such a peer. A peer's *observers* are the neighbours that watch it for
 failure. This module is a part of the overlay's state machine, and does no I/O.
@@ -75,6 +76,7 @@ class Reach:
     ) -> None:
         """Only members with certificates relay connections, so `is_active` is False in a network
         without encryption."""
+        # What this peer knows about whether it can dial each of the other members.
         self.others = Reachability(
             absent_s=profile.silence_longest_s, refused_s=profile.hard_wait_s
         )
@@ -90,14 +92,16 @@ class Reach:
         self._profile = profile
         self._rng = rng
         self._is_active = is_active
-        self._arrived: set[str] = set()  # members that have dialled this peer
+        # The members that have connected to one of this peer's own addresses.
+        self._direct_callers: set[str] = set()
         # By observer: since when it has observed this peer.
         self._observed_since: dict[str, float] = {}
-        self._upgrades: dict[str, _Upgrade] = {}
-        # The search for relays.
-        self._look_at = 0.0
-        self._look_wait_s = profile.heartbeat_s
-        self._looked_at: set[str] = set()
+        self._upgrades: dict[str, _Upgrade] = {}  # by the member at the link's other end
+        # The search for further relays: when it dials next, the pause after that (which grows), and
+        # the members that it has dialled already.
+        self._next_search_at = 0.0
+        self._search_wait_s = profile.heartbeat_s
+        self._tried_as_relays: set[str] = set()
 
     # Reaching other members.
 
@@ -110,8 +114,11 @@ class Reach:
     def routes(self, dial: Dial) -> Iterator[str]:
         """The addresses to dial, in order; each is computed when the previous one has failed."""
         target = dial.target
+        # Use no relay for a target that is only an address, or for a linked member: a dial of a
+        # linked member tries to upgrade the link.
         if not self._is_active or not is_id(target) or target in self._links:
             return iter(dial.addresses)
+        # The first dial after a lost link has a short timeout, which leaves no time for relays.
         is_quick = dial.timeout_s < self._profile.dial_timeout_s
         return self.ways_to(target, dial.addresses, with_relays=not is_quick)
 
@@ -122,6 +129,7 @@ class Reach:
         member announces relays, they are tried first. Otherwise its own addresses come first.
         """
         own = [address for address in addresses if not is_relayed(address)]
+        # No address is relayed, so the member announces no relays: its own addresses go first.
         if len(own) == len(addresses):
             yield from own
             own = []
@@ -153,20 +161,21 @@ class Reach:
 
     def arrived(self, peer: str) -> None:
         """A member has dialled this peer directly."""
-        self._arrived.add(peer)
+        self._direct_callers.add(peer)
 
     def linked(self, event: LinkUp, now: float) -> None:
         """Record what a new link shows about who can dial whom."""
         record = event.record
         peer = event.record.peer_id
+        # `event.target` is what this peer has dialled; '' if the other peer has dialled.
         is_dialled = bool(event.target) and event.way == "direct"
         self.others.linked(peer, event.instance, record.own_addresses, dialled=is_dialled)
         if event.way == "direct" and not event.target:
-            self._arrived.add(peer)
+            self._direct_callers.add(peer)
         # The member has dialled this peer before, but not this time. Test again whether it still
         # can.
-        elif peer in self._arrived:
-            self._arrived.discard(peer)
+        elif peer in self._direct_callers:
+            self._direct_callers.discard(peer)
             self._observed_since.pop(peer, None)
         if self.is_hidden and len(self._table.me.relays) < RELAYS:
             self._announce_relays(now)
@@ -176,7 +185,7 @@ class Reach:
         its relays.
         """
         if own != self._table.me.own_addresses:  # test again whether others can dial this peer
-            self._arrived.clear()
+            self._direct_callers.clear()
             self._observed_since.clear()
         return self._with_relays(own, self._table.me.relays)
 
@@ -198,17 +207,20 @@ class Reach:
         # Without any link, this peer is cut off, and cannot judge.
         observers = self._graph.watched if self._links else frozenset()
         self._observed_since = {p: self._observed_since.get(p, now) for p in observers}
-        self._arrived = {peer for peer in self._arrived if self._table.is_live(peer)}
+        self._direct_callers = {peer for peer in self._direct_callers if self._table.is_live(peer)}
         wait_s = self._profile.dial_timeout_s
+        # The observers that have connected, or have had enough time to do so. This peer is hidden
+        # if at most half of them have connected.
         tried = [
             peer
             for peer in observers.intersection(self._links) or observers
-            if peer in self._arrived or now - self._observed_since[peer] >= wait_s
+            if peer in self._direct_callers or now - self._observed_since[peer] >= wait_s
         ]
         if tried:
-            self.is_hidden = 2 * len(self._arrived.intersection(tried)) <= len(tried)
+            self.is_hidden = 2 * len(self._direct_callers.intersection(tried)) <= len(tried)
 
     def _announce_relays(self, now: float) -> None:
+        """Bring the relays in this peer's record up to date. A peer that is not hidden has none."""
         if self.is_hidden is None:
             return
         me = self._table.me
@@ -221,23 +233,31 @@ class Reach:
     def _choose_relays(self, now: float) -> tuple[str, ...]:
         """Keep the relays that still have a link, and look for more if there are too few."""
         usable = [peer for peer in self._links if self._can_relay(peer)]
-        before = self._table.me.relays
-        held = [peer for peer in before if peer in usable]
-        others = sorted(set(usable).difference(held))
-        self._rng.shuffle(others)
-        others.sort(key=lambda peer: peer not in self._graph.all_wanted)
-        relays = (*held, *others)[:RELAYS]
-        if len(held) < len(before) or len(relays) == RELAYS:
-            self._look_at = now
-            self._look_wait_s = self._profile.heartbeat_s
-            self._looked_at.clear()
-        if len(relays) < RELAYS and now >= self._look_at:
+        announced = self._table.me.relays
+        kept = [peer for peer in announced if peer in usable]
+        # Choose randomly, to spread the load, but prefer members to which this peer needs a link
+        # anyway. The sort is stable, so the random order remains within both groups.
+        candidates = sorted(set(usable).difference(kept))
+        self._rng.shuffle(candidates)
+        candidates.sort(key=lambda peer: peer not in self._graph.all_wanted)
+        relays = (*kept, *candidates)[:RELAYS]
+        # If a relay was just lost, or there are enough, reset the search so that it starts at once
+        # when it is needed.
+        if len(kept) < len(announced) or len(relays) == RELAYS:
+            self._next_search_at = now
+            self._search_wait_s = self._profile.heartbeat_s
+            self._tried_as_relays.clear()
+        if len(relays) < RELAYS and now >= self._next_search_at:
             self._look_for_relays()
-            self._look_at = now + self._look_wait_s
-            self._look_wait_s = min(1.5 * self._look_wait_s, LONGEST_LOOK_S)
+            self._next_search_at = now + self._search_wait_s
+            self._search_wait_s = min(1.5 * self._search_wait_s, LONGEST_LOOK_S)
         return relays
 
     def _can_relay(self, peer: str) -> bool:
+        """Check whether a member can be this peer's relay: it is linked, it offers to forward
+        connections (`link.relays`), it needs no relays itself (`record.relays`), and this peer has
+        dialled it directly.
+        """
         link = self._links.get(peer)
         record = self._table.live_record(peer)
         if link is None or record is None or record.relays:
@@ -252,16 +272,16 @@ class Reach:
         """Dial some unlinked members that seem to be reachable. When such a link opens, `linked`
         announces the member as a relay.
         """
-        strangers = [
+        unlinked = [
             peer
             for peer in sorted(self._table.live_ids())
             if peer not in self._links and not self._has_relays(peer)
         ]
-        fresh = [peer for peer in strangers if peer not in self._looked_at]
-        if not fresh:
-            self._looked_at.clear()
-        for peer in self._rng.sample(fresh, min(RELAYS, len(fresh))):
-            self._looked_at.add(peer)
+        untried = [peer for peer in unlinked if peer not in self._tried_as_relays]
+        if not untried:
+            self._tried_as_relays.clear()
+        for peer in self._rng.sample(untried, min(RELAYS, len(untried))):
+            self._tried_as_relays.add(peer)
             self._dialler.look(peer)
 
     def _with_relays(self, own: tuple[str, ...], relays: tuple[str, ...]) -> tuple[str, ...]:
@@ -274,16 +294,17 @@ class Reach:
         tested at its current addresses.
         """
         watched = self._graph.watched
-        places = {}
+        # For each linked ring neighbour: which process it is, and where it listens.
+        endpoints = {}
         for peer in watched:
             link = self._links.get(peer)
             record = self._table.get(peer)
             if link is not None and record is not None:
-                places[peer] = (link.instance, record.own_addresses)
+                endpoints[peer] = (link.instance, record.own_addresses)
         timeout_s = self._profile.dial_timeout_s
-        peers = self.others.to_dial_back(places)
+        peers = self.others.to_dial_back(endpoints)
         self.others.forget([*watched, *self._links])
-        return [DialBack(peer, places[peer][1], timeout_s) for peer in peers]
+        return [DialBack(peer, endpoints[peer][1], timeout_s) for peer in peers]
 
     def _upgrade_dials(self, now: float) -> list[Dial]:
         """Dials that try to replace relayed links by direct ones, at growing intervals."""
@@ -297,6 +318,8 @@ class Reach:
                 continue
             upgrade = self._upgrades.get(peer)
             own = record.own_addresses
+            # The link is direct. Keep the long pause until the link has lasted that long, so that a
+            # direct link that keeps breaking is not retried at short intervals.
             if link.way != "relayed":
                 if upgrade is not None and now - link.up_since > upgrade.wait_s:
                     del self._upgrades[peer]  # the direct link has proved stable
@@ -306,8 +329,11 @@ class Reach:
                 self._upgrades[peer] = upgrade
             if now < upgrade.at:
                 continue
+            # An attempt is due. Each pause is four times as long as the previous pause.
             upgrade.at = now + upgrade.wait_s
             upgrade.wait_s = min(4 * upgrade.wait_s, LONGEST_UPGRADE_S)
+            # Try the member's own addresses, unless it is hidden. Also try hole punching through
+            # one relay. Only the end that has dialled the link does that, so that not both try it.
             addresses = () if record.relays else own
             if link.dialled:
                 punched = [punched_address(relay, peer) for relay in self._relays_to(peer)]

@@ -70,8 +70,9 @@ class Reachability:
         self._reached: dict[str, Place] = {}
         # By member: where a dial was tried, with or without success.
         self._probed: dict[str, Place] = {}
-        self._missed: dict[str, int] = {}  # incarnation at the first failed dial after a link
-        self._absent: dict[str, _Absence] = {}
+        # By member: its incarnation at the first failed dial since its last link.
+        self._missed: dict[str, int] = {}
+        self._absent: dict[str, _Absence] = {}  # by observed member without a link
         self._refusing: set[str] = set()  # members whose ports refused the last dial
 
     def linked(
@@ -87,6 +88,8 @@ class Reachability:
         if dialled:
             self._reached[peer] = self._probed[peer] = place
             return
+        # The member has dialled, or the link is relayed. So dial the member back again. An earlier
+        # success stays valid only for the same process at the same addresses.
         self._probed.pop(peer, None)
         if self._reached.get(peer) != place:
             self._reached.pop(peer, None)
@@ -147,11 +150,14 @@ class Reachability:
             absence = self._absent.get(peer)
             if absence is None:
                 self._absent[peer] = _Absence(now, now + self._absent_s, self._absent_s)
-            # The member has refuted, so it is only unreachable.
+            # The member's incarnation has risen since the accusation, so it has refuted: it is
+            # alive, but unreachable. Make the pause eight times as long.
             elif 0 <= absence.accused < incarnation:
                 absence.accused = incarnation
                 absence.wait_s = min(8 * absence.wait_s, MAX_REFUTED_PAUSE * self._absent_s)
                 absence.accuse_at = now + absence.wait_s
+            # An accusation is due. Double the pause, up to MAX_PAUSE. A longer `wait_s` from
+            # refutations is kept for the next refutation, but is not waited for here.
             elif now >= absence.accuse_at:
                 absence.accused = incarnation
                 if absence.wait_s < MAX_PAUSE * self._absent_s:

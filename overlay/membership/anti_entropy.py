@@ -98,11 +98,16 @@ class AntiEntropy:
         live = []
         for record in page.records:
             fate = fates.get(record.peer_id)
+            # The member is live in the neighbour's table.
             if fate is None or fate.is_live or fate.incarnation < record.incarnation:
                 live.append(record)
                 self._known.learn(record, source, now)
+            # It is gone there, and known here. Take only the record: the failure detector decides
+            # whether to accept the fate.
             elif table.get(record.peer_id) is not None:
                 self._known.learn(record, source, now)
+            # It is gone there, and unknown here. Store it as gone, and note that this peer has not
+            # checked that itself.
             elif record.peer_id not in table.former:
                 self._known.recall(record, fate, now)
                 table.unchecked.add(record.peer_id)
@@ -133,9 +138,9 @@ def _rows(table: Membership, parts: Iterable[int], *, with_gone: bool) -> list[S
     """Build the pages for these parts of the table. `with_gone` also includes the records of
     members that are dead or have left.
     """
-    records = []
-    fates = []
-    entries = []
+    records = []  # the records of live members
+    fates = []  # fates that are not paired with a record
+    entries = []  # (record, fate) of members that are gone; each pair must stay in one page
     for member in table.parts(parts):
         fate = table.testimony(member.record.peer_id)
         if member.is_live:

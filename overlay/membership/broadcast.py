@@ -41,6 +41,7 @@ ITEMS_PER_PAGE = 128
 RECORDS_PER_PAGE = 128
 KIND_BYTES = MAX_CONTROL_BYTES // 4
 
+# After a large batch, the pause until the next flush is at most this many intervals.
 MAX_DELAY = 4
 # The rate limit for changes of one member's record: RECORD_BURST changes are forwarded at once, and
 # then one per RECORD_INTERVAL_S. A newer record replaces a waiting record, so the latest is never
@@ -58,11 +59,14 @@ class Outbox:
 
     def __init__(self, interval_s: float) -> None:
         self._interval_s = interval_s
-        self._flush_at = -math.inf
+        self._flush_at = -math.inf  # the earliest time for the next flush
+        # The waiting records and fates, by member.
         self._records: dict[str, Record] = {}
         self._fates: dict[str, Fate] = {}
-        # By member: until when its forwarded records count against the rate limit
-        self._rates: dict[str, float] = {}
+        # The rate limit for records, as a leaky bucket. Each forwarded record moves its member's
+        # time here RECORD_INTERVAL_S further into the future. A record is delayed while that time
+        # is more than RECORD_BURST intervals ahead.
+        self._rate_limit_until: dict[str, float] = {}
         # By member: the neighbour that sent the waiting record or fate. It is '' if both a record
         # and a fate wait, so that every neighbour gets them.
         self._sources: dict[str, str] = {}
@@ -72,9 +76,10 @@ class Outbox:
 
     def due_at(self) -> float:
         """When the next flush is due; infinity if nothing waits."""
-        waits = self._accusations or self._revocations or self._fates
-        if waits or not self._records:
-            return self._flush_at if waits else math.inf
+        has_other_news = self._accusations or self._revocations or self._fates
+        if has_other_news or not self._records:
+            return self._flush_at if has_other_news else math.inf
+        # Only records wait, and the rate limit may delay all of them.
         return max(self._flush_at, min(map(self._record_at, self._records)))
 
     def add_record(self, record: Record, source: str) -> None:
@@ -107,8 +112,9 @@ class Outbox:
 
     def flush(self, links: Iterable[str], now: float) -> list[tuple[str, News | Revoked]]:
         """Take the news that is due, and return it as pairs of a neighbour and a message."""
-        # The rate limit does not delay a record if a fate of that member waits: the record must
-        # arrive first.
+        # Step 1: set aside the records that the rate limit delays, and count the others against
+        # that limit. A record is not delayed if a fate of that member waits: the record must arrive
+        # first.
         delayed = {
             peer: record
             for peer, record in self._records.items()
@@ -118,9 +124,15 @@ class Outbox:
         for peer in delayed:
             del self._records[peer], self._sources[peer]
         for peer in self._records:
-            self._rates[peer] = max(now, self._rates.get(peer, now)) + RECORD_INTERVAL_S
-        if len(self._rates) > 2 * ITEMS_PER_PAGE:
-            self._rates = {peer: until for peer, until in self._rates.items() if until > now}
+            self._rate_limit_until[peer] = (
+                max(now, self._rate_limit_until.get(peer, now)) + RECORD_INTERVAL_S
+            )
+        # Bound the memory: an entry whose time has passed has no effect.
+        if len(self._rate_limit_until) > 2 * ITEMS_PER_PAGE:
+            self._rate_limit_until = {
+                peer: until for peer, until in self._rate_limit_until.items() if until > now
+            }
+        # Step 2: make each neighbour's messages, without the news that came from that neighbour.
         batches = [(self._still_relevant(batch), source) for batch, source in self._accusations]
         messages: list[tuple[str, News | Revoked]] = []
         for link in links:
@@ -128,6 +140,7 @@ class Outbox:
             messages += [(link, page) for page in revocation_pages(revocations)]
             accusations = [e for batch, source in batches if source != link for e in batch]
             messages += [(link, page) for page in self._pages_for(link, accusations)]
+        # Step 3: plan the next flush, later after a large batch. Only the delayed records remain.
         size = len(self._sources) + sum(len(batch) for batch, _ in batches)
         self._flush_at = now + self._interval_s * min(MAX_DELAY, 1 + size / ITEMS_PER_PAGE)
         self._records = delayed
@@ -139,7 +152,7 @@ class Outbox:
 
     def _record_at(self, peer: str) -> float:
         """The earliest time to forward another change of a member's record."""
-        return self._rates.get(peer, 0.0) - RECORD_BURST * RECORD_INTERVAL_S
+        return self._rate_limit_until.get(peer, 0.0) - RECORD_BURST * RECORD_INTERVAL_S
 
     def _still_relevant(self, accusations: list[Accusation]) -> list[Accusation]:
         """The accusations, except those against members whose death or leave waits to be sent."""
@@ -147,6 +160,9 @@ class Outbox:
         return [e for e in accusations if e.subject not in fates or fates[e.subject].is_live]
 
     def _pages_for(self, link: str, accusations: list[Accusation]) -> list[News]:
+        """Return the messages for the neighbour `link`: the waiting records and fates that did not
+        come from it, and `accusations`.
+        """
         sources = self._sources
         return pages(
             [record for peer, record in self._records.items() if link != sources[peer]],
@@ -200,6 +216,7 @@ def _split(
 
 def record_bytes(record: Record) -> int:
     """The estimated size of an encoded record, at most a few bytes too high."""
+    # The constants cover the encoding's overhead: 3 bytes for each string, and 24 for the rest.
     addresses = sum(len(address.encode()) + 3 for address in record.addresses)
     proof = sum(len(certificate) + 3 for certificate in record.chain) + len(record.signature) + 3
     return len(record.peer_id) + len(record.name.encode()) + addresses + proof + 24

@@ -6,7 +6,10 @@ Terms:
 - a member's *observers* watch it for failure;
 - a *learner* is a member that trains. A job's *mixing graph* says which learners average their
   models with each other, and its `Choice` names the graph's topology;
-- a *relay* forwards connections for members that cannot be dialled, its *clients*.
+- a *relay* forwards connections for members that cannot be dialled, its *clients*. Any member can
+  do that; `record.relays` names the members that do it for one client. `table.relays` is another
+  set: the members that only relay, and never train. A *participant* is any other live member;
+- a network has a first job, and may have further, *added* jobs.
 
 Rules kept here:
 - every live member has links to its neighbours on the three membership rings. Ring neighbours
@@ -56,8 +59,9 @@ class Neighbourhood:
         self._rings = rings or self._order(network_id)
         # The members that announce this peer as their relay.
         self.clients = table.clients()
-        self._graphs: dict[str, JobGraph] = {}
+        self._graphs: dict[str, JobGraph] = {}  # by job
         self._make_graphs()
+        # Caches of `all_wanted` and `watched`; None if they must be computed again.
         self._wanted: frozenset[str] | None = None
         self._watched: frozenset[str] | None = None
 
@@ -78,6 +82,7 @@ class Neighbourhood:
         self._added[job] = choice, members
         if not members:
             del self._added[job]
+        # The job's topology needs more rings than membership does.
         if choice.rings > MEMBERSHIP_RINGS:
             self._rings = self._order(self._network_id)
         self._make_graphs()
@@ -141,6 +146,8 @@ class Neighbourhood:
     def all_wanted(self) -> frozenset[str]:
         """The members that this peer should have a link to."""
         if self._wanted is None:
+            # Links are needed to: the ring neighbours, this peer's clients and relays, its
+            # neighbours on the rings of participants, and its partners in each job.
             relays = filter(self._table.is_live, self.clients.union(self._table.me.relays))
             partners = (graph.wanted for graph in self._graphs.values())
             self._wanted = self.watched.union(relays, self._beyond_relays(self.me), *partners)
@@ -212,6 +219,7 @@ class Neighbourhood:
         return self.main.exact
 
     def _order(self, network_id: str) -> Rings:
+        """Build the rings of all members in the table, as many rings as any job needs."""
         choices = self._choice, *(choice for choice, _ in self._added.values())
         rings = Rings(network_id, max(MEMBERSHIP_RINGS, *(choice.rings for choice in choices)))
         for record in self._table.records():
@@ -237,6 +245,7 @@ class Neighbourhood:
         # These graphs only add links between a limited job's members. No job averages along them.
         for job, members in self._limits.items():
             self._graphs[f"members of {job}"] = self._job_graph(Choice(), trains(members))
+        # Keep each job's request for an exact average; `but` has the peers that it leaves out.
         for job in self._graphs.keys() & before.keys():
             self._graphs[job].average_exactly(before[job].but)
 
@@ -250,12 +259,15 @@ class Neighbourhood:
         wanted = self._wanted
         return (
             wanted is not None
+            # In a local topology, a member that goes changes only its neighbours' links.
             and all(g.exact is None and g.topology.is_local for g in self._graphs.values())
+            # With up to seven members, every member is a neighbour of every other.
             and self._table.live_count - len(self._table.relays) > 2 * MEMBERSHIP_RINGS + 1
             and wanted.isdisjoint([change.record.peer_id for change in changes])
             and all(change.vanished for change in changes)
         )
 
     def _trains(self, peer: str) -> bool:
+        """Whether a member is live, has a learner, and does not only relay."""
         record = self._table.live_record(peer)
         return record is not None and record.learner and peer not in self._table.relays

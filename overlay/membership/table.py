@@ -8,7 +8,9 @@ Terms:
   *votes*, the signatures that prove it;
 - a *live* member is alive or suspect. An *absent* member is dead or has left;
 - a *relay* is a member that only forwards connections;
-- the *digest* is a hash by which two peers compare their tables.
+- the *digest* is a hash by which two peers compare their tables. The table is divided into *parts*
+  by peer id. Each part has its own digest, so that peers exchange only the parts that differ;
+- a *fork* is a copy of a table for another simulated peer.
 
 Rules kept here:
 - `merge` accepts any record, and `judge` any fate. Both return the change, or None if nothing is
@@ -89,19 +91,23 @@ class Membership:
         me = self._signer.record(me)
         self._records: dict[str, Record] = {me.peer_id: me}
         self._fates: dict[str, Fate] = {}
-        self._since: dict[str, float] = {}  # for each member that is not live: since when
-        self._testimonies: dict[str, Fate] = {}  # see `testimony`
+        # For each member that is dead, has left or is revoked: since when. The oldest entry is
+        # first. A member is live exactly if it has a record and is not in this dict.
+        self._not_live_since: dict[str, float] = {}
+        # A cache of the fates to which this peer has added its own vote; see `testimony`.
+        self._testimonies: dict[str, Fate] = {}
         # Absent members that this peer knows only from a neighbour's table, and has not dialled.
         self.unchecked: set[str] = set()
-        # Read-only for callers.
+        # The members that `forget` has moved out of the table. Read-only for callers.
         self.former = FormerMembers(has_certificates=bool(self._signer.authority))
         self._digests = Digests()
         # Whether `_records` is shared with a fork, and must be copied before a change.
         self._shared = False
         self._revocations = Revocations()
+        # Watches for a second process that runs with this peer's key.
         self.duplicate = Duplicate()
         self.version = 0  # grows with every change
-        self._toggle(me)
+        self._toggle_in_digest(me)
         self.my_id = me.peer_id
         # The members that only relay, by their certificates, in any state. Read-only for callers.
         self.relays: set[str] = {me.peer_id} if is_relay(me.chain) else set()
@@ -112,7 +118,7 @@ class Membership:
         twin = Membership(self._records[my_id])
         twin._records = self._records
         twin._fates = dict(self._fates)
-        twin._since = dict(self._since)
+        twin._not_live_since = dict(self._not_live_since)
         twin._digests = self._digests.fork()
         twin._revocations = Revocations(self._revocations.all())
         twin.relays = set(self.relays)
@@ -159,7 +165,7 @@ class Membership:
     @property
     def live_count(self) -> int:
         """How many members are alive or suspect, this peer included."""
-        return len(self._records) - len(self._since)
+        return len(self._records) - len(self._not_live_since)
 
     def get(self, peer: str) -> Record | None:
         """A peer's record; None if the peer is unknown."""
@@ -178,7 +184,7 @@ class Membership:
 
     def is_live(self, peer: str) -> bool:
         """Whether a peer is a live member."""
-        return peer in self._records and peer not in self._since
+        return peer in self._records and peer not in self._not_live_since
 
     def is_participant(self, peer: str) -> bool:
         """Whether a peer is a live member and no relay."""
@@ -186,7 +192,7 @@ class Membership:
 
     def live_record(self, peer: str) -> Record | None:
         """The record of a live member, None for any other peer."""
-        return None if peer in self._since else self._records.get(peer)
+        return None if peer in self._not_live_since else self._records.get(peer)
 
     def records(self) -> list[Record]:
         """Every record, in the order of the peer ids."""
@@ -198,11 +204,11 @@ class Membership:
 
     def live(self) -> list[Record]:
         """The alive and suspect members, this peer included, in the order of the peer ids."""
-        return [record for record in self.records() if record.peer_id not in self._since]
+        return [record for record in self.records() if record.peer_id not in self._not_live_since]
 
     def live_ids(self) -> Iterator[str]:
         """The ids of the live members, in an arbitrary but deterministic order."""
-        return (peer for peer in self._records if peer not in self._since)
+        return (peer for peer in self._records if peer not in self._not_live_since)
 
     def absent(self) -> Iterator[tuple[Member, float]]:
         """Yield the other members that are dead or have left, including former members, each with
@@ -210,7 +216,7 @@ class Membership:
         """
         for former in self.former:
             yield former.member, former.since
-        for peer, since in self._since.items():
+        for peer, since in self._not_live_since.items():
             state = self._fates[peer].state
             if peer != self.my_id and state is not State.REVOKED:
                 yield Member(self._records[peer], state), since
@@ -226,16 +232,19 @@ class Membership:
         fate = self._fates.get(peer)
         if fate is None or fate.state is State.REVOKED:
             return None
+        # A suspicion is passed on as it is. So is a leave that the member itself has signed.
         if fate.is_live or (fate.state is State.LEFT and fate.votes):
             return fate
         if peer in self.unchecked:
             return fate
         authors = {vote.observer for vote in fate.votes}
+        # No further vote is needed if this peer has voted, or if enough voters are still live.
         if self.my_id in authors or sum(map(self.is_live, authors)) >= AGREEING:
             return fate
         incarnation = self._records[peer].incarnation
         held = self._testimonies.get(peer)
         if held is None or held.incarnation != incarnation:
+            # `False` here and in the vote means that this peer reports silence, not a refused dial.
             signature = self._signer.accusation(peer, incarnation, False)
             votes = (Vote(self.my_id, incarnation, False, signature), *fate.votes)
             held = self._testimonies[peer] = Fate(peer, incarnation, State.DEAD, votes[:MAX_VOTES])
@@ -282,11 +291,16 @@ class Membership:
             return None
         if peer in self._revocations:
             return None
+        # A different record of this peer itself comes from before a restart, or from a second
+        # process with the same key. It is never stored, but outbid with a higher incarnation.
+        # `duplicate` decides whether to do that now.
         if peer == self.my_id:
             if not self._must_refute(record):
                 return None
             is_due = self.duplicate.hear(record, now)
             return self._refute(record.incarnation, by=LEAP) if is_due else None
+        # Another member's record must be newer than the stored record (`held`). The exception is a
+        # record that replaces an absent member's expired certificate.
         is_revived = held is not None and self._revives(held, record)
         if held is not None and record.incarnation <= held.incarnation and not is_revived:
             return None
@@ -294,31 +308,36 @@ class Membership:
             return None
         if held is None and self._reinstate(record, now):
             return None
+        # Store the record. The digest covers live members only: take the old record out here, and
+        # put the new record in below.
         before = None if held is None else self._state_of(peer)
-        if held is not None and peer not in self._since:
-            self._toggle(held)
-        self._own_records()[peer] = record
+        if held is not None and peer not in self._not_live_since:
+            self._toggle_in_digest(held)
+        self._writable_records()[peer] = record
         if is_relay(record.chain):
             self.relays.add(peer)
         else:
             self.relays.discard(peer)
         fate = self._fates.get(peer)
+        # A record that is newer than the member's fate refutes that fate: the member is alive.
         if fate is not None and (fate.incarnation < record.incarnation or is_revived):
             del self._fates[peer]
-            self._since.pop(peer, None)
-        if peer not in self._since:
-            self._toggle(record)
+            self._not_live_since.pop(peer, None)
+        if peer not in self._not_live_since:
+            self._toggle_in_digest(record)
         return Change(record, self._state_of(peer), before)
 
     def judge(self, fate: Fate, now: float) -> Change | None:
         """Apply a fate to the table. Returns None if it is not new or the member is unknown."""
         peer = fate.peer_id
         record = self._records.get(peer)
+        # A fate with a lower incarnation than the member's record has been refuted already.
         if record is None or not record.incarnation <= fate.incarnation < MAX_HEARD_INCARNATION:
             return None
         if fate.state is State.REVOKED or peer in self._revocations:
             return None  # only `revoke` changes the state of a revoked member
         if peer == self.my_id:
+            # A claim that this peer has failed is not stored, but refuted.
             return None if self.has_left else self._refute(fate.incarnation)
         held = self._fates.get(peer)
         if not fate.graver_than(held):
@@ -327,13 +346,14 @@ class Membership:
         self.version += 1
         before = State.ALIVE if held is None else held.state
         if not fate.is_live:
-            if self._since.pop(peer, None) is None:
-                self._toggle(record)
-            self._since[peer] = now  # inserted last: `forget` relies on this order
+            # If the member was live until now, take it out of the digest.
+            if self._not_live_since.pop(peer, None) is None:
+                self._toggle_in_digest(record)
+            self._not_live_since[peer] = now  # inserted last: `forget` relies on this order
         # A suspicion of a later incarnation shows that the member has returned.
-        elif peer in self._since:
-            del self._since[peer]
-            self._toggle(record)
+        elif peer in self._not_live_since:
+            del self._not_live_since[peer]
+            self._toggle_in_digest(record)
         return Change(record, fate.state, before)
 
     def acquit(self, peer: str) -> Change | None:
@@ -344,8 +364,8 @@ class Membership:
         del self._fates[peer]
         self.version += 1
         record = self._records[peer]
-        if self._since.pop(peer, None) is not None:
-            self._toggle(record)
+        if self._not_live_since.pop(peer, None) is not None:
+            self._toggle_in_digest(record)
         return Change(record, State.ALIVE, held.state)
 
     def judge_many(self, fates: Iterable[Fate], now: float) -> list[Change]:
@@ -353,24 +373,26 @@ class Membership:
         until now, because thousands of such fates arrive when half of a network fails.
         """
         records = self._records
-        held = self._fates
-        since = self._since
+        stored_fates = self._fates
+        not_live_since = self._not_live_since
         changes = []
         for fate in fates:
             peer = fate.peer_id
             record = records.get(peer)
+            # The fast path: another member, which has no fate yet and is not revoked, has died in
+            # its current incarnation.
             if (
                 record is not None
                 and record.incarnation == fate.incarnation
                 and fate.state is State.DEAD
-                and peer not in held
+                and peer not in stored_fates
                 and peer != self.my_id
                 and peer not in self._revocations
             ):
-                held[peer] = fate
-                since[peer] = now
+                stored_fates[peer] = fate
+                not_live_since[peer] = now
                 self.version += 1
-                self._toggle(record)
+                self._toggle_in_digest(record)
                 changes.append(Change(record, State.DEAD, State.ALIVE))
             elif (change := self.judge(fate, now)) is not None:
                 changes.append(change)
@@ -385,6 +407,7 @@ class Membership:
         self.version += 1
         for peer in excluded:
             self.former.pop(peer)
+        # In the digest, the new revocation replaces the one that it supersedes (`held`), if any.
         for toggled in (held, revocation):
             if toggled is not None:
                 self._digests.toggle_revocation(toggled)
@@ -405,12 +428,13 @@ class Membership:
             self.version += 1
 
     def _expel(self, record: Record, now: float) -> Change:
+        """Give a member the state "revoked", and take it out of the digest if it was live."""
         peer = record.peer_id
         before = self._state_of(peer)
-        if self._since.pop(peer, None) is None:
-            self._toggle(record)
+        if self._not_live_since.pop(peer, None) is None:
+            self._toggle_in_digest(record)
         self._fates[peer] = Fate(peer, record.incarnation, State.REVOKED)
-        self._since[peer] = now
+        self._not_live_since[peer] = now
         return Change(record, State.REVOKED, before)
 
     def update_me(self, **changes: Any) -> Change:
@@ -422,8 +446,8 @@ class Membership:
         incarnation = self.me.incarnation
         fate = Fate(self.my_id, incarnation, State.LEFT, self._signer.goodbye(incarnation))
         self._fates[self.my_id] = fate
-        self._since[self.my_id] = now
-        self._toggle(self.me)
+        self._not_live_since[self.my_id] = now
+        self._toggle_in_digest(self.me)
         return fate
 
     def forget(self, now: float) -> list[str]:
@@ -431,15 +455,15 @@ class Membership:
         they are revoked, they become former members.
         """
         old = []
-        for peer, since in self._since.items():  # the oldest entry first
+        for peer, since in self._not_live_since.items():  # the oldest entry first
             if now - since <= FORGET_S:
                 break
             if peer != self.my_id and not self._is_valid_relay(peer):
                 old.append(peer)
         for peer in old:
             state = self._fates.pop(peer).state
-            member = Member(self._own_records().pop(peer), state)
-            since = self._since.pop(peer)
+            member = Member(self._writable_records().pop(peer), state)
+            since = self._not_live_since.pop(peer)
             if state is not State.REVOKED:
                 self.former.add(member, since)
             self._testimonies.pop(peer, None)
@@ -448,6 +472,7 @@ class Membership:
         return old
 
     def _is_valid_relay(self, peer: str) -> bool:
+        """Whether a member is a relay that is not revoked and whose certificate has not expired."""
         if peer not in self.relays or peer in self._revocations:
             return False
         return not self.has_expired(self._records[peer])
@@ -466,16 +491,16 @@ class Membership:
         held = former.member.record
         if held.incarnation < record.incarnation or self._is_renewed(held, record):
             return False
-        self._own_records()[held.peer_id] = held
+        self._writable_records()[held.peer_id] = held
         self._fates[held.peer_id] = Fate(held.peer_id, held.incarnation, former.member.state)
-        self._since[held.peer_id] = now
+        self._not_live_since[held.peer_id] = now
         if is_relay(held.chain):
             self.relays.add(held.peer_id)
         return True
 
     def _revives(self, held: Record, record: Record) -> bool:
         """Whether `record` brings back an absent member whose `held` certificate has expired."""
-        return held.peer_id in self._since and self._is_renewed(held, record)
+        return held.peer_id in self._not_live_since and self._is_renewed(held, record)
 
     def _is_renewed(self, held: Record, record: Record) -> bool:
         """Check whether `record` has a valid certificate in place of the expired certificate in
@@ -502,21 +527,27 @@ class Membership:
         return self._renew(min(incarnation + by, MAX_HEARD_INCARNATION))
 
     def _renew(self, incarnation: int, **changes: Any) -> Change:
-        self._toggle(self.me)
+        """Sign and store a new record of this peer, with this incarnation and changed fields."""
+        self._toggle_in_digest(self.me)
         changed = msgspec.structs.replace(self.me, incarnation=incarnation, **changes)
         me = self._signer.record(changed)
-        self._own_records()[self.my_id] = me
-        self._toggle(me)
+        self._writable_records()[self.my_id] = me
+        self._toggle_in_digest(me)
         return Change(me, State.ALIVE, State.ALIVE)
 
-    def _own_records(self) -> dict[str, Record]:
-        """The records for writing; they are copied first if a fork shares them."""
+    def _writable_records(self) -> dict[str, Record]:
+        """Return the records for a change, and count that change in `version`. The records are
+        copied first if a fork shares them.
+        """
         self.version += 1
         if self._shared:
             self._records = dict(self._records)
             self._shared = False
         return self._records
 
-    def _toggle(self, record: Record) -> None:
-        """Put a live member into the digests, or take it out."""
+    def _toggle_in_digest(self, record: Record) -> None:
+        """Add a record to the digests, or remove it if they contain it. The digests combine hashes
+        by XOR, so the same call does both. Call it whenever a member becomes live or stops being
+        live, and for both the old and the new record of a live member.
+        """
         self._digests.toggle(record.peer_id, record.incarnation)

@@ -6,6 +6,10 @@ addresses a dial tries, and `overlay.machine.handshake` says which peers get a l
 handshake, the dialling peer sends a *hello*, and the other peer answers with a *welcome* or a
 refusal. A *hidden* peer cannot be dialled, as if it were behind a router. Hole punching always
 fails, as with routers that use random ports.
+
+In the methods, `peer` dials and `other` is dialled. `network.later(delay_s, f, *args)` schedules a
+call. With `peer.do` before `f`, the call is made by that peer's process: it waits while the
+process is stopped, and is dropped if the process was killed.
 """
 
 from __future__ import annotations
@@ -59,7 +63,9 @@ class Dials:
         self._rng = rng
 
     def start(self, peer: SimulatedPeer, dial: Dial) -> None:
-        """Try the addresses in order."""
+        """Begin a dial, which tries its addresses in order. A failed dial counts as "refused"
+        unless one of its direct addresses was "unreachable".
+        """
         self._next(peer, dial, peer.machine.reach.routes(dial), "refused")
 
     def back(self, peer: SimulatedPeer, effect: DialBack) -> None:
@@ -78,6 +84,7 @@ class Dials:
         return other.id not in self._network.hidden and not self._network.is_cut(peer.id, other.id)
 
     def _delay_s(self, messages: int) -> float:
+        """Draw the time that this many messages take, one after the other."""
         return sum(self._conditions.delay_s(self._rng) for _ in range(messages))
 
     def _next(
@@ -100,21 +107,28 @@ class Dials:
         routes: Iterator[str],
         outcome: DialOutcome,
     ) -> None:
+        """Try one direct address. `outcome` is the dial's result so far, and `routes` has the
+        remaining addresses.
+        """
         network = self._network
         other = self._network.listener(address)
         outward_s = self._delay_s(1)
         return_s = self._delay_s(1)
         handshakes_s = self._delay_s(HANDSHAKE)
         if other is not None and (other.stopped or not self._can_dial(peer, other)):
+            # Nothing answers, so the dial waits for its timeout.
             network.later(dial.timeout_s, self._next, peer, dial, routes, "unreachable")
         elif other is None or not other.running:
+            # No process listens, so the kernel refuses after one round trip.
             network.later(outward_s + return_s, self._next, peer, dial, routes, outcome)
         elif is_wrong_member(dial.target, other.id, peer.machine.table):
+            # Another member listens at the address, which its certificate shows.
             network.later(handshakes_s, self._next, peer, dial, routes, "unreachable")
-        elif other is peer:
+        elif other is peer:  # the peer has dialled its own address
             self._fail(peer, dial, outward_s + return_s, "declined")
         else:
             network.count(DIAL_MESSAGES, DIAL_BYTES)
+            # The last argument is the relay's id, '' for a direct link.
             network.later(outward_s + handshakes_s, self._on_hello, peer, other, dial, return_s, "")
 
     def _call(
@@ -131,6 +145,7 @@ class Dials:
         network = self._network
         relay, other = map(network.peer, split_relayed(address))
         can_dial = not relay.stopped and self._can_dial(peer, relay)
+        # Whether the relay can join the two connections: it has a working link to the target.
         is_joined = (
             relay.running
             and other.id in relay.connections
@@ -162,6 +177,8 @@ class Dials:
         if other.stopped or network.is_cut(peer.id, other.id):
             self._fail(peer, dial, dial.timeout_s, "unreachable")
             return
+        # `other` decides on the hello. If it accepts, its end of the link is up at once, and the
+        # dialling end when the welcome arrives.
         dialling = peer.machine
         accepting = other.machine
         hello = make_hello(
@@ -202,6 +219,7 @@ class Dials:
         if refuse.candidacy is not None:
             met = MetHomeless(refuse.candidacy, dial.target)
             network.later(back_s, peer.do, network.handle, peer, met)
+        # The last argument, `crossed`, says that `other` is dialling `peer` at the same time.
         failed = DialFailed(dial.target, "declined", refuse.reason, refuse.kind == "duplicate")
         network.later(back_s, peer.do, network.handle, peer, failed)
 
@@ -215,6 +233,7 @@ class Dials:
     ) -> None:
         """The welcome arrives at `peer`."""
         network = self._network
+        # The connection may have been closed, replaced or cut while the welcome was on its way.
         if other.connections.get(peer.id) is not connection or network.is_cut(peer.id, other.id):
             self._fail(peer, dial, 0.0, "unreachable")
             return
@@ -229,5 +248,6 @@ class Dials:
         network.open_link(peer, other, connection, event)
 
     def _fail(self, peer: SimulatedPeer, dial: Dial, delay_s: float, outcome: DialOutcome) -> None:
+        """Tell the peer's machine after `delay_s` that its dial has failed."""
         event = DialFailed(dial.target, outcome, outcome)
         self._network.later(delay_s, peer.do, self._network.handle, peer, event)

@@ -88,14 +88,16 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
     history.happen()
     network = history.network
     groups = history.groups()
-    ended = right_since = network.now
+    # Check the invariant each second. `correct_since` is the time of the last violation. Stop when
+    # the invariant has held for STAYS_S, or is still violated after the time limit.
+    ended = correct_since = network.now
     flaw = ""
-    while network.now - right_since < STAYS_S and right_since - ended <= limit_s:
+    while network.now - correct_since < STAYS_S and correct_since - ended <= limit_s:
         network.run_for(1.0)
-        if now_wrong := next(filter(None, map(_describe_violation, groups)), ""):
-            flaw = now_wrong
-            right_since = network.now
-    took_s = right_since - ended
+        if violation := next(filter(None, map(_describe_violation, groups)), ""):
+            flaw = violation
+            correct_since = network.now
+    took_s = correct_since - ended
     has_healed = took_s <= limit_s
     return Outcome(
         seed,
@@ -144,7 +146,9 @@ class History:
         self._hidden: set[int] = set()
         self._records: dict[int, Record] = {}  # as each member's owner has configured it
         self._seeds: dict[int, tuple[str, ...]] = {}  # the addresses in each member's ticket
-        self._has_seeds = rng.random() < 0.5  # otherwise tickets' addresses serve only for joining
+        # Whether members keep their tickets' addresses as seeds, which they dial again later.
+        # Otherwise they dial such an address only once, to join.
+        self._has_seeds = rng.random() < 0.5
         # For each member, the newest record that it has seen of every other member.
         self._learnt: dict[int, dict[str, Record]] = {}
         self._backups: dict[int, Backup] = {}
@@ -155,6 +159,7 @@ class History:
 
     def happen(self) -> None:
         """Let the events happen, then end all cuts and resume all stopped members."""
+        # An event that is listed twice is drawn twice as often.
         events: list[Callable[[], str]] = [
             *(self._crash, self._crash, self._restart, self._restart, self._restore),
             *(self._cut, self._outage, self._outage, self._mend, self._churn, self._stop),
@@ -172,6 +177,8 @@ class History:
 
         self._note_records()
         network = self.network
+        # Start from the existing links. Add an edge wherever a member knows an address at which
+        # another running member can be dialled.
         graph = links_between(self.network.up())
         for peer in network.up():
             records = self._learnt[peer.number].values()
@@ -217,6 +224,7 @@ class History:
         return f"{len(numbers)} are restored"
 
     def _cut(self) -> str:
+        """Cut some members off, each on its own, or split them from the rest as one group."""
         numbers = self._some(self._running(), spare=1)
         if self._rng.random() < 0.5:
             self.network.cut_off(*numbers)
@@ -225,6 +233,7 @@ class History:
         return f"{len(numbers)} are split from the rest"
 
     def _outage(self) -> str:
+        """Cut the network, and let hours or days pass. The cut stays until `_mend`."""
         cut = self._cut()
         self.network.run_for(self._log_uniform(20.0, 120.0))
         self._note_records()
@@ -236,6 +245,7 @@ class History:
         return f"{cut} for {outage_s / 86400:.1f} days"
 
     def _mend(self) -> str:
+        """End all cuts, and resume all stopped members."""
         self.network.heal()
         for number in self._running():
             self.network.resume(number)
@@ -253,6 +263,7 @@ class History:
         return f"{count} come and go"
 
     def _stop(self) -> str:
+        """Suspend some processes, as SIGSTOP does."""
         numbers = self._some(self._running(), spare=1)
         for number in numbers:
             self.network.stop(number)
@@ -269,6 +280,7 @@ class History:
         if number and not dialable:
             return None
         record = make_record(self._seed, number)
+        # The first members are the relays. Member 0 is never hidden, so that others can join.
         if number < self._relay_count:
             record = replace(record, learner=False, chain=_relay_chain())
         elif number and self._rng.random() < self._hidden_share:
@@ -285,6 +297,7 @@ class History:
         return number
 
     def _end(self, number: int) -> None:
+        """End a member's process: it leaves the network in an orderly way, or it is killed."""
         peer = self.network.peers[number]
         if peer.is_up and self._rng.random() < 0.5:
             self.network.leave(number)
@@ -292,6 +305,7 @@ class History:
             self.network.kill(number)
 
     def _start_again(self, number: int, incarnation: int, stored: Stored) -> None:
+        """Restart a member with a stored table and the next incarnation. Its address may change."""
         record = self._records[number]
         if number not in self._hidden:
             self.network.hidden.discard(record.peer_id)
@@ -313,6 +327,7 @@ class History:
         return self._records[number]
 
     def _back_up(self) -> None:
+        """Take a backup of some members. A member keeps its first backup."""
         for number in self._some(range(self.size)):
             table = self.network.peers[number].machine.table
             stored = Stored.of(table, self.network.now)
@@ -320,6 +335,7 @@ class History:
             self._backups.setdefault(number, Backup(table.me.incarnation, stored, learnt))
 
     def _note_records(self) -> None:
+        """Add the records in each member's table to the history's list of what it has learnt."""
         for number, peer in self.network.peers.items():
             if peer.running or number < self.size:  # short-lived members do not start again
                 learnt = self._learnt.setdefault(number, {})
@@ -334,6 +350,7 @@ class History:
         limit = len(candidates) - spare
         if limit < 1:
             return []
+        # `count` is usually small. Draw either that many members, or all but about that many.
         count = int(self._log_uniform(1, limit + 1))
         return sorted(self._rng.sample(candidates, self._rng.choice([count, limit + 1 - count])))
 

@@ -123,7 +123,7 @@ class SimulatedNetwork(Timeline):
         table = Membership(records[0])
         for record in records[1:]:
             table.merge(record, self.now)
-        rings: Rings | None = None
+        rings: Rings | None = None  # only the first peer computes the rings; the others fork them
         for number, record in enumerate(records):
             peer = self._create(number, record, self.network_id, table.fork(record.peer_id), rings)
             rings = rings or peer.machine.graph.rings
@@ -131,11 +131,13 @@ class SimulatedNetwork(Timeline):
             self.later(self._rng.uniform(0, self.profile.heartbeat_s), self._open_links, peer)
 
     def _open_links(self, peer: SimulatedPeer) -> None:
-        # Give a peer of `settle` the links to all its neighbours, without dials or handshakes.
+        """Give a peer of `settle` its links to all neighbours, without dials or handshakes."""
         own_record = peer.machine.table.me
         for other_id in sorted(peer.machine.graph.wanted):
             other = self._by_id[other_id]
             record = other.machine.table.me
+            # A member announces relays if it cannot be dialled. The link needs a relay only if that
+            # holds for both ends. The end that comes first creates the connection for both.
             relay = record.relays[0] if own_record.relays and record.relays else ""
             connection = other.connections.get(peer.id) or Connection(
                 min(peer.id, other_id), self.now, relay
@@ -146,6 +148,7 @@ class SimulatedNetwork(Timeline):
             is_dialled = connection.dialler == peer.id if relay else not record.relays
             target = other_id if is_dialled else ""
             digest = peer.machine.table.digest
+            # The last argument says that the other peer forwards connections.
             event = LinkUp(record, digest, target, other.instance, connection.way, True)
             effects = peer.machine.handle(event, self.now)
             if not own_record.relays:
@@ -166,6 +169,7 @@ class SimulatedNetwork(Timeline):
         for other_id, connection in list(peer.connections.items()):
             self.close_other_end(other_id, peer.id, connection, orderly)
         peer.connections.clear()
+        # Without hidden peers there are no relayed links, which saves a pass over all links.
         if self.hidden:
             for member in self.peers.values():
                 for other_id, connection in list(member.connections.items()):
@@ -201,6 +205,7 @@ class SimulatedNetwork(Timeline):
         """Drop all packets between the groups until `heal`; peers in no group belong to the
         first."""
         numbered = {self.peers[n].id: number for number, group in enumerate(groups) for n in group}
+        # The first group, number 0, gets no entries, like the peers that are in no group.
         self._groups = {peer: number for peer, number in numbered.items() if number}
 
     def cut_off(self, *numbers: int) -> None:
@@ -257,6 +262,9 @@ class SimulatedNetwork(Timeline):
         table: Membership | None,
         rings: Rings | None,
     ) -> SimulatedPeer:
+        """Create a simulated process with its machine, and register it by number, id and address.
+        `table` and `rings` are given only for a peer that starts in a steady state.
+        """
         machine = OverlayMachine(
             record,
             network_id=network_id,
@@ -268,6 +276,7 @@ class SimulatedNetwork(Timeline):
             rings=rings.fork() if rings is not None else None,
         )
         address = record.addresses[0] if record.addresses else ""
+        # The instance identifies one run of a process. Each restart has a new incarnation.
         instance = record.incarnation.to_bytes(16)
         peer = SimulatedPeer(number, record.peer_id, address, machine, instance)
         self.peers[number] = self._by_id[peer.id] = peer
@@ -293,6 +302,8 @@ class SimulatedNetwork(Timeline):
         effects = machine.handle(event, self.now)
         wake_at = machine.wake_at()
         assert wake_at > self.now or effects, f"busy loop at {self.now} after {event}"
+        # Timers cannot be cancelled. Set a new timer only if it is earlier than the pending timer;
+        # `_wake` deals with timers that are outdated.
         if wake_at < peer.wakes_at:
             peer.wakes_at = wake_at
             self.later(max(0.0, wake_at - self.now), self._wake, peer, wake_at)
@@ -326,6 +337,7 @@ class SimulatedNetwork(Timeline):
                 self._perform_rare(peer, effect)
 
     def _perform_rare(self, peer: SimulatedPeer, effect: Effect) -> None:
+        """Carry out an effect other than Send and Report, which `perform` tests first for speed."""
         if isinstance(effect, Dial):
             self._dials.start(peer, effect)
         elif isinstance(effect, DialBack):

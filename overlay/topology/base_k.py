@@ -17,6 +17,12 @@ The construction, with base = k + 1:
   averages its members again;
 - the *Base-(k+1)* graph first separates the factor of n that a hyper-hypercube can handle.
 
+Examples with k = 1, so base 2:
+- 4 members form a hypercube: first the pairs (0, 1) and (2, 3) average, and then (0, 2) and (1, 3);
+- 5 members (binary 101) form the blocks {0, 1, 2, 3} and {4}. The large block averages as above.
+  Then members 0 and 4 each take 4/5 of the other's vector, which gives member 4 the exact average.
+  Two more rounds of the large block give it to the others.
+
 Every function returns a list of rounds, each a list of weighted edges between the given members, so
 it works on any subset of the positions.
 """
@@ -67,6 +73,7 @@ def _simple_graph(members: Members, base: int) -> list[Edges]:
     # For each block: the rounds that average it before it sends, and those after it has sent.
     before = [_hyper_hypercube(_all_of(block), base) for block in blocks]
     after = [_in_parallel([_hyper_hypercube(part, base) for part in block]) for block in blocks]
+    # First, all blocks average their own members at the same time.
     rounds = [
         [edge for averaging in before for edge in _cyclic(averaging, step)]
         for step in range(len(before[0]))
@@ -92,6 +99,8 @@ def _send_share(blocks: Sequence[Block], base: int) -> Edges:
         return []
     sender, *later = blocks
     receivers = [member for block in later for member in _all_of(block)]
+    # The sender block's weight in the average. Each receiver takes it in equal pieces from the
+    # block's parts; `len(sender)` is the number of parts.
     share = len(_all_of(sender)) / (len(_all_of(sender)) + len(receivers))
     edges: Edges = [
         (receiver, partner, share / len(sender))
@@ -109,6 +118,8 @@ def _hyper_hypercube(members: Members, base: int) -> list[Edges]:
     factors = _factors(len(members), base)
     assert factors is not None, "a prime factor of the size is above the base"
     rounds = []
+    # Members that differ only in the current digit are `stride` apart, within a run of `span`
+    # members. With the factors (2, 3), the groups are 01, 23, 45, and then 024, 135.
     stride = 1
     for factor in factors:
         span = stride * factor

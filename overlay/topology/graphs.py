@@ -69,6 +69,7 @@ def torus(n: int) -> Schedule:
     if rows < 2:
         return ring(n)
     columns = n // rows
+    # Each position has an edge to the next one in its row, and to the next one in its column.
     right = ((i, i - i % columns + (i + 1) % columns) for i in range(n))
     down = ((i, (i + columns) % n) for i in range(n))
     return from_edges(n, itertools.chain(right, down))
@@ -89,7 +90,7 @@ def random_regular(n: int, degree: int, seed: str) -> Schedule:
         order = _shuffled(range(n), _random(seed, "random-regular", n, 2))
         return from_edges(n, zip(order, order[1:] + order[:1], strict=True))
     degrees = [degree] * n
-    degrees[-1] -= n * degree % 2
+    degrees[-1] -= n * degree % 2  # each edge has two ends, so the sum of degrees must be even
     attempt = 0
     while True:
         edges = _with_degrees(degrees, _random(seed, "random-regular", n, degree, attempt))
@@ -158,6 +159,7 @@ def static(n: int, edges: Iterable[Edge]) -> Schedule:
     for an edge that is duplicate or not between two different positions, for a weight outside (0,
     1], if only some edges have a weight, and if the weights of a position add up to more than 1.
     """
+    # `rows[receiver][sender]` is the weight with which the receiver averages the sender's vector.
     rows: list[dict[int, float | None]] = [{} for _ in range(n)]
     for edge in edges:
         first, second, weight, one_way = edge
@@ -207,6 +209,7 @@ def _log2_up(n: int) -> int:
 
 
 def _matching(n: int, random: Random) -> Rows:
+    """Return one round in which random pairs average: neighbours in a random order form a pair."""
     order = _shuffled(range(n), random)
     return mutual_rows(n, ((order[at - 1], order[at], 1 / 2) for at in range(1, n, 2)))
 
@@ -276,6 +279,7 @@ def _paired(degrees: Sequence[int], random: Random) -> list[Pair] | None:
     ends = _shuffled([i for i, degree in enumerate(degrees) for _ in range(degree)], random)
     edges: list[Pair] = []
     known: set[frozenset[int]] = set()
+    # Loops and duplicates, which are repaired at the end.
     invalid: list[Pair] = []
     for first, second in zip(ends[::2], ends[1::2], strict=True):
         pair = frozenset((first, second))
@@ -298,6 +302,7 @@ def _swap_ends(
         c, d = edges[at] if random.random() < 1 / 2 else edges[at][::-1]
         first_edge = frozenset((a, c))
         second_edge = frozenset((b, d))
+        # Neither new edge may be a loop, equal the other, or exist already.
         if (
             len(first_edge) == len(second_edge) == 2
             and first_edge != second_edge

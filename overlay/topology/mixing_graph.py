@@ -279,6 +279,7 @@ def _static(
 ) -> Schedule:
     """Build the schedule of the user's list of edges, without the edges of absent members."""
     positions = {peer: position for position, peer in enumerate(members)}
+    # An edge may name a member by its id or by its name. An id has priority over an equal name.
     for peer in members:
         record = record_of(peer)
         if record is not None:
@@ -291,6 +292,7 @@ def _static(
             continue
         first = positions[edge.one]
         second = positions[edge.other]
+        # The edge as pairs (receiver, sender).
         directions = [(second, first)] if edge.one_way else [(second, first), (first, second)]
         weight = edge.weight or 0.0
         # Members choose their names freely: two may have the same name, and a name may be another

@@ -34,8 +34,9 @@ class Rings:
         self._network_id = network_id
         self._rings: list[list[Entry]] = [[] for _ in range(count)]
         self._known: set[str] = set()
-        self._indices: dict[str, list[int]] = {}  # of known peers on each ring, once looked up
-        self._shared = False
+        # A cache: a known peer's index on each ring.
+        self._indices: dict[str, list[int]] = {}
+        self._shared = False  # whether a fork uses the same lists
 
     def fork(self) -> Rings:
         """Return a copy. It shares its memory with the original until one of them changes."""
@@ -81,13 +82,15 @@ class Rings:
             # Walk from the peer to the left, then to the right. Negative indices wrap around the
             # ring.
             for indices in (range(at - 1, at - size, -1), range(at + 1 - size, at)):
-                missing = places
+                still_needed = places
                 for index in indices:
                     if is_member(other := ring[index][1]):
                         nearby.add(other)
-                        if not (missing := missing - 1):
+                        if not (still_needed := still_needed - 1):
                             break
         nearby.discard(peer)
+        # With enough different neighbours, the result stands. Otherwise the network may be small
+        # enough for a full mesh, so count its members.
         if len(nearby) >= 2 * count and is_member(peer):
             return frozenset(nearby)  # also correct if these are all members
         members = self._members_up_to(2 * count + 1, is_member)

@@ -12,6 +12,11 @@ be sent `ahead`, before its blob exists; the blob is then sent as soon as it exi
 link, a transfer continues where it was interrupted if the blob has the same digest. Both ends of a
 link may fetch and upload at the same time.
 
+A usual transfer, with TLS:
+
+    receiver: Want  ->
+                    <-  sender: Offer, Chunk, Chunk, …
+
 On a link without TLS, the receiver sends Again for each chunk with a wrong CRC, and the complete
 blob must have the offered digest. Before protocol version AT_ONCE_SINCE, the sender waits for an
 Accept before it sends the chunks. In these two cases, the receiver ends every transfer with Finish.
@@ -138,14 +143,15 @@ class DataLink:
         self._count = count
         self._speeds = speeds or Speeds()
         self._allocate = allocate
+        # Cancelling this ends the link. It is Trio's cancel scope, unrelated to a blob's scope.
         self._scope = trio.CancelScope()
         self._sender = Sender(socket)
-        self._fetches: dict[int, Fetch] = {}
+        self._fetches: dict[int, Fetch] = {}  # by this end's number of the request
         # The fetch and the chunk whose data the socket is receiving now; None between chunks.
         self._filled: tuple[Fetch, Chunk] | None = None
-        self._uploads: dict[int, Upload] = {}
-        self._next_request = 0
-        self._protocol_error = ""
+        self._uploads: dict[int, Upload] = {}  # by the other end's number of the request
+        self._next_request = 0  # the number of this end's latest Want
+        self._protocol_error = ""  # how the other end has broken the protocol, or ''
         self.ended = trio.Event()
 
     async def run(self) -> str:
@@ -204,6 +210,7 @@ class DataLink:
                 self._deliver_to_fetch(message)
 
     def _check_rate(self, kind: type[Want] | str) -> None:
+        """Count a message of this kind. Raises WireError if the other end sends too many."""
         if exceeded := self._count(kind):
             raise WireError(exceeded)
 
@@ -228,6 +235,7 @@ class DataLink:
         Raises FetchFailed; Interrupted when the link ends. The caller sets the timeout.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
+        # With `at_once`, the sender sends the chunks without waiting for an Accept.
         at_once = self._version >= AT_ONCE_SINCE
         if ahead and not at_once:
             raise FetchFailed("this neighbour's version takes no requests ahead")
@@ -237,21 +245,27 @@ class DataLink:
             raise Interrupted(interrupted)
         self._next_request += 1
         # Tell the sender which blob we have a part of, and at which offset to continue.
-        held = (b"", 0) if interrupted is None else (interrupted.offer.digest, interrupted.resume())
-        want = Want(self._next_request, scope, stream, version, at_once, ahead, *held)
+        digest_and_offset = (
+            (b"", 0) if interrupted is None else (interrupted.offer.digest, interrupted.resume())
+        )
+        want = Want(self._next_request, scope, stream, version, at_once, ahead, *digest_and_offset)
         self._send(want)
         fetch = self._fetches[want.request] = Fetch(want, check, progress, self._send, interrupted)
         try:
+            # `stalls` is a cancel scope that ends the wait if the transfer makes no progress.
             with fetch.stalls:
                 await fetch.ended.wait()
             offer, data = fetch.result(self._protocol_error)
         except BaseException:
+            # The fetch has failed or was cancelled. Tell the sender to stop, unless it has declined
+            # the request itself.
             if not fetch.is_declined:
                 self._send(Finish(want.request))
             raise
         finally:
             del self._fetches[want.request]
             fetch.failure = None  # its traceback refers to this frame, and so to the memory
+        # In these cases the sender keeps the upload open for an Again or an Accept, so release it.
         if self._has_checksums or not at_once:
             self._send(Finish(want.request))
         if self._has_checksums and await _digest(data) != offer.digest:
@@ -262,6 +276,10 @@ class DataLink:
         self._sender.send(DATA.encode(message, self._version))
 
     def _deliver_to_fetch(self, message: Offer | Decline | Chunk) -> None:
+        """Pass a message to its fetch. The first message is the answer, an Offer or a Decline.
+        Chunks come here only if the socket has not received them directly into the blob's memory
+        (`_place`).
+        """
         fetch = self._fetches.get(message.request)
         if fetch is None or fetch.failure is not None:
             self._check_rate(STRAY)
@@ -284,6 +302,8 @@ class DataLink:
         """
         if (head := read_head(start, size)) is None:
             return None
+        # `start` has the chunk's header and, from index `begin` on, the first bytes of its data.
+        # Copy these bytes now. The socket receives the remaining bytes directly.
         chunk, begin = head
         fetch = self._fetches.get(chunk.request)
         if fetch is None or fetch.offer is None or fetch.assembly is None:
@@ -302,12 +322,14 @@ class DataLink:
         self._arrived(*filled)
 
     def _arrived(self, fetch: Fetch, chunk: Chunk) -> None:
+        """Note that a chunk's data are in the blob's memory, and check them if necessary."""
         assert fetch.assembly is not None
         fetch.assembly.arrived(chunk, is_checked=self._has_checksums)
         fetch.has_progress = True
 
     def _tell_progress(self) -> None:
         """Let each fetch that has received data report its progress, and update the speed."""
+        # A chunk that has only partly arrived counts as progress too.
         if self._filled is not None:
             self._filled[0].has_progress = True
         for fetch in self._fetches.values():
@@ -319,10 +341,13 @@ class DataLink:
 
     def _begin_upload(self, want: Want, nursery: trio.Nursery) -> None:
         self._check_rate(Want)
+        # An upload whose last message is on its way does not count towards the limit, because the
+        # receiver may already have it.
         others = [upload.want for upload in self._uploads.values() if not upload.is_over]
         if want.request in self._uploads or _is_full(others, ahead=want.ahead):
             raise WireError("too many requests")
-        # A new request ends the uploads of its stream, except of the version before or after it.
+        # A new request ends the other uploads of its stream. Only an upload of the previous or next
+        # version goes on, because a receiver may ask for one version while it fetches another.
         for other in others:
             is_same_stream = (other.scope, other.stream) == (want.scope, want.stream)
             if is_same_stream and abs(other.version - want.version) != 1:
@@ -331,6 +356,7 @@ class DataLink:
         nursery.start_soon(self._upload, upload)
 
     async def _upload(self, upload: Upload) -> None:
+        """Answer one Want: wait for the blob, and hand the answer to the sending task."""
         with upload.scope:
             try:
                 await trio.lowlevel.checkpoint_if_cancelled()
@@ -346,6 +372,7 @@ class DataLink:
         self._end_upload(upload)
 
     async def _prepare(self, want: Want) -> tuple[Offer, memoryview]:
+        """Wait for the requested blob. Returns its Offer and its bytes. Raises FetchFailed."""
         blob = await self._provider(want)
         view = memoryview(blob.data).cast("B")
         digest = await _digest(view) if self._has_checksums else blob.name
@@ -358,12 +385,17 @@ class DataLink:
             self._end_upload(upload)
         else:
             upload.on_message(message)
+            # `on_message` cancels the upload if the receiver asks again for a chunk that it cannot
+            # have received.
             if upload.scope.cancel_called:
                 self._end_upload(upload)
             elif upload.has_messages:
                 self._sender.add(upload)
 
     def _on_sent(self, upload: Upload) -> None:
+        """Called when an upload has sent all its messages. End it, or give the receiver STALLED_S
+        to send its next message.
+        """
         self._speeds.sent = speed(upload.sent_bytes, upload.began_s) or self._speeds.sent
         if upload.stays:
             upload.scope.deadline = trio.current_time() + STALLED_S

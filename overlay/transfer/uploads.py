@@ -54,12 +54,13 @@ class Upload:
     # an Again may still come.
     stays: bool = False
     began_s: float = 0.0  # when the chunks were allowed to start, on Trio's clock
-    sent_bytes: int = 0
-    _is_answered: bool = False
-    _answer: Offer | Decline | None = None  # until it is sent
-    _data: memoryview = NO_DATA
-    _offsets: deque[int] = field(default_factory=deque)  # of the chunks to send
-    _is_accepted: bool = False
+    sent_bytes: int = 0  # the bytes of the blob that were handed to the socket
+    _is_answered: bool = False  # whether `offer` or `decline` was called
+    _answer: Offer | Decline | None = None  # None before the answer is known, and once it is sent
+    _data: memoryview = NO_DATA  # the blob
+    # Where in the blob each chunk begins that remains to be sent.
+    _offsets: deque[int] = field(default_factory=deque)
+    _is_accepted: bool = False  # whether the chunks may be sent
     # How many chunks the receiver has requested again.
     _repeated: int = 0
 
@@ -93,6 +94,7 @@ class Upload:
         self._is_answered = True
         self.stays = self.has_checksums or not want.at_once
         if want.at_once:
+            # Continue an interrupted transfer only if the receiver holds a part of this same blob.
             self._accept(want.offset if want.digest == offer.digest else 0)
 
     def on_message(self, message: Accept | Again) -> None:
@@ -120,6 +122,7 @@ class Upload:
         return message
 
     def _accept(self, offset: int) -> None:
+        """Queue the blob's chunks from `offset` on. Raises WireError for an Accept out of order."""
         if self._is_accepted:
             raise WireError("accepted twice")
         if not self._is_answered:
@@ -165,6 +168,7 @@ class Sender:
         while True:
             await self._has_work.wait()
             is_written = False
+            # Go on while a message waits, a begun message is unfinished, or a ping needs its pong.
             while self._first or self._turns or not is_written or self._socket.is_pinged:
                 with trio.move_on_after(BLOCKED_S) as blocked:
                     is_written = await self._take_turn(on_sent)
@@ -180,6 +184,7 @@ class Sender:
         upload = next(iter(self._turns), None)
         has_sent = False
 
+        # The socket takes messages from this generator only as fast as it can send them.
         def messages() -> Iterator[Message]:
             nonlocal has_sent
             while True:

@@ -86,7 +86,11 @@ class State(Enum):
 
 
 class DataSocket:
-    """One end of a data link's websocket. The user may set `place` and `placed`."""
+    """One end of a data link's websocket.
+
+    The caller may set the callbacks `place` and `placed`, to receive large messages into its own
+    memory. By default, every message is returned as bytes.
+    """
 
     def __init__(
         self,
@@ -99,28 +103,32 @@ class DataSocket:
     ) -> None:
         self._end = end_of(stream)
         self._resources = resources
-        self._masks = is_client
+        self._masks = is_client  # RFC 6455 requires a client to mask its frames
         self._is_secured = is_secured
         self._max_message_bytes = max_message_bytes
         self.place: Place = _place_nothing
         self.placed: Callable[[], None] = _do_nothing
         """Called after each message for whose rest `place` returned memory, in the same thread."""
+        # The parser of incoming frames. It yields the memory that the next bytes must fill.
         self._frames = self._read_frames()
-        self._space = next(self._frames)  # where the next received bytes belong
+        self._read_target = next(self._frames)  # where the next received bytes belong
+        # Complete messages that were not placed, and that `receive` has not returned yet.
         self._received: deque[bytes] = deque()
-        # A message was placed, or a ping has come.
-        self._has_news = False
+        # Whether `receive` must return None, because a message was placed or a ping has come.
+        self._must_wake_caller = False
         # A message is being received into the memory from `place`.
         self._is_placing = False
         # When the progress within a message was last reported.
-        self._told_at = 0.0
+        self._progress_reported_at = 0.0
         # `bytes_received` at that time.
-        self._told_bytes = 0
-        self._idle_frames = 0
-        self._in_this_turn = 0  # results of `receive` since it has let other tasks run
+        self._progress_reported_bytes = 0
+        self._idle_frames = 0  # the pings and pongs since the last message
+        # A *turn* is the time since `receive` has last let other tasks run. These are the number of
+        # its calls in this turn, and the turn's beginning.
+        self._in_this_turn = 0
         self._turn_began = 0.0
-        self._unsent: deque[memoryview] = deque()
-        self._pongs: deque[bytes] = deque()
+        self._unsent: deque[memoryview] = deque()  # framed bytes that wait to be written
+        self._pongs: deque[bytes] = deque()  # the payloads of the pings that need an answer
         self.bytes_sent = 0
         self.bytes_received = 0
 
@@ -134,7 +142,7 @@ class DataSocket:
         self.placed = _do_nothing
 
     def round_trip_s(self) -> float | None:
-        """The round-trip time that the kernel has measured, None where it does not tell."""
+        """Return the round-trip time that the kernel has measured; None if it reports none."""
         return self._end.round_trip_s()
 
     # Receiving.
@@ -147,9 +155,10 @@ class DataSocket:
     async def receive(self) -> bytes | None:
         """Return the next message that was not placed.
 
-        Returns None if data were placed instead, or if a ping has come. Raises ConnectionLost, and
-        WireError for invalid frames.
+        Returns None if a message was placed instead, if a slow message has made progress, or if a
+        ping has come. Raises ConnectionLost, and WireError for invalid frames.
         """
+        # Yielding to the scheduler for every small message is slow, so do it only once per turn.
         self._in_this_turn += 1
         is_late = self._end.has_socket and time.perf_counter() > self._turn_began + TURN_S
         if self._in_this_turn < MESSAGES_A_TURN and not is_late:
@@ -158,13 +167,15 @@ class DataSocket:
             await self._let_others_run(State.BUSY)
         with _losses():
             while not self._received:
+                # Read in the event loop first. If data keep coming (BUSY), go on in a thread. A
+                # stream without a socket of its own is always read in the event loop.
                 state = self._read(0.0)
                 if state is State.BUSY and self._end.has_socket:
                     state = await trio.to_thread.run_sync(
                         self._read, PATIENCE_S, limiter=self._resources.reading
                     )
-                if self._has_news or self._is_slowly_placing():
-                    self._has_news = False
+                if self._must_wake_caller or self._is_slowly_placing():
+                    self._must_wake_caller = False
                     return None
                 if state is not State.DONE:
                     await self._let_others_run(state)
@@ -184,11 +195,11 @@ class DataSocket:
     def _is_slowly_placing(self) -> bool:
         """Return True, at most once a second, if a part of a message has been placed."""
         now = time.perf_counter()
-        if not self._is_placing or now < self._told_at + SLOW_NEWS_S:
+        if not self._is_placing or now < self._progress_reported_at + SLOW_NEWS_S:
             return False
-        has_grown = self.bytes_received > self._told_bytes
-        self._told_at = now
-        self._told_bytes = self.bytes_received
+        has_grown = self.bytes_received > self._progress_reported_bytes
+        self._progress_reported_at = now
+        self._progress_reported_bytes = self.bytes_received
         return has_grown
 
     def _read(self, patience_s: float) -> State:
@@ -196,16 +207,18 @@ class DataSocket:
         why it has stopped. A thread waits up to `patience_s` for more data; the event loop passes
         0.
         """
-        until = time.perf_counter() + BURST_S
-        left = INLINE_BYTES
+        deadline = time.perf_counter() + BURST_S
+        inline_bytes_left = INLINE_BYTES
         while not self._received:
-            if time.perf_counter() > until or (left <= 0 and not patience_s):
+            if time.perf_counter() > deadline or (inline_bytes_left <= 0 and not patience_s):
                 return State.BUSY
-            allowed = self._resources.download.take(len(self._space))
+            # Reserve bytes from the bandwidth limit, and give back the bytes that were not read.
+            allowed = self._resources.download.take(len(self._read_target))
             if not allowed:
                 return State.LIMITED
-            count = self._end.read_into(self._space[:allowed], in_thread=patience_s > 0)
+            count = self._end.read_into(self._read_target[:allowed], in_thread=patience_s > 0)
             self._resources.download.put_back(allowed - (count or 0))
+            # None means that no data are available now, and 0 means that the stream has ended.
             if count is None:
                 if patience_s and self._end.wait_readable(patience_s):
                     continue
@@ -213,25 +226,31 @@ class DataSocket:
             if not count:
                 raise ConnectionLost("closed", orderly=False)
             self.bytes_received += count
-            left -= count
+            inline_bytes_left -= count
             # When the current memory is full, the parser of the frames names the next.
-            self._space = self._space[count:] or next(self._frames)
+            self._read_target = self._read_target[count:] or next(self._frames)
         return State.DONE
 
     def _read_frames(self) -> Generator[memoryview, None, None]:
         """Parse the stream of frames. This generator yields the memory that the next bytes must
         fill, and is resumed when that memory is full.
         """
+        # A frame's header has up to 14 bytes (RFC 6455, section 5.2):
+        # - 1 byte: the bit FINAL and the opcode;
+        # - 1 byte: the bit MASKED and a length of 7 bits. The values 126 and 127 mean that the real
+        #   length follows;
+        # - 0, 2 or 8 bytes: the real length;
+        # - 0 or 4 bytes: the key of the mask.
         head = memoryview(bytearray(14))
         while True:
             yield head[:2]
             first, second = head[:2]
-            extended = {126: 2, 127: 8}.get(second & LENGTH, 0)
-            masked = 4 if second & MASKED else 0
-            if extended + masked:
-                yield head[2 : 2 + extended + masked]
-            size = int.from_bytes(head[2 : 2 + extended]) if extended else second & LENGTH
-            key = bytes(head[2 + extended : 2 + extended + masked])
+            length_bytes = {126: 2, 127: 8}.get(second & LENGTH, 0)
+            key_bytes = 4 if second & MASKED else 0
+            if length_bytes + key_bytes:
+                yield head[2 : 2 + length_bytes + key_bytes]
+            size = int.from_bytes(head[2 : 2 + length_bytes]) if length_bytes else second & LENGTH
+            key = bytes(head[2 + length_bytes : 2 + length_bytes + key_bytes])
             if first == FINAL | BINARY:
                 yield from self._read_message(size, key)
             elif first in (FINAL | CLOSE, FINAL | PING, FINAL | PONG) and size <= MAX_CONTROL_BYTES:
@@ -241,6 +260,9 @@ class DataSocket:
                 raise WireError(f"a frame that begins with {first:#x} is not a binary message")
 
     def _read_message(self, size: int, key: bytes) -> Generator[memoryview, None, None]:
+        """Parse the payload of a binary frame, like `_read_frames`. `key` is the frame's mask key,
+        or empty. The payload's beginning is shown to `place`, which may name memory for the rest.
+        """
         if size > self._max_message_bytes:
             raise WireError(f"a message of {size} bytes is over the limit")
         self._idle_frames = 0
@@ -255,17 +277,19 @@ class DataSocket:
         self._is_placing = False
         _unmask(space, key)
         self.placed()
-        self._has_news = True
+        self._must_wake_caller = True
 
     def _on_control(self, opcode: int, payload: bytearray) -> None:
+        """Handle a close, ping or pong frame."""
         self._idle_frames += 1
         if opcode == CLOSE:
+            # The payload of a close frame is a status code of two bytes, followed by the reason.
             raise ConnectionLost(payload[2:].decode(errors="replace") or "closed", orderly=True)
         if self._idle_frames > MAX_IDLE_FRAMES:
             raise WireError("too many pings")
         if opcode == PING:
             self._pongs.append(bytes(payload))
-            self._has_news = True
+            self._must_wake_caller = True
 
     # Sending.
 
@@ -298,7 +322,9 @@ class DataSocket:
         return state is State.DONE
 
     def _write(self, messages: Iterator[Message], patience_s: float) -> State:
-        """Write what is queued, then `messages` until BURST_S have passed."""
+        """Write the queued bytes and then `messages`, for at most BURST_S. Returns why it has
+        stopped. A thread waits up to `patience_s` for a full connection; the event loop passes 0.
+        """
         until = time.perf_counter() + BURST_S
         while time.perf_counter() < until:
             if self._unsent or self._queue_next(messages):
@@ -317,12 +343,16 @@ class DataSocket:
                     continue
             elif self._end.flush():
                 return State.DONE
+            # The connection has accepted nothing, or could not be flushed: it is full.
             if not (patience_s and self._end.wait_writable(patience_s)):
                 return State.WAITING
         return State.BUSY
 
     def _queue_next(self, messages: Iterator[Message]) -> bool:
-        """Queue the next frames, small ones as one piece. Returns whether there are any."""
+        """Frame the next pongs and messages, and append them to `_unsent`. Returns whether there
+        were any. Small frames are copied into one buffer. A large payload ends that buffer, and is
+        queued without a copy.
+        """
         joined = b""
         large = None
         while large is None and len(joined) < JOINED_BYTES:
@@ -343,6 +373,7 @@ class DataSocket:
     def _frame(self, opcode: int, start: bytes, rest: memoryview) -> Message:
         """Wrap a message in a websocket frame. Returns the frame in two parts, like the message."""
         size = len(start) + len(rest)
+        # The header's length of 7 bits, and the number of further bytes that hold the real length.
         short, extended = (size, 0) if size < 126 else (126, 2) if size < 1 << 16 else (127, 8)
         head = bytes((FINAL | opcode, short | (MASKED if self._masks else 0)))
         head += size.to_bytes(extended) if extended else b""
@@ -351,6 +382,8 @@ class DataSocket:
             key = bytes(4) if self._is_secured else os.urandom(4)
             head += key
             if any(key):
+                # Masking is the same XOR as unmasking. It needs a copy, because the payload's
+                # memory belongs to the caller.
                 whole = memoryview(bytearray(start + rest))
                 _unmask(whole, key)
                 return head, whole
@@ -375,7 +408,7 @@ def _losses() -> Iterator[None]:
 
 
 def _read_part(size: int, key: bytes) -> Generator[memoryview, None, bytearray]:
-    """Read `size` bytes."""
+    """Read and unmask `size` bytes, as a part of the parser `DataSocket._read_frames`."""
     part = bytearray(size)
     if size:
         yield memoryview(part)

@@ -7,9 +7,9 @@ Rules kept here:
 - `read_into` and `write` return at once. A task then awaits `readable` or `writable`; a thread
   waits with `wait_readable` or `wait_writable`, for a bounded time;
 - one task or thread reads and another one writes. Both use the TLS state, which a lock protects for
-  at most RECEIVE_BYTES at a time. With one for both directions, heartbeats would be late;
-- OpenSSL reads from a buffer and never from the socket: it would handle records without data for
-  as long as they arrive (see `tls_stream`). Python 3.11 has no kernel TLS;
+  at most RECEIVE_BYTES at a time. If one task did both directions, heartbeats would be late;
+- OpenSSL reads from a buffer and never from the socket. With a socket, one call would not return
+  for as long as records without data arrive (see `tls_stream`). Python 3.11 has no kernel TLS;
 - a task that waits for data notices a dead connection after LOST_S: a data link has no heartbeats,
   and TCP's own timeout is about 15 minutes. TCP_USER_TIMEOUT (RFC 5482) would also end live ones:
   Linux counts the time in which the other side takes no data because it limits its bandwidth.
@@ -98,6 +98,7 @@ class SocketEnd:
     has_socket = True
 
     def __init__(self, stream: trio.SocketStream) -> None:
+        # Take the descriptor away from Trio's socket, because threads need a plain socket.
         below = stream.socket
         self._socket = socket.socket(below.family, below.type, below.proto, below.detach())
         self._socket.setblocking(False)
@@ -124,6 +125,7 @@ class SocketEnd:
         return sockets.wait_until_ready(self._socket, seconds, to_write=True)
 
     async def readable(self) -> None:
+        # A quiet connection is fine. Count only the time in which an acknowledgement is overdue.
         silent_s = 0.0
         while silent_s < LOST_S:
             with trio.move_on_after(LOOK_S):
@@ -145,6 +147,7 @@ class SocketEnd:
         state = sockets.tcp_state(self._socket)
         if state is None:
             return False
+        # The second condition means that this side has sent data after the last acknowledgement.
         is_due = state.unanswered_probes >= PROBES or state.since_sent_s < state.since_answer_s
         return is_due and state.since_answer_s >= LOOK_S
 
@@ -161,6 +164,7 @@ class TlsEnd:
         self.has_socket = inner.has_socket
         self._inner = inner
         self._tls = stream.tls
+        # OpenSSL's memory buffers, both with encrypted bytes: from the socket, and for the socket.
         self._incoming = stream.incoming
         self._outgoing = stream.outgoing
         self._lock = threading.Lock()
@@ -168,13 +172,17 @@ class TlsEnd:
         # Whether OpenSSL has used up its input. Reading again before new input would only cost an
         # exception.
         self._is_drained = False
-        self._received = memoryview(bytearray(RECEIVE_BYTES))
-        self._unsent = memoryview(b"")  # encrypted
+        self._received = memoryview(bytearray(RECEIVE_BYTES))  # the buffer for reading the socket
+        # Encrypted bytes that were taken from `_outgoing`, and that the socket has not accepted
+        # yet.
+        self._unsent = memoryview(b"")
 
     def read_into(self, memory: memoryview, *, in_thread: bool = False) -> int | None:
+        # First return what OpenSSL can still decrypt. Only then give it more bytes from the socket.
         if not self._is_drained and (count := self._decrypt(memory)) is not None:
             return count
         most = RECEIVE_BYTES if in_thread else INLINE_RECEIVE_BYTES
+        # Reading a key update makes OpenSSL write an answer, so this buffer could grow for ever.
         if self._outgoing.pending > MAX_PENDING_BYTES:
             raise OSError("the other side changes its key without end")
         received = self._inner.read_into(self._received[:most])
@@ -188,6 +196,7 @@ class TlsEnd:
 
     def write(self, data: memoryview) -> int:
         accepted = 0
+        # Encrypt the next piece only when the socket has taken the earlier pieces.
         while self._flush(RECORD_BYTES) and accepted < len(data):
             with self._lock:
                 accepted += self._tls.write(data[accepted : accepted + SEND_BYTES])
@@ -230,7 +239,7 @@ class TlsEnd:
                 self._is_drained = True
                 return count or None
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-                pass
+                pass  # the connection has ended; return the bytes so far, or 0
         return count
 
     def _flush(self, least: int) -> bool:
@@ -250,7 +259,9 @@ class TlsEnd:
 
 
 class StreamEnd:
-    """Any other Trio stream, which has no socket."""
+    """Any other Trio stream, which has no socket. `read_into` and `write` only use buffers here;
+    `readable` and `writable` do the real receiving and sending.
+    """
 
     has_socket = False
 

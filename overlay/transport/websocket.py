@@ -124,6 +124,8 @@ class Tcp:
         host, port = split_address(address)
         if self._loopback_only and not is_loopback(host):
             raise OSError(f"{address} is not on this machine; this peer dials only loopback")
+        # `open_stream` may try a proxy and several IP addresses. The dial counts as refused only if
+        # every direct attempt was refused, because a refusal is evidence of a crash.
         try:
             stream = await open_stream(host, port)
         except OSError as error:
@@ -146,7 +148,7 @@ class Tcp:
         self.prepare(stream)
         return PeerStream(stream)
 
-    accept = secure
+    accept = secure  # without TLS, neither side has a handshake to do
 
     def prepare(self, stream: trio.abc.Stream) -> None:
         """Tune a connection for sending models. This is done for every connection: dialled,
@@ -163,6 +165,7 @@ class Tcp:
         scheme: str = "ws",
     ) -> None:
         host, port = split_address(address)
+        # "*" means all interfaces: listen with IPv4 first, and then with IPv6 on the same port.
         listeners = await open_listeners("0.0.0.0" if host == "*" else host, port)
         actual_port = listeners[0].socket.getsockname()[1]
         if host == "*":
@@ -243,7 +246,9 @@ class WebSocket:
         return self._stream.bytes_received
 
     def _lost(self, error: Exception) -> ConnectionLost:
+        """Build the error for a connection that has ended, with the best known reason."""
         closed = self._connection.closed
+        # The close codes 1000 and 1001 mean "normal closure" and "going away" (RFC 6455, 7.4.1).
         orderly = closed is not None and closed.code in (1000, 1001)
         reason = (closed.reason if closed is not None else "") or self._stream.alert or "closed"
         return ConnectionLost(reason, orderly=orderly)
@@ -335,9 +340,12 @@ class WatchedStream(trio.abc.Stream):
 
     def __init__(self, inner: trio.abc.Stream, max_message_bytes: int) -> None:
         self.inner = inner
+        # The most bytes that may arrive before the caller takes the next message: a full queue, two
+        # more messages, and one read of the socket.
         self._max_pending_bytes = (MESSAGE_QUEUE + 2) * max_message_bytes + RECEIVE_BUFFER_BYTES
         self._bytes_at_last_message = 0
-        self._frames = FrameCount()
+        self._frames = FrameCount()  # limits the frames that arrive without completing a message
+        # Limits the time of the handshake. It is cancelled at once if the stream ends.
         self.handshake_scope: trio.CancelScope | None = None
         # Whether the websocket handshake has succeeded.
         self.established = False
@@ -345,11 +353,11 @@ class WatchedStream(trio.abc.Stream):
         self.alert = ""
         self.bytes_sent = 0
         self.bytes_received = 0
-        self._reading = trio.CancelScope()
+        self._reading = trio.CancelScope()  # around the current read, which `release` cancels
         # See `WebSocket.keep_open`.
         self.is_kept = False
         self._is_released = False
-        self._has_stopped = trio.Event()
+        self._has_stopped = trio.Event()  # set when the reader task has stopped after `release`
 
     async def release(self) -> trio.abc.Stream:
         """Stop reading for good, and return the inner stream."""
@@ -360,7 +368,9 @@ class WatchedStream(trio.abc.Stream):
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         if self.bytes_received and not self.bytes_sent:
-            self._frames.begin()  # the server's handshake response
+            # This side has received first, so it is the server, and this is its handshake response.
+            # All bytes that arrive from now on are frames.
+            self._frames.begin()
         self.bytes_sent += len(data)
         try:
             await self.inner.send_all(data)
@@ -408,11 +418,13 @@ class WatchedStream(trio.abc.Stream):
         await self.inner.aclose()
 
     def _ended(self) -> None:
+        """Note that the stream has ended, which cancels a handshake that is still in progress."""
         if self.handshake_scope is not None and not self.established:
             self.handshake_scope.cancel()
 
 
 def _handshake(stream: WatchedStream) -> trio.CancelScope:
+    """Return the cancel scope for a handshake, which ends after HANDSHAKE_S or with the stream."""
     stream.handshake_scope = trio.move_on_after(HANDSHAKE_S)
     return stream.handshake_scope
 

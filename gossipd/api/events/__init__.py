@@ -1,9 +1,12 @@
-"""The events of the control API, and the data of each kind.
+"""The events of the control API, and the type of the data of each kind of event.
 
-Each module declares its kinds in two tables. The daemon logs those in WARNINGS as warnings, because
-the owner should check them.
+An *event* tells clients that something has happened in the daemon. Its *kind* is its name.
 
-A key called `from` is declared in a base of its own, because a class body cannot have that name.
+Each module of this package maps its kinds to their data types in two dicts. The dict WARNINGS has
+the kinds that the peer's owner should check, which the daemon logs as warnings.
+
+`from` is a keyword of Python, so a class body cannot declare a key of that name. Such a key is
+declared in a base class that is made by calling `TypedDict`.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,12 @@
-"""The events about jobs, studies, their data and their privacy."""
+"""The data types of the events about jobs, studies, their data and their privacy.
+
+A *job* says what all peers train, and a *run* is one training of it. An *owner* is the person who
+runs a peer, and must approve a job. A *study* is a job that names its participants, the *sites*.
+Its *answer* is its evaluation and statistics, computed from *totals*, which are exact sums over all
+sites. A *base* is a pretrained model. The *learner* is the daemon's training process. A *masked
+sum* is one sum of secure aggregation, and the *circle* is the set of members that the owner has
+approved for such sums.
+"""
 
 from collections.abc import Mapping
 from typing import Annotated, TypedDict

@@ -1,4 +1,7 @@
-"""The events about the daemon itself: its storage, its settings and its clock."""
+"""The data types of the events about the daemon itself: its storage, its settings and its clock.
+
+The API calls the daemon that answers the *node*. Its *owner* is the person who runs it.
+"""
 
 from collections.abc import Mapping
 from typing import Annotated, Literal, TypedDict

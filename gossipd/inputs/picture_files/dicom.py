@@ -2,7 +2,12 @@
 
 `gossipd.inputs.pictures` calls this to convert medical images to a model's inputs. A *LUT* is a
 lookup table, a *window* is the range of values that is shown from black to white, and *HU* are the
-Hounsfield units of CT.
+Hounsfield units of CT. A grey pixel passes through two stages:
+
+    stored value -> (modality LUT, or slope and intercept) -> measured value, such as HU
+    measured value -> (VOI LUT, or window) -> brightness from 0 to 1
+
+*VOI* means "values of interest". The *transfer syntax* is a file's encoding and compression.
 
 Rules kept here:
 - grey values pass through the modality LUT or the rescale, and then through the file's first VOI
@@ -50,13 +55,15 @@ if TYPE_CHECKING:
 Values = numpy.ndarray[tuple[int, ...], numpy.dtype[Any]]
 MAX_BYTES = 4 * MAX_PIXELS  # the limit for the pixel data, and for a whole inflated file
 LARGE_BYTES = 1 << 18  # larger header values are read only when they are needed
+# Values of the header's PhotometricInterpretation. In MONOCHROME1, the lowest value is white.
 GREY = ("MONOCHROME1", "MONOCHROME2")
 PALETTE = "PALETTE COLOR"
 COLOUR = ("RGB", "YBR_FULL", "YBR_FULL_422", "YBR_ICT", "YBR_RCT", PALETTE)
 AIR_HU = -1000.0
 BONE_HU = 1000.0
+# (centre, width) of the window from air to bone.
 WIDE_WINDOW = ((AIR_HU + BONE_HU) / 2, BONE_HU - AIR_HU)
-MAX_HU = 1 << 16
+MAX_HU = 1 << 16  # a window with larger numbers is taken to be damaged
 
 NO_PICTURE = "DICOM without a picture, such as a DICOMDIR or a report; nothing to do"
 NO_DECODER = Message(
@@ -65,6 +72,7 @@ NO_DECODER = Message(
 )
 UNKNOWN_FORM = "DICOM with an unusual compression or colour space; export it uncompressed or as PNG"
 
+# Whether this module is calling pydicom. Only then are pydicom's log lines dropped.
 _IS_READING = ContextVar("is_reading_dicom", default=False)
 
 
@@ -106,7 +114,11 @@ def _is_ct(data: Any) -> bool:
 
 
 def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
-    """The picture as L or RGB. Raises PictureRefused, PictureDamaged."""
+    """Read a file as a Pillow image of 8 bits, in mode L (grey) or RGB.
+
+    `white` is the job's value for white in grey pictures without a window, or 0. `window` is the
+    job's (centre, width) for all CT files, or empty. Raises PictureRefused, PictureDamaged.
+    """
     from PIL import Image
     from pydicom.pixels import apply_color_lut, pixel_array
 
@@ -115,6 +127,7 @@ def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
         plugin = _decoder(data)
         if file.stat().st_size > MAX_BYTES:
             raise PictureDamaged(f"it is too large; {LIMIT}")
+        # Of compressed data, decode only the first frame, however many frames the data hold.
         frame_index = 0 if data.file_meta.TransferSyntaxUID.is_compressed else None
         stored = pixel_array(data, index=frame_index, decoding_plugin=plugin)  # YBR becomes RGB
         kind = data.PhotometricInterpretation
@@ -123,6 +136,7 @@ def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
 
         def from_palette(part: Values) -> Values:
             colours: Values = apply_color_lut(part, data)[..., :3]
+            # The descriptor's third number is the number of bits in each entry of the palette.
             return colours / float(2 ** data.RedPaletteColorLookupTableDescriptor[2] - 1)
 
         if kind in GREY:
@@ -153,10 +167,12 @@ def _quietly(damage: str) -> Iterator[None]:
 
 
 def _is_of_another_reader(record: logging.LogRecord) -> bool:
+    """A logging filter that keeps pydicom's lines unless this module has caused them."""
     return not _IS_READING.get()
 
 
 def _read(file: Path, *, with_pixels: bool) -> Any:
+    """Parse a file, also one without the standard preamble or without a transfer syntax."""
     from pydicom import dcmread, uid
 
     _check_inflated_size(file)
@@ -178,9 +194,12 @@ def _check_inflated_size(file: Path) -> None:
     with file.open("rb") as opened:
         if opened.read(PREAMBLE_BYTES + 4)[PREAMBLE_BYTES:] != b"DICM":
             opened.seek(0)
+        # Read only the file's meta information, which is never deflated. It has the tags of group
+        # 2, and is always explicit VR (the `False`) and little endian (the `True`).
         meta = read_dataset(opened, False, True, stop_when=lambda tag, *_: tag >> 16 != 2)
         if meta.get("TransferSyntaxUID") != uid.DeflatedExplicitVRLittleEndian:
             return
+        # Inflate piece by piece, and keep only the size. The negative argument means raw deflate.
         inflater = zlib.decompressobj(-zlib.MAX_WBITS)
         size = 0
         # A piece inflates to at most 17 MB.
@@ -213,6 +232,7 @@ def _decoder(header: Any) -> str:
         raise PictureRefused(UNKNOWN_FORM)
     if not syntax.is_compressed:
         return ""
+    # Leave out the plugins that cannot decode more than 8 bits in this form.
     plugins = set(decoder.available_plugins)
     if header.get("BitsStored", 0) > 8 and syntax == uid.JPEGExtended12Bit:
         plugins -= {"pillow", "gdcm"}
@@ -241,18 +261,19 @@ def _brightness(
     pydicom's own functions are not used: their results have no known range, and wrap around with
     8-bit tables.
     """
-    scale = _header_part(data, "PixelValueTransformationSequence")
-    view = _header_part(data, "FrameVOILUTSequence")
-    slope = _first_number(scale, "RescaleSlope") or 1.0
-    intercept = _first_number(scale, "RescaleIntercept") or 0
-    modality_table = _table(data, scale.get("ModalityLUTSequence"))
-    view_table = _table(data, view.get("VOILUTSequence"))
-    centre = _first_number(view, "WindowCenter")
-    width = _first_number(view, "WindowWidth") or 0.0
-    function = view.get("VOILUTFunction")
+    # Step 1: read the settings of both stages. For a CT, the job's window replaces the file's.
+    modality_settings = _header_part(data, "PixelValueTransformationSequence")
+    voi_settings = _header_part(data, "FrameVOILUTSequence")
+    slope = _first_number(modality_settings, "RescaleSlope") or 1.0
+    intercept = _first_number(modality_settings, "RescaleIntercept") or 0
+    modality_table = _table(data, modality_settings.get("ModalityLUTSequence"))
+    voi_table = _table(data, voi_settings.get("VOILUTSequence"))
+    centre = _first_number(voi_settings, "WindowCenter")
+    width = _first_number(voi_settings, "WindowWidth") or 0.0
+    function = voi_settings.get("VOILUTFunction")
     if window and _is_ct(data):
         (centre, width) = window
-        view_table = None
+        voi_table = None
         function = None
 
     def measured(part: Values) -> Values:
@@ -260,7 +281,11 @@ def _brightness(
         values = part.astype(numpy.float64)
         return modality_table.look_up(values) if modality_table else values * slope + intercept
 
+    # Step 2: choose the measured values `low` and `high` that become black and white. In order of
+    # preference: the window, the range from air to bone for a CT, the job's `white`, or the
+    # picture's own range.
     if centre is not None and width > 0:
+        # DICOM's default function LINEAR reaches white one unit earlier (C.11.2.1.2.1).
         is_exact = function in ("LINEAR_EXACT", "SIGMOID") or width <= 1
         low = centre - width / 2
         high = centre + width / 2
@@ -275,18 +300,21 @@ def _brightness(
         high = white
         function = None
     else:
-        ends = measured(_usual_values(data, stored))
-        low = float(ends.min())
-        high = float(ends.max())
+        measured_values = measured(_usual_values(data, stored))
+        low = float(measured_values.min())
+        high = float(measured_values.max())
         function = None
     is_negative = data.PhotometricInterpretation == "MONOCHROME1"
     is_negative = is_negative or data.get("PresentationLUTShape") == "INVERSE"
 
+    # Step 3: the mapping itself. A VOI LUT takes the place of `low` and `high`.
     def brightness(part: Values) -> Values:
-        if view_table:
-            level = view_table.look_up(measured(part)) / view_table.highest
+        if voi_table:
+            level = voi_table.look_up(measured(part)) / voi_table.highest
         else:
             level = (measured(part) - low) / (high - low or 1.0)
+            # This equals DICOM's sigmoid, 1 / (1 + exp(−4 (x − centre) / width)), but cannot
+            # overflow.
             level = (1 + numpy.tanh(2 * level - 1)) / 2 if function == "SIGMOID" else level
         return 1 - level if is_negative else level
 
@@ -296,11 +324,13 @@ def _brightness(
 def _usual_values(data: Any, stored: Values) -> Values:
     """The stored values that span black to white if the file has no window."""
     if data.BitsAllocated <= 8:
+        # With up to 8 bits, use all possible values. PixelRepresentation is 1 for signed values.
         lowest = -(2 ** (data.BitsStored - 1)) if data.PixelRepresentation else 0
         return numpy.arange(lowest, lowest + 2**data.BitsStored)
+    # Otherwise use the values that occur, except the padding around a round field of view.
     values = numpy.unique(stored)
     is_used = numpy.isfinite(values)
-    if isinstance(padding := data.get("PixelPaddingValue"), int):  # around a round field of view
+    if isinstance(padding := data.get("PixelPaddingValue"), int):
         ends = padding, data.get("PixelPaddingRangeLimit", padding)
         is_used &= (values < min(ends)) | (values > max(ends))
     return values[is_used] if is_used.any() else numpy.zeros(1)
@@ -320,12 +350,14 @@ class _Table:
     highest: int
 
     def look_up(self, values: Values) -> Values:
+        """Map values through the table. Values outside it get its first or last entry."""
         places = (numpy.nan_to_num(values).round() - self.first).clip(0, len(self.entries) - 1)
         entries: Values = self.entries[places.astype(numpy.intp)]
         return entries
 
 
 def _table(data: Any, sequence: Any) -> _Table | None:
+    """Read the first lookup table of a header's sequence; None if the sequence is empty."""
     if not sequence:
         return None
     (count, first, bits) = sequence[0].LUTDescriptor
@@ -333,6 +365,7 @@ def _table(data: Any, sequence: Any) -> _Table | None:
     # In DICOM, a count of 0 means 2**16 entries.
     count = count % 2**16 or 2**16
     if isinstance(entries, bytes):
+        # Entries normally take two bytes each. If the data are too short for that, they take one.
         words = "<u2" if data.file_meta.TransferSyntaxUID.is_little_endian else ">u2"
         entries = numpy.frombuffer(entries, words if len(entries) >= 2 * count else "u1")
     return _Table(numpy.array(entries, numpy.float64, ndmin=1)[:count], first, 2**bits - 1)
