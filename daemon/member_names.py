@@ -23,7 +23,6 @@ from dataclasses import dataclass
 
 from learner.job.sections.study import site_name
 from overlay.identity.ids import Mistyped, read_id, short
-from overlay.wire.records import State
 
 # The minimum length of the beginning of an id, as tables show it. A shorter word may match an id by
 # chance.
@@ -140,7 +139,8 @@ class MemberNames:
 
     def _listed(self, members: Sequence[KnownMember]) -> str:
         """Describe members so that a user can choose among them. The live members come first."""
-        ordered = sorted(members, key=lambda member: (member.state != State.ALIVE, member.peer))
+        # A word and not the overlay's enum: gossipctl imports this module, and needs no overlay.
+        ordered = sorted(members, key=lambda member: (member.state != "alive", member.peer))
         entries = []
         for member in ordered[:MAX_LISTED]:
             name = repr(member.name[:MAX_QUOTED]) if member.name else ""
