@@ -48,8 +48,7 @@ ON_DEMAND = (
     *("learner.data.loading", "learner.data.tables.source", "gossipd_study.learner_commands"),
     *("gossipd_study.drafts.answers", "gossipd_study.drafts.proposals.previews"),
 )
-ARRAYS = ("numpy", "gossipd.attaching", "gossipd.script.config")
-SCRIPT = ("torch", "torch._dynamo", "sklearn.datasets", *ARRAYS)
+SCRIPT = ("torch", "torch._dynamo", "sklearn.datasets", "gossipd.attaching")
 TRAINERS = (*SCRIPT, "torchvision", "lightning", "peft", "transformers.trainer")
 # What runs with `-m`, and its server.
 PROGRAMS = {
@@ -73,7 +72,6 @@ BY_PACKAGE = {
     "learner": LEARNER,
     **dict.fromkeys(("lightning", "peft", "transformers", "torchvision"), TRAINERS),
     "torch": SCRIPT,
-    "numpy": ARRAYS,
 }
 # What these commands of the environment run with `-m`.
 COMMANDS = {"gossipd": "cli.gossipd", "gossipctl": "cli.gossipctl"}
