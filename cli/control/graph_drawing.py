@@ -3,7 +3,7 @@
 The graph shows which peers exchange models. `answer` is the result of the API's method
 `overlay.topology`.
 
-The picture needs matplotlib, which comes with the optional dependencies `gossipd[plot]`.
+The picture needs matplotlib, which comes with the extra `plot`.
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ WINDOWS_DEVICE = re.compile(r"(?i)(?<![^/])(con|prn|aux|nul|com\d|lpt\d)(?= *(\.
 
 
 class MissingLibrary(Exception):
-    """A library for the export is not installed; it comes with `gossipd[export]`."""
+    """A library for the export is not installed; it comes with the extra `export`."""
 
 
 @dataclass(slots=True)

@@ -3,7 +3,7 @@
 The picture has one panel for each metric, and one line for each run. A `History` holds a run's
 metrics by round. Its *label* names the run and the settings in which it differs from the others.
 
-The picture needs matplotlib, which comes with the optional dependencies `gossipd[plot]`.
+The picture needs matplotlib, which comes with the extra `plot`.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ A *run* is one training of a job. The *learner* is the child process that trains
 with another job, or not run at all. The daemon itself does not import PyTorch. So a checkpoint is
 read in a separate child process (`learner.saved_model`), which gets a `Question` and returns its
 answer. Only one such process runs at a time. The *owner* is the person who runs this peer.
+
+A job may *bring code*: its author has put a model's source into it. Such code runs in a sandbox,
+and only as far as the owner allows. The *board* (`JobBoard`) has the owner's limits, and names the
+run that the owner has submitted (`own_run`), whose code is trusted.
 """
 
 from __future__ import annotations
@@ -41,7 +45,8 @@ COLUMNS_S = 5.0
 
 
 class StoredRuns:
-    """The stored runs of one job."""
+    """The stored runs of one `LocalJob`. Each run has its own version of the job's settings, which
+    is a `Job`."""
 
     def __init__(self, job: LocalJob) -> None:
         self._job = job
@@ -87,7 +92,7 @@ class StoredRuns:
 
     async def newest(self, run: str) -> Path:
         """The newest checkpoint of a run. Raises RpcError (unknown_run)."""
-        return _readable(await self.named(run))
+        return _require_checkpoint(await self.named(run))
 
     async def job(self, run: str) -> Job:
         """The job of a run. Raises RpcError (unknown_run)."""
@@ -97,7 +102,8 @@ class StoredRuns:
 
     async def export(self, saved: SavedRun, target: Path) -> ExportedModel:
         """Write a run's model as safetensors. Raises RpcError, OSError."""
-        _readable(saved)
+        _require_checkpoint(saved)
+        # A sandboxed process cannot write to `target`, so `file` may be a temporary one.
         async with written_for(target, saved.folder, self._job_of(saved)) as file:
             written = await self._ask(saved, export=str(file))
         return {"path": str(target), "size_bytes": written["size_bytes"]}
@@ -131,6 +137,8 @@ class StoredRuns:
                 ' set learner.code = "ask"'
             )
         evaluation = await self._ask(saved)
+        # Tell the caller whether the data are the same as during training. The run's tally has a
+        # digest of those.
         store = self._job.local.store
         fingerprint = evaluation.pop("fingerprint")
         tally = read_tally(store, saved.run)
@@ -139,7 +147,7 @@ class StoredRuns:
         return cast("ModelEvaluation", evaluation)
 
     def _job_of(self, saved: SavedRun) -> Job:
-        """Return a saved run's job. Checkpoints of the first release lack it. Raises RpcError."""
+        """Return a saved run's job. The first release's checkpoints have none. Raises RpcError."""
         if (job := saved.job) is not None:
             return job
         if (posted := self._job.posted) is not None and posted.run == saved.run:
@@ -151,18 +159,22 @@ class StoredRuns:
         """Evaluate a saved model in a child process or, if `export` is a path, write the model
         there.
         """
-        _readable(saved)
+        _require_checkpoint(saved)
         config = self._job.config
         job = self._job_of(saved)
         board = self._job.board
         refusal = unconfined_refusal(board.limits.code, board.limits.file)
         if saved.run != board.own_run and job.brings_code and refusal:
             raise refused(refusal.prefixed(f"run {saved.run} brings code, and "))
+        # A job may have only hashes of its columns and code. Get their contents, from a neighbour
+        # if they are not stored here.
         with trio.move_on_after(COLUMNS_S):
             try:
                 job = await self._job.attachments.whole(job, lambda reason: None)
             except SchemaError as error:
                 raise RpcError(Code.LEARNER_FAILED, str(error), cause="job") from None
+        # Data must be preprocessed by the same version of gossipd's rules as during training. If
+        # that version is unknown (0), the child process gets a text that asks the owner to name it.
         version = await self._store.in_thread(preparation.of_saved_run, self._store, saved)
         job = job.prepared_by(version)
         question = SavedModel(
@@ -172,10 +184,11 @@ class StoredRuns:
             unknown_preparation="" if version else str(preparation.question(saved.run)),
             source=config.data.source,
             data_dir=str(config.datasets),
-            own=config.own_table(job.name),
+            own=config.own_table(job.name),  # how to read this owner's table
             bases=str(config.bases_dir),
         )
-        return await self._run(question, reach_of(config, job, saved.folder))
+        sandbox = reach_of(config, job, saved.folder)  # the files that it may use; None without one
+        return await self._run(question, sandbox)
 
     async def _run(self, question: Question[Answer], reach: Reach | None) -> Answer:
         """Answer a question in a child process. Another job may be training, so the process has a
@@ -187,7 +200,7 @@ class StoredRuns:
                 raise RpcError(Code.LEARNER_FAILED, Message.of(error), cause=error.kind) from None
 
 
-def _readable(saved: SavedRun) -> Path:
+def _require_checkpoint(saved: SavedRun) -> Path:
     """Return a run's newest readable checkpoint. Raises RpcError if it has none."""
     if saved.newest is None:
         message = f"run {saved.run} has no checkpoint that can be read; choose another one"

@@ -19,8 +19,8 @@ from gossipd.script.terminal import say
 # A config, or a function that returns the config for a round.
 Configs = Config | Callable[[int], Config]
 NO_PARAMETERS = (
-    "the client has no parameters before its first fit. Give run those that Flower's server starts"
-    " from: parameters=model.state_dict(), or a list of arrays"
+    "the client has no parameters before its first fit. Pass the initial parameters to run():"
+    " parameters=model.state_dict(), or a list of arrays"
 )
 
 

@@ -7,12 +7,14 @@ weights views of x.
 Rules kept here:
 - during steps, the module's matrices are views of x, and the backward pass adds to views of the
   flat gradient. So a step needs memory for x, that gradient, and one layer's gradient;
-- outside steps, `module` gives the module its own weights again, so that no evaluation or export
-  can change x;
+- outside steps, the method `module` gives the module its own weights again, so that no evaluation
+  or export can change x;
 - in a step with differential privacy, only known types of layers get views of x. Another layer
-  could write to its weights, and so put information about a record into the model without noise.
+  could write to its weights, and so put information about a training example into the model without
+  noise. The base class decides that, and passes it to `_prepare` as `may_share`.
 
-The CPU keeps using copies, because its kernels round differently at other memory addresses.
+The CPU keeps using copies, because its results depend on the alignment of memory: with views, a job
+would give other bits than before.
 """
 
 from __future__ import annotations
@@ -27,20 +29,25 @@ from learner.training.gradients import OneModule
 
 
 class Accelerated(OneModule):
-    """`OneModule` for a device with little memory."""
+    """`OneModule` for a GPU or another accelerator, where memory is scarce."""
 
     _has_views = False  # whether the module's weights are views of x at the moment
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
+        """Return the gradient [1, d] and the loss [1] of one batch, at the weights x.
+
+        The forward pass may update buffers, such as BatchNorm statistics. They are written to x."""
         (batch,) = batches
         self._prepare(x, may_share=True)
         try:
             with self._random.in_use():
                 loss = self._loss(batch)
                 gradients = torch.zeros_like(x)
+                # The backward pass adds the gradients of matrices directly to the flat gradient.
                 for weight, part in self._pairs(gradients, shared=True):
                     weight.grad = part if weight.requires_grad else None
                 torch.autograd.backward(loss, inputs=list(self._trained.values()))
+            # Copy the other gradients. PyTorch warns if `grad` is read of a tensor that is no leaf.
             for tensor, part in self._pairs(gradients, shared=False):
                 if tensor.is_leaf and tensor.grad is not None:
                     part.copy_(tensor.grad)
@@ -52,13 +59,16 @@ class Accelerated(OneModule):
         return gradients, loss.detach()[None]
 
     def module(self, x: Tensor) -> nn.Module:
+        """Return the module with a copy of the weights x."""
         if self._has_views:
+            # Give each view memory of its own. The base class then copies x into it.
             for weight, part in self._pairs(x, shared=True):
                 weight.data = torch.empty_like(part, device=self._device)
             self._has_views = False
         return super().module(x)
 
     def _prepare(self, x: Tensor, *, may_share: bool = False) -> None:
+        """Load x into the module: as views where `may_share` allows it, and otherwise as copies."""
         if not may_share:
             super()._prepare(x)
             return

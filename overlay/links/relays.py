@@ -38,6 +38,7 @@ from __future__ import annotations
 
 import ipaddress
 import logging
+import math
 import secrets
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -426,11 +427,9 @@ class Relay:
             return "has no link to that peer"
         if not self._is_member(caller):
             return "does not know you yet"
-        # The relay is full, or this caller has its whole part of the connections. The double
-        # negation rounds the division up.
-        is_busy = self._callers.total() >= max_connections or self._callers[caller] >= -(
-            -max_connections // MEMBERS_PART
-        )
+        # The relay is full, or this caller has its whole share of the connections.
+        share = math.ceil(max_connections / MEMBERS_PART)
+        is_busy = self._callers.total() >= max_connections or self._callers[caller] >= share
         now = trio.current_time()
         # `count` counts one event, and returns a text if that exceeds the rate limit.
         if is_busy or self._rates.of(caller).count(CALL, 1, now):

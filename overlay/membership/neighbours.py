@@ -4,11 +4,13 @@ which members it averages models.
 Terms:
 - the *rings* are pseudo-random cyclic orders of all members (`overlay.topology.rings`);
 - a member's *observers* watch it for failure;
-- a *learner* is a member that trains. A job's *mixing graph* says which learners average their
-  models with each other, and its `Choice` names the graph's topology;
+- a *learner* is here a member that can train (`record.learner`). A job's *mixing graph* says which
+  learners average their models with each other, and its `Choice` names the graph's topology;
 - a *relay* forwards connections for members that cannot be dialled, its *clients*. Any member can
-  do that; `record.relays` names the members that do it for one client. `table.relays` is another
-  set: the members that only relay, and never train. A *participant* is any other live member;
+  be a relay. A client lists its relays in `record.relays`;
+- a *relay-only* member has a certificate that lets it do nothing else. `table.relays` is the set of
+  these members;
+- a *participant* is a live member that is not relay-only;
 - a network has a first job, and may have further, *added* jobs.
 
 Rules kept here:
@@ -20,9 +22,8 @@ Rules kept here:
 - a job can be limited to some members. These members are linked among themselves, whatever the
   job's topology is;
 - a member that cannot be dialled has links to its relays;
-- a member whose certificate says that it only relays is on the rings, but in no job. It does not
-  forward messages about training. So the other members also link to the neighbours that they would
-  have on rings without it;
+- a relay-only member is on the rings, but in no job, and does not forward messages about training.
+  So its ring neighbours also link past it: in the ring A, R, B with a relay-only R, A links to B;
 - links and observers are symmetric, and equal tables give equal neighbours.
 """
 
@@ -38,7 +39,8 @@ from overlay.wire.records import State
 
 # The key of the network's first job.
 MAIN = ""
-# Degree 6: spectral gap 0.22 at 1,000 peers, and six observers for each member.
+# Three rings give each member six neighbours and observers. The spectral gap is 0.22 at 1,000
+# peers.
 MEMBERSHIP_RINGS = 3
 
 
@@ -107,7 +109,7 @@ class Neighbourhood:
         return self._graphs[MAIN]
 
     def graph(self, job: str) -> JobGraph:
-        """The mixing graph of a job; an empty one if this peer does not train it."""
+        """The mixing graph of a job; an empty one for a job that has none here."""
         return self._graphs.get(job) or self._job_graph(Choice(), lambda peer: False)
 
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
@@ -123,10 +125,14 @@ class Neighbourhood:
             else:
                 self.clients.discard(change.record.peer_id)
         # A member that only becomes suspect keeps its place in all graphs.
-        moved = [c for c in changes if c.state is not State.SUSPECT or c.before is not State.ALIVE]
-        if not moved or self._is_unaffected_by(moved):
+        relevant = [
+            change
+            for change in changes
+            if not (change.before is State.ALIVE and change.state is State.SUSPECT)
+        ]
+        if not relevant or self._is_unaffected_by(relevant):
             return
-        for change in moved:
+        for change in relevant:
             self._rings.add(change.record.peer_id)
         for graph in self._graphs.values():
             graph.invalidate()
@@ -138,23 +144,26 @@ class Neighbourhood:
 
     @property
     def wanted(self) -> frozenset[str]:
-        """The members that this peer should have a link to, except members that only relay."""
-        relays = self._table.relays
-        return self.all_wanted - relays if relays else self.all_wanted
+        """The members that this peer should have a link to, except relay-only members."""
+        relay_only = self._table.relays
+        return self.all_wanted - relay_only if relay_only else self.all_wanted
 
     @property
     def all_wanted(self) -> frozenset[str]:
-        """The members that this peer should have a link to."""
+        """The members that this peer should have a link to. `_wanted` caches them."""
         if self._wanted is None:
             # Links are needed to: the ring neighbours, this peer's clients and relays, its
             # neighbours on the rings of participants, and its partners in each job.
-            relays = filter(self._table.is_live, self.clients.union(self._table.me.relays))
+            own_relays = self._table.me.relays
+            clients_and_relays = filter(self._table.is_live, self.clients.union(own_relays))
             partners = (graph.wanted for graph in self._graphs.values())
-            self._wanted = self.watched.union(relays, self._beyond_relays(self.me), *partners)
+            self._wanted = self.watched.union(
+                clients_and_relays, self._beyond_relays(self.me), *partners
+            )
         return self._wanted
 
     def _beyond_relays(self, peer: str) -> frozenset[str]:
-        """Return a member's neighbours on rings without relays, if the network has relays."""
+        """Return a member's ring neighbours past the relay-only members, if there are any."""
         if not self._table.relays or not self._table.is_participant(peer):
             return frozenset()
         return self._rings.neighbours(peer, MEMBERSHIP_RINGS, self._table.is_participant)
@@ -255,7 +264,8 @@ class Neighbourhood:
     def _is_unaffected_by(self, changes: Sequence[Change]) -> bool:
         """Whether these changes cannot affect this peer's links: every change removes a member to
         which this peer needs no link. This never holds for very small networks, which are full
-        meshes, or for topologies that number their members."""
+        meshes. Nor does it hold for a topology that is not *local*: there, a member's partners
+        depend on its index among all members."""
         wanted = self._wanted
         return (
             wanted is not None

@@ -4,21 +4,23 @@ user's own training *script*. `WatchedLearner` wraps the connection to it, and t
 *gap* is the time between two signs of progress.
 
 Theory of operation. A daemon stays responsive while its learner or its training script hangs, so
-each peer judges itself, and all members hear the same verdict. Progress is a training step, or the
-end of a command. A stall has two stages:
-- *stalled*: there was no progress for several times the usual gap. The users of all peers see this,
-  but the other peers still wait;
-- *skipped*: one round's time later, the peer reports the state `stalled`, and rounds go on without
-  it.
+each peer detects its own stall, and announces it to all members. Progress is a training step, or
+the end of a command. A stall has two stages:
+1. *noticed*: there was no progress for several times the usual gap. The users of all peers see a
+   warning, but the other peers still wait;
+2. *skipped*: later, the peer announces the state `stalled`, and rounds go on without it.
+
+The second stage begins after one of two waits. The *short wait* is about one round. The *long wait*
+(`end_patience_s`) is many rounds, or the setting `training.stall_s` if the job has it.
 
 With its next step the peer takes part again, and catches up (`daemon.job.training.catch_up`).
 
 Rules kept here:
 - each kind of command has its own usual gap, so a slow step or a slow evaluation is no stall;
-- the others wait longer where skipping gains little: if the job lacks `min_peers` without this
-  peer, and from the last round on;
-- while all peers are stalled, no peer is skipped. Scripts often validate after the same step;
-- `training.stall_s` replaces the time until a peer is skipped.
+- the long wait applies where skipping gains little: if fewer than `min_peers` peers would remain,
+  and from the last round on. It also applies whenever the job sets `training.stall_s`;
+- while all peers are stalled, no peer is skipped, because all scripts may pause for validation at
+  the same time.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ R = TypeVar("R", bound=Reply)
 GAP_FACTOR = 4.0
 RECENT = 5
 MIN_STALL_S = 5.0
-# The first call of a kind may compile the model or fill caches. A guess.
+# The first call of a kind may compile the model or fill caches. This value is not measured.
 FIRST_STALL_S = 60.0
 # How often progress is checked. A training script reports its steps once a second.
 CHECK_S = 1.0
@@ -153,8 +155,8 @@ class WatchedLearner:
         each of its last calls.
         """
         limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s)) if gaps_s else FIRST_STALL_S
-        # The user's own limit may be shorter. But keep two checks, because scripts report their
-        # steps only once a second.
+        # A stall must be noticed before `training.stall_s` skips it. But allow at least two check
+        # intervals, because scripts report their steps only once a second.
         if stall_s := self._job.training.stall_s:
             return min(limit_s, max(stall_s, 2 * CHECK_S))
         return limit_s
@@ -190,7 +192,7 @@ class WatchedLearner:
             health.stall.is_skipped = True
             position.drop_out()
             local.send_state()
-            local.touch()
+            local.touch()  # wakes the tasks that wait for a change of the state
 
     def _is_time_to_skip(self, call: _Call) -> bool:
         """Whether the others have waited long enough for a stalled command."""
@@ -198,17 +200,19 @@ class WatchedLearner:
         job = self._job
         progress = local.progress
         now = trio.current_time()
-        # No other peer trains, so skipping gains nothing. Once another peer trains again, the long
-        # wait (`end_patience_s`) counts from that moment.
-        if not local.trainers.live_others() - local.members.left_out - local.members.stalled:
+        # While no other peer trains, skipping gains nothing. Once another peer trains again, the
+        # long wait counts from that moment.
+        others = local.trainers.live_others() - local.members.left_out - local.members.stalled
+        if not others:
             self._all_stalled_at = now
         if self._all_stalled_at is not None:
             return now - self._all_stalled_at >= end_patience_s(job, progress)
-        # If the other scripts have ended, their peers already wait for this peer
-        # (`training.ending`).
+        # Without this peer, too few would remain to train. That does not count if the other scripts
+        # have ended: their peers have waited for this one already (`daemon.job.training.ending`).
         is_needed_for_min_peers = (
             local.trainers.count_ready() <= job.peers_needed and not local.members.others_ended
         )
+        # The last round has begun, or the final averaging after it (`merged` is set from then on).
         is_at_end = (
             progress.position.round + 1 >= job.training.rounds
             or progress.results.merged is not None

@@ -1,6 +1,7 @@
 """The data types of the events about the daemon itself: its storage, its settings and its clock.
 
-The API calls the daemon that answers the *node*. Its *owner* is the person who runs it.
+In the API, the *node* is the daemon to which a client is connected. Its *owner* is the person who
+runs it.
 """
 
 from collections.abc import Mapping
@@ -14,18 +15,19 @@ class ReasonEvent(TypedDict):
 
 
 class GapEvent(TypedDict):
-    """The client may have missed events, and should read the state that it needs again."""
+    """The client may have missed events, and should reload its state."""
 
-    lost: Annotated[int, "how many events at least; 0 if that is not known"]
+    lost: Annotated[int, "the minimum number of lost events; 0 if that is not known"]
     cause: Annotated[
         Literal["restart", "overflow", "limit"],
-        "`since` is not of this start of the daemon, or the events are no longer kept. Only"
-        " gossipd 0.5.0 sends `limit`, for events beyond that of `events.list`",
+        "`restart`: the client's cursor `since` is from an earlier start of the daemon. `overflow`:"
+        " the events are no longer kept. `limit`, only from gossipd 0.5.0: there were more events"
+        " than one call of `events.list` returns",
     ]
 
 
 class OwnerCalledEvent(TypedDict):
-    """The daemon has run the command `node.notify`."""
+    """The daemon has notified its owner, by running the command in the setting `node.notify`."""
 
     occasion: Annotated[str, "the occasion, one of `node.notify_about`"]
     failed: Annotated[str, "why the command has failed, or ''"]
@@ -34,7 +36,7 @@ class OwnerCalledEvent(TypedDict):
 class MetricsLostEvent(TypedDict):
     """The metrics of rounds could not be stored, and are dropped."""
 
-    round: Annotated[int, "the round in which that was found"]
+    round: Annotated[int, "the round in which the loss was detected"]
     reason: Annotated[str, "why, in words"]
 
 
@@ -67,7 +69,9 @@ WARNINGS: Mapping[str, object] = {
         ReasonEvent, "The database has failed for another reason than a full disk."
     ],
     "store.set_back": Annotated[
-        ReasonEvent, "The data directory was set back, as by a snapshot, and counts as restored."
+        ReasonEvent,
+        "The data directory was rolled back, for example to a snapshot. The daemon treats it like"
+        " one that was restored from a backup.",
     ],
     "store.damaged": Annotated[ReasonEvent, "The database was found damaged."],
     "metrics.lost": MetricsLostEvent,
