@@ -48,7 +48,7 @@ demo: $(PROGRAM)
 test: $(INSTALLED)
 	$(MAKE) --no-print-directory --jobs 3 --keep-going lint types test-first-half test-second-half
 
-FIRST_HALF := $(addprefix tests/,cli gossipd learner overlay)
+FIRST_HALF := $(addprefix tests/,cli examples gossipd learner overlay test_reference.py)
 test-first-half: $(INSTALLED)
 	$(BIN)/python -m pytest $(FIRST_HALF)
 

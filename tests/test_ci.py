@@ -50,10 +50,10 @@ def test_a_failed_stage_hides_no_other_and_can_be_repeated(ci):
 
 
 @pytest.mark.parametrize("failing", ["none", "other-types", "test-simulations"])
-def test_the_stages_in_the_background_count_and_end_before_the_last_one(ci, failing):
+def test_the_stages_in_the_background_count_and_are_shown_last(ci, failing):
     whole = ci(FAILS=failing)
     targets = re.findall(r"made (\S+)", whole.stdout)
-    assert targets[-4:] == ["test-system", "other-types", "test-simulations", "test-alone"]
+    assert targets[-4:] == ["test-system", "test-alone", "other-types", "test-simulations"]
     assert whole.returncode == (0 if failing == "none" else 1), whole.stdout + whole.stderr
 
 
