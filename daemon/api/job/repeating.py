@@ -180,7 +180,9 @@ async def repeat(
         "added": [site for site in new_sites if site in sites],
         "dropped": [site for site in study.sites if site in dropped],
         "still_members": sorted(dropped & {*map(local.sites.of, learners)}),
-        "away": [one.name for one in roster if one.name in sites and one.state is Standing.AWAY],
+        "away": [
+            site.name for site in roster if site.name in sites and site.state is Standing.AWAY
+        ],
     }
 
 
