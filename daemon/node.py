@@ -6,6 +6,10 @@ A node can be *restarted* within the same process, for example to change its key
 
 The *overlay* is the peer-to-peer network, the *store* is the daemon's database, and the *catalogue*
 holds all training jobs. A *revocation* excludes a member from the network.
+
+An *issuer* is a member that may admit others. It gives them a *ticket*, a secret line of text that
+they exchange for a certificate. A *site* is an institution, whose name can be in a ticket and in a
+certificate.
 """
 
 from __future__ import annotations
@@ -66,6 +70,8 @@ class Node:
         clock: Callable[[], float] = time.time,
     ) -> None:
         """Some of the arguments:
+        - `application`: the interface to the package `gossipd_study`.
+        - `keeper`: stores the known members and the revocations.
         - `transport`: carries the overlay's links.
         - `signer`: signs for this member; None in a network without certificates.
         - `control_binds`: the addresses of the control API.
@@ -92,6 +98,9 @@ class Node:
             start_learner=start_learner,
             clock=clock,
         )
+        # `site_tickets` knows for which site each ticket was made. The registrar makes and redeems
+        # tickets, and lets a ticket's holder see a job before joining (`show_job`). A network
+        # without certificates has no registrar.
         show_job = partial(preview, self.catalogue)
         self.site_tickets = sites = SiteTickets(
             credentials, store, overlay, self.catalogue, self.exclude
@@ -100,15 +109,19 @@ class Node:
             credentials, store, overlay, self.exclude, self.report, show_job, sites
         )
         self.registrar = registrar if signer else None
+        # Asks the local router to forward this peer's port, if the settings say so.
         self.router = PortMapping(overlay, lambda: self.config.overlay.map_port)
         self.started_at = time.monotonic()
         self.certificate_lock = trio.Lock()  # one renewal, or change of key, at a time
         self.graph_lock = trio.Lock()  # one process at a time describes a graph
+        # What `daemon.main` does after this node has stopped: build a successor, and erase the data
+        # directory before that. If the erasure fails, it puts the reason into `erasure_failure`.
         self.wants_restart = False
         self.wants_erasure = False
         self.erasure_failure = ""
         self._stopping = trio.Event()
         _apply_limits(overlay, config.overlay)
+        # `replaced_by` sets these two. Until then, `_successor` is only a placeholder.
         self._replaced = trio.Event()
         self._successor: Node = self
 
@@ -127,6 +140,7 @@ class Node:
         self.signer.renew(self.credentials.chain)
         if isinstance(self.transport, Tls):
             self.transport.contexts = self.credentials.contexts()
+        # Publish a new member entry, which carries the certificate.
         self.overlay.describe_me()
 
     async def keep_sites(self) -> None:
@@ -194,6 +208,7 @@ class Node:
         known = self.overlay.members.revocations
         if self.signer is None or not self.signer.may_revoke(revocation):
             return False
+        # Store the revocation before it is spread, so that a crash cannot lose it.
         if known.is_news(revocation):
             await self.keeper.remember_revocations([revocation])
             self.overlay.revoke(revocation)
@@ -221,6 +236,7 @@ class Node:
         config = config or self.read_config_again()
         if config is None:
             return
+        # Settings that cannot change while the daemon runs are listed in `needs_restart`.
         self.config, needs_restart = reloaded(self.config, config)
         logging.getLogger().setLevel(self.config.node.log_level.upper())
         self.catalogue.reconfigure(self.config)
@@ -234,6 +250,9 @@ class Node:
 
 
 def _apply_limits(overlay: Overlay, settings: OverlaySettings) -> None:
+    """Pass the owner's limits for relaying and bandwidth to the overlay. The settings give
+    bandwidth in Mbit/s, and the overlay takes bytes per second.
+    """
     overlay.limit_relaying(settings.relay)
     bytes_per_mbit = 1e6 / 8
     overlay.limit_bandwidth(

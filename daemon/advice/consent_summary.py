@@ -13,7 +13,14 @@ Terms:
 - in a *secure sum*, peers add random *masks* that cancel in the sum, so that no peer sees another's
   update;
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *base* is a pretrained model that a job builds on.
+- a *base* is a pretrained model that a job builds on;
+- a *record* is one example in the owner's data, and the *outcome* is the column that is predicted;
+- a *closed* study gives results only to its sites. Any other job is *open*;
+- the *founder* has created the network, and the *leader* is another word for the author.
+
+`warnings` and `summary` are the entry points. Most other functions return one sentence, or '' if
+they have nothing to say. `job` is always the job's settings, as a dict of sections.
+`gossipd.api.approval.ShownJob` explains each key of `answer`.
 
 Rules kept here:
 - no sentence says that records stay secret, because models and totals can reveal them;
@@ -49,6 +56,7 @@ MAX_LISTED = 5  # the maximum number of columns or changes in a list: about one 
 # The study's purpose is cut to this many characters, so that an author cannot bury the other
 # sentences.
 MAX_PURPOSE = 200
+# The settings that change when a study's sites change.
 SITE_KEYS = {"study.sites", "study.without", "model.site_intercepts"}
 # Changes in these sections of the job decide what leaves this machine, so they are listed first.
 DECISIVE_SECTIONS = ("privacy.", "study.closed", "statistics.", "data.")
@@ -77,15 +85,20 @@ def warnings(answer: ShownJob) -> list[str]:
     job = answer["job"]
     change = answer.get("data_change")
     sentences = [change["text"] if change else None]
+    # The owner has declined this job or withdrawn from it. `outside` means that the job is a closed
+    # study without this site.
     if kind := answer.get("withdrawal"):
         effect = "the founder can add it again" if answer.get("outside") else "it takes part"
         sentences.append(f"Your site has {kind}. If you approve, {effect}.")
     elif answer.get("restored"):
         sentences.append(RESTORED)
+    # The job asks to share figures that rest on fewer records than the owner's minimum.
     if request := answer.get("lower_threshold"):
         sentences.append(on_threshold(request, is_open=bool(open_threshold(answer))))
     if answer.get("code"):
         sentences.append(f"The study brings its own program, which can reveal your data. {TRUST}")
+    # Three ways in which a subtraction shows one site's totals: there is only one other site; this
+    # site is new in the study; or the sites differ from those of the last totals.
     if answer.get("totals") and len(_expected_sites(job)) <= 2:
         sentences.append(UNMASKED)
     if answer.get("is_added"):
@@ -95,6 +108,7 @@ def warnings(answer: ShownJob) -> list[str]:
     if reason := answer.get("no_regression"):
         sentences.append(f"{reason[0].upper()}{reason[1:]}.")
     sentences.append(_free_text(job))
+    # Last, what is missing here: columns of the data, and libraries that the base needs.
     sentences.append(lacking(answer))
     if base := answer.get("base"):
         sentences.append(base.get("lacks"))
@@ -148,10 +162,12 @@ def _optimizer(job: dict[str, Any]) -> str:
 
 
 def _trains(job: dict[str, Any]) -> bool:
+    """Whether the job trains a model. A study may compute only statistics."""
     return not job.get("statistics", {}).get("only")
 
 
 def _expected_sites(job: dict[str, Any]) -> list[str]:
+    """Return the study's sites, except those that it goes on without (`study.without`)."""
     study = job.get("study", {})
     return [site for site in study.get("sites", ()) if site not in study.get("without", ())]
 
@@ -178,21 +194,24 @@ def _weights(answer: ShownJob) -> str:
     job = answer["job"]
     if not _trains(job):
         return ""
+    # The text has three parts: what is sent, what a secure sum hides of it, and what the noise of
+    # differential privacy hides.
     text = "The recipients get what the model learns from your records"
     if sends_gradients(job):
         text += ", and their mean gradient in each round" + ("," if answer.get("sums") else "")
-    if sums := answer.get("sums"):
-        group = f"at least {sums['smallest']}" if sums.get("smallest") else "several"
+    if secure_sums := answer.get("sums"):
+        group = f"at least {secure_sums['smallest']}" if secure_sums.get("smallest") else "several"
         text += f" only in a sum of {group} members, unless the others in it collude"
         if job["model"]["name"] == "script":
             text += ". One member's first weights are not masked"
     privacy = job["privacy"]
     if privacy["mechanism"] == "none":
-        return f"{text}. {'Even the sum' if sums else 'That'} can reveal single records."
+        return f"{text}. {'Even the sum' if secure_sums else 'That'} can reveal single records."
     text += (
         f". Noise limits what it reveals about one record (ε = {privacy['epsilon']:g}; smaller"
         " protects more)."
     )
+    # The data group several records by person, but ε is a bound for a single record.
     if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
         text += " A person with several records is protected less."
     return text
@@ -231,10 +250,14 @@ def _figures_of_site(job: dict[str, Any]) -> str:
     statistics = job.get("statistics", {})
     figures = []
     if _trains(job) and job["privacy"]["mechanism"] == "none":
+        # Peers send a rounded number of records. The exact number is sent if models are weighted by
+        # it, and in a study.
         is_exact = job["algorithm"]["weighting"] == "samples" or _expected_sites(job)
         figures.append(
             "how many records you have" if is_exact else "about how many records you have"
         )
+    # An intercept for each site shows that site's level of the outcome. A Cox regression has no
+    # intercept.
     has_intercept = statistics.get("regression", "none") not in ("none", "cox")
     if job["model"].get("site_intercepts") or (has_intercept and statistics.get("site_effects")):
         figures.append("how frequent or high the outcome is at your site")
@@ -242,6 +265,7 @@ def _figures_of_site(job: dict[str, Any]) -> str:
 
 
 def _budget(answer: ShownJob) -> str:
+    """Say what earlier runs and the owner's limit mean for the job's privacy budget ε."""
     budget = answer.get("budget")
     return f"Privacy: {budget}." if budget else ""
 
@@ -257,6 +281,8 @@ def _free_text(job: dict[str, Any]) -> str:
             " its outcome."
         )
     name = job["model"]["name"]
+    # A name with a colon refers to a user's code. If such code reads the data, or the columns are
+    # attached and not listed in the job, it is not known whether there is free text.
     is_own_model = name == "script" or ":" in name
     if job["data"].get("attached") or (is_own_model and not columns):
         return "If the model reads free text, it can reveal that text, names included."
@@ -265,6 +291,8 @@ def _free_text(job: dict[str, Any]) -> str:
 
 def _changes(answer: ShownJob) -> list[str]:
     """Say what differs from the job that the owner approved last."""
+    # A study has *amendments*: its changes, already worded for an owner. REPEAT_KEYS are the
+    # settings that every repeat of a job changes, so they are not worth a mention.
     if amendments := answer.get("amendments"):
         amended = set(answer.get("changed_keys", ())) - REPEAT_KEYS
         if "study.sites" in amended and amended <= SITE_KEYS:
@@ -274,21 +302,26 @@ def _changes(answer: ShownJob) -> list[str]:
     # If only changed records wait for approval, the last approved job may be the current job.
     if changes is None or (not changes and answer.get("data_change")):
         return []
-    by_key = dict(zip(answer.get("changed_keys") or changes, changes, strict=True))
-    keys = [key for key in by_key if key not in SITE_KEYS | REPEAT_KEYS]
-    if "model.site_intercepts" in by_key and "study.sites" not in by_key:
-        keys.append("model.site_intercepts")
-    keys.sort(key=_rank_of_change)
+    # Each change is a text that begins with its key, such as "study.sites: …". An earlier release
+    # sends no `changed_keys`; the texts then serve as keys.
+    change_by_key = dict(zip(answer.get("changed_keys") or changes, changes, strict=True))
+    # Changes of the sites get their own sentences below. `model.site_intercepts` follows from the
+    # sites, so it is listed only if it has changed without them.
+    listed_keys = [key for key in change_by_key if key not in SITE_KEYS | REPEAT_KEYS]
+    if "model.site_intercepts" in change_by_key and "study.sites" not in change_by_key:
+        listed_keys.append("model.site_intercepts")
+    listed_keys.sort(key=_rank_of_change)
     sentences = []
-    if "study.sites" in by_key:
-        sites = by_key["study.sites"].removeprefix("study.sites: ")
+    if "study.sites" in change_by_key:
+        sites = change_by_key["study.sites"].removeprefix("study.sites: ")
         sentences.append(f"The list of sites has changed: {sites}.")
-    if "study.without" in by_key:
+    if "study.without" in change_by_key:
         sentences.append(f"The study now waits for {', '.join(_expected_sites(answer['job']))}.")
-    if keys:
-        listed = _listed([by_key[key] for key in keys], separator="; ")
+    # End with the other changes, or say that there are none. A new seed means a repeat.
+    if listed_keys:
+        listed = _listed([change_by_key[key] for key in listed_keys], separator="; ")
         sentences.append(f"Changed since your last approval: {listed}.")
-    elif sentences and "seed" not in by_key:
+    elif sentences and "seed" not in change_by_key:
         sentences[-1] += " The question, columns and settings for privacy are the same."
     else:
         sentences.append(
@@ -303,8 +336,11 @@ def _rank_of_change(key: str) -> list[bool]:
 
 
 def _use_of_data(answer: ShownJob) -> str:
+    """Say which of the owner's data the job uses, and which columns it predicts from which."""
     data = answer["job"]["data"]
     columns = data.get("columns") or {}
+    # The model does not read the UNSEEN kinds of columns. `unmeasured` are the columns that this
+    # site's data lack.
     used = [name for name, column in columns.items() if column.get("kind") not in UNSEEN]
     outcomes = [name for name in used if columns[name].get("predict")]
     inputs = [name for name in used if name not in (*outcomes, *answer.get("unmeasured", ()))]
@@ -335,6 +371,7 @@ def _request(answer: ShownJob) -> str:
 
 
 def _listed(names: Sequence[str], *, separator: str = ", ") -> str:
+    """Join up to MAX_LISTED names, and count the rest: 'a, b, c, d, e and 2 more'."""
     text = separator.join(names[:MAX_LISTED])
     if len(names) > MAX_LISTED:
         text += f" and {len(names) - MAX_LISTED} more"

@@ -12,6 +12,10 @@ Terms:
 - the *author* of a job is the member that submitted it;
 - `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
 - a peer is *stalled* if its training makes no progress.
+
+`job.local` is the state that the job's tasks share. In it, `members.left_out` are the members that
+the rounds skip, `progress.waits.awaited` are those for which this peer waits now, and
+`progress.results.merged` is None until the final averaging after the last round begins.
 """
 
 from __future__ import annotations
@@ -48,6 +52,7 @@ def hold_up(job: LocalJob) -> Finding | None:
         return Finding("progress", "problem", _own_stall(job, progress.health.stall.since))
     if not progress.state.is_active:
         return None
+    # Another member is stalled. Say what that means for the others.
     if local.members.stalled:
         text = f"training makes no progress at {local.names_of(local.members.stalled)}"
         if progress.state is State.WAITING:
@@ -55,11 +60,13 @@ def hold_up(job: LocalJob) -> Finding | None:
         elif _is_needed(job):
             effect = "the others are too few to go on, and wait for it"
         elif local.members.stalled <= local.members.left_out.difference(progress.waits.awaited):
+            # The rounds skip every stalled member, and this peer waits for none of them.
             effect = "the others go on meanwhile"
             return Finding("progress", "note", Message(text, effect, ASK_THERE))
         else:
             effect = "the others wait for it a limited time"
         return Finding("progress", "problem", Message(text, effect, ASK_THERE))
+    # Nobody is stalled. Report a wait only if it is unusually long.
     waits = progress.waits
     if not waits.awaited or progress.state is not State.TRAINING:
         return None
@@ -84,6 +91,7 @@ def _is_needed(job: LocalJob) -> bool:
 
 
 def _own_stall(job: LocalJob, since: float) -> Message:
+    """Tell the owner that this peer has made no progress since the Trio time `since`."""
     lasted = duration(trio.current_time() - since)
     if job.posted is not None and job.posted.job.trains_script:
         return Message(
@@ -111,9 +119,11 @@ def slower_peers(job: LocalJob) -> Finding | None:
         return None
     if progress.ending.has_script_ended:
         return None
+    # `shares_by_peer` has the fraction of the time spent waiting for each peer, largest first.
     slowest = job.local.name_of(next(iter(waits.shares_by_peer())))
     text = f"waits {100 * (waits.share or 0):.0f} % of its time, mostly for {slowest}"
     change = shorter_waits(job.posted.job)
+    # `author` is empty if this peer has submitted the job itself.
     leader = progress.author or "you"
     remedy = Remedy(f"to wait less, {leader} can submit the job with {change}", page="")
     message = Message(f"this peer {text}", remedy, page=f"this site {text}")
@@ -128,9 +138,11 @@ def slow_transfers(job: LocalJob) -> Finding | None:
     is_training = progress.state is State.TRAINING and progress.results.merged is None
     if not is_training or (time := time_to_json(job)) is None:
         return None
+    # A connection is so slow that the rounds go on without it; the value is the text about that.
     if time["too_slow"]:
         page = "rounds go on without a site whose connection is too slow"
         return Finding("lines", "note", Message(time["too_slow"], page=page))
+    # Otherwise report only if transfers are what limits the speed of training.
     if progress.time_use.limit(is_over=False) is not Limit.TRANSFERS:
         return None
     share = f"steps take {100 * (time['steps_share'] or 0):.0f} % of the time"

@@ -12,6 +12,10 @@ Terms:
 - a *ticket* is a secret text with which a new peer joins the network;
 - `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
 - `node` is the whole running daemon.
+
+The overlay's `links` go to this peer's neighbours. `all_links` also has its links to relays, so it
+is empty only if this peer is connected to nobody. An *outbound only* peer dials others, and listens
+on no port. `node.signer` is None in a network without certificates.
 """
 
 from __future__ import annotations
@@ -38,12 +42,14 @@ def examine_connections(node: Node) -> Iterator[Finding]:
     for conflict in node.overlay.version_conflicts():
         yield Finding("versions", "problem", Message(conflict.found, conflict.remedy))
     yield from examine_dials(node)
+    # These checks apply only in a network with certificates.
     if node.signer is not None:
         yield reach(node)
         yield from _check_relays(node)
         yield _check_router(node)
         yield certificate(node)
     yield _check_port(node)
+    # A failure of the HTTP proxy matters only if this peer has no link at all.
     if (failure := proxy.last_failure()) and not node.overlay.all_links:
         remedy = failure.remedy or "check HTTPS_PROXY and NO_PROXY"
         yield Finding("proxy", "problem", Message(failure.cause, remedy))
@@ -77,6 +83,7 @@ def reach(node: Node) -> Finding:
     """Report whether and how the other members can reach this peer."""
     overlay = node.overlay
     me = overlay.members.me
+    # In the first three cases, it is not known yet whether others can reach this peer.
     if node.config.overlay.outbound_only and not overlay.all_links:
         return Finding(
             "reach", "note", Message("this peer is outbound only, and has reached no member")
@@ -91,6 +98,7 @@ def reach(node: Node) -> Finding:
         )
     if not overlay.is_hidden:
         return Finding("reach", "ok", Message("other members can dial this peer"))
+    # This peer is hidden. That is fine if a member passes on connections to it.
     names = [record.name for relay in me.relays if (record := overlay.table.get(relay)) is not None]
     if names:
         text = f"other members cannot dial this peer; they reach it through {' and '.join(names)}"
@@ -109,6 +117,7 @@ def reach(node: Node) -> Finding:
 def lost_relays(node: Node) -> Message | None:
     """Explain why all others seem to be absent, if this peer depends on relays and has no link."""
     overlay = node.overlay
+    # NOWHERE is the address of a peer that listens on no port.
     needs_relay = overlay.address == NOWHERE or overlay.is_hidden
     if overlay.all_links or not overlay.table.relays or not needs_relay:
         return None
@@ -144,6 +153,7 @@ def membership(node: Node) -> Finding:
     if lost := lost_relays(node):
         return Finding("members", "problem", lost)
     other_count = len(overlay.members.live()) - 1
+    # `graph.wanted` are the members to which this peer should have a link.
     missing_count = len(overlay.graph.wanted - overlay.links.keys())
     if not other_count and any(overlay.table.absent()):
         return Finding("members", "note", Message("this peer is alone: all others are away"))
@@ -171,19 +181,22 @@ def _check_relays(node: Node) -> Iterator[Finding]:
     """
     table = node.overlay.table
     absent = [p for p in sorted(table.relays) if not table.is_live(p) and not node.is_revoked(p)]
-    if records := [record for record in map(table.get, absent) if record]:
+    if member_entries := [record for record in map(table.get, absent) if record]:
         # Show ids too, because a relay that was set up again may have the same name.
         names = node.catalogue.member_names(with_relays=True)
-        ids = {names.shortest_id(record.peer_id): record.name for record in records}
-        listed = ", ".join(f"{name} ({peer})" for peer, name in ids.items())
+        name_by_id = {names.shortest_id(record.peer_id): record.name for record in member_entries}
+        listed = ", ".join(f"{name} ({peer})" for peer, name in name_by_id.items())
         failures = node.overlay.dial_failures()
+        # If each failed dial looks like a machine that is off, say so. Other causes have their own
+        # finding.
         if all(failures[peer].may_be_off for peer in absent if peer in failures):
             message = Message(f"no answer from {listed}", "ask its operator to start it")
         else:
             message = Message(f"no link to {listed}", "the finding “dial” gives the cause")
         has_another = any(map(table.is_live, table.relays))
+        # While another relay works, an issuer can remove the absent ones.
         if has_another and node.credentials.may_enrol:
-            commands = "; ".join(f"gossipctl relay remove {peer}" for peer in ids)
+            commands = "; ".join(f"gossipctl relay remove {peer}" for peer in name_by_id)
             message = message.with_remedies(Remedy(f"or: {commands}", page=""))
         yield Finding("relays", "note" if has_another else "problem", message)
 
@@ -198,6 +211,7 @@ def _check_router(node: Node) -> Finding:
         assert router.mapping is not None
         text = f"forwards {router.addresses[0]} to this peer ({router.mapping.protocol})"
         return Finding("router", "ok", Message(text))
+    # The router forwards nothing. That is worth a note only if this peer is hidden.
     if not node.overlay.is_hidden:
         return Finding("router", "ok", Message("not needed for the present members"))
     reason = router.problem or "was not asked yet"
@@ -210,6 +224,7 @@ def _check_router(node: Node) -> Finding:
 
 
 def _check_port(node: Node) -> Finding:
+    """Report on which TCP port this peer listens, and whether other machines can reach it."""
     host, port = split_address(node.overlay.address)
     if not port:
         return Finding("port", "ok", Message("none: this peer is outbound only"))

@@ -15,6 +15,12 @@ Terms (`daemon.job.posting.approval_keeper` has the rules):
 - an update *repeats* if each round covers about all records, so that training again gives the same
   values. Two sums that differ by one member then reveal that member's update;
 - a member has *departed* if it was in the last sum of such a job, and cannot be in the next.
+
+In the code, `job` is either the settings (`Job`) or the object that runs them at this peer
+(`LocalJob`). That object's `posted` is the submitted job, its `board` holds the owner's decision
+about it, and its `approval_keeper` keeps the approved members up to date. *Weights* are the model's
+parameters only in FIRST_WEIGHTS and in "fresh weights". Elsewhere, a member's *weight* is its
+factor in the sum.
 """
 
 from __future__ import annotations
@@ -125,6 +131,8 @@ def promises(
         sentences.append(GRADIENTS)
     if weighs_records(job):
         sentences += _warn_of_large_weights(records, me, smallest)
+    # If updates repeat, two sums that differ by one member reveal an update. Warn of that as a
+    # possibility before the first round, and as a fact afterwards.
     if repeats_among is None:
         sentences += _warn_of_possible_repeats(job)
     elif repeats_among:
@@ -142,12 +150,16 @@ def promises(
 def _warn_of_possible_repeats(job: Job) -> list[str]:
     """Warn that updates may repeat, judging by the job alone: the records are not read yet."""
     training = job.training
+    # Noise makes each update different. With a script, or with rounds of a fixed duration, the job
+    # does not tell how many records a round covers.
     if job.privacy.active or job.trains_script or training.round_s:
         return []
     # MAX_RECORDS is the fraction of the records in one round from which an update counts as
     # repeating.
     if training.local_epochs or training.passes >= MAX_RECORDS * training.rounds:
         return [REPEATS, f"So {HALTS}"]
+    # A round reads local_steps × batch_size records. Compute the largest data set of which that is
+    # still the fraction MAX_RECORDS.
     records = int(training.local_steps * training.batch_size / MAX_RECORDS)
     return [MAY_REPEAT.format(records=records), f"Then {HALTS}"]
 
@@ -155,18 +167,19 @@ def _warn_of_possible_repeats(job: Job) -> list[str]:
 def _warn_of_large_weights(records: Mapping[str, int], me: str, smallest: int) -> Iterator[str]:
     """Warn if this peer, or the member with the most records, could have over half of the weight in
     a sum. The worst case is a smallest group whose other members have the fewest records."""
+    # Too few numbers of records are known for the calculation, so warn in general.
     if me not in records or len(records) < smallest:
         yield WEIGHTS
         return
     for name in dict.fromkeys((me, max(records, key=records.__getitem__))):
         others = sorted(count for other, count in records.items() if other != name)
-        share = records[name] / (records[name] + sum(others[: smallest - 1]))
-        if share > 0.5:
+        weight_fraction = records[name] / (records[name] + sum(others[: smallest - 1]))
+        if weight_fraction > 0.5:
             who = "You have" if name == me else f"{name} has"
             whose = "your" if name == me else "its"
             yield (
-                f"{who} up to {100 * share:.0f} % of the weight in a sum, which then shows mostly"
-                f" {whose} update."
+                f"{who} up to {100 * weight_fraction:.0f} % of the weight in a sum, which then"
+                f" shows mostly {whose} update."
             )
 
 
@@ -180,8 +193,10 @@ def described(job: LocalJob) -> SecureSums | None:
     keeper = job.approval_keeper
     sums = local.progress.sums
     shown = keeper.shown()
+    # No member counts while this peer has not approved the job, refuses it, or does not train it.
     is_inactive = bool(job.board.unapproved or posted.refused) or not job.is_trained
     counting = frozenset() if is_inactive else approvals.current.members
+    # `sizes.claims` has the number of training records that each member has announced.
     records = {
         local.name_of(peer): count for peer, count in local.sizes.claims.items() if peer in counting
     }
@@ -193,13 +208,19 @@ def described(job: LocalJob) -> SecureSums | None:
         trains=job.config.learner.enabled,
     )
 
+    # Say which members count, and why.
     origin = OPEN if approvals.is_open else approvals.origin
     who_counts = "" if is_inactive else ORIGINS.get(origin, UNASKED).format(_names(job, counting))
     if uncounted := keeper.uncounted():
         who_counts += f" Later members do not count: {_names(job, uncounted)}; {APPROVE.terminal}."
 
-    # The members that would count only after another approval.
+    # Ask the owner a question if an approval would change something. `new` are the members that
+    # would count only after another approval. `approvals.named` are the approved members, or None
+    # while the approval is open.
     new = shown if is_inactive else shown - (approvals.named or counting)
+    # If updates repeat, the group of the last sum is binding. So a member outside that group is new
+    # too, if it could take part and is not set `aside` (it does not train the job, or is not among
+    # its sites).
     if last_group := keeper.summed():
         new |= ((shown - last_group) & keeper.possible()) - approvals.aside
     question = ""
@@ -223,6 +244,7 @@ def _repeats_among(job: LocalJob, counting: frozenset[str]) -> int | None:
     sums = job.local.progress.sums
     if sums is not None and sums.repeats and counting:
         return len(counting)
+    # A peer that trains learns only from its first sum whether its update repeats.
     has_summed = sums is not None and bool(sums.group)
     if job.config.learner.enabled and not has_summed:
         return None
@@ -264,6 +286,11 @@ def described_draft(settings: Job) -> SecureSums | None:
 def _describe_group(
     job: LocalJob, settings: Job, shown: frozenset[str], counting: frozenset[str], origin: str
 ) -> SumGroup:
+    """Describe the `shown` members for the API, and mark those that are in `counting`.
+
+    `colluders` is the number of members that could together compute another member's update: all
+    others in a smallest group.
+    """
     me = job.local.overlay.my_id
     members: list[SumMember] = [
         {
@@ -292,6 +319,7 @@ def _approval_prompt(
     text += " Approve only if you know that different owners run them."
     if len(shown) < smallest:
         text += f" They are fewer than {smallest}: approve again when more have joined."
+    # Updates repeat, and the approval would add members to the group of the last sum.
     if (summed := job.approval_keeper.summed()) and shown - summed:
         text += f" {NEWCOMERS}"
     return f"{text} {DEPARTED.format(_names(job, departed))}" if departed else text
@@ -324,18 +352,21 @@ def obstacles(job: LocalJob) -> Iterator[tuple[bool, Message]]:
     local = job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return
+    # Members have departed, and a sum without them could reveal an update.
     if not job.board.unapproved and (departed := job.approval_keeper.departed()):
         problem = (
             f"training waits, because sums without {_names(job, departed)} can reveal an update"
         )
         remedies = [ANEW, GO_ON] if _can_go_on(job, departed) else [ANEW]
         yield True, Message(problem, *remedies)
+    # Some members are not approved. That halts training only if the sum needs them.
     if needed := job.approval_keeper.needed():
         problem = f"training waits for members that you have not approved: {_names(job, needed)}"
         yield True, Message(problem, APPROVE)
     elif uncounted := job.approval_keeper.uncounted():
         problem = f"these members came later, and do not count: {_names(job, uncounted)}"
         yield False, Message(problem, APPROVE)
+    # One sum has at most MAX_MEMBERS members.
     if (count := len(local.able_to_sum())) > MAX_MEMBERS:
         problem = f"{count} members train the job, and only {MAX_MEMBERS} of them add updates"
         remedy = Remedy("some can leave it: gossipctl job leave NAME", page="some can leave it")

@@ -8,6 +8,11 @@ Terms:
 - the *catalogue* holds all jobs that this peer knows;
 - to *join* a job means to train it at this peer, and `Terms` are the owner's choices for that;
 - `node` is the running daemon.
+
+A job's `id` is empty for the first job, and its `posted` is the submitted version. An *order* is a
+command to all peers, from a member that may submit jobs. `page=` gives a message's wording for the
+peer's web page. In `Terms(True, …)`, the first value says that this peer trains the job; `Terms()`
+leaves it.
 """
 
 from __future__ import annotations
@@ -50,13 +55,16 @@ async def add(
 ) -> JobMembership:
     """Put a job (as an object, or as TOML text) beside the others, and train it here."""
     parsed = await checked_job(node.config, job, toml)
+    # Refuse a job with secure aggregation that has too few members.
     check_company(node.catalogue.first, parsed)
     try:
         added = await node.catalogue.add(parsed, Terms(True, data, script, priority))
     except (NotAnAuthor, JobRejected) as error:
         raise refused(Message.of(error)) from None
+    # Record the new run in the audit log.
     await note_run(node.config.data_dir, added.name, added.run)
     answer = _membership(added)
+    # Warn of settings that are allowed, but work badly.
     if warning := weakness(parsed):
         answer["warning"] = warning
     return answer
@@ -139,6 +147,7 @@ def named(node: Node, name: str) -> LocalJob:
 
 
 def _membership(job: LocalJob) -> JobMembership:
+    """Return the answer that names a job, and says whether this peer trains it."""
     return {"job": job.id, "name": job.name, "joined": job.is_trained}
 
 
@@ -149,11 +158,13 @@ def _list_entry(job: LocalJob) -> ListedJob:
     assert posted is not None
     brief = posted.brief()
     author = brief["author"]
+    # The live members that train the job, except those whose owners have declined it or withdrawn.
     trainers = [
         record.peer_id
         for record in local.overlay.members.live()
         if record.learner and record.peer_id not in local.progress.withdrawals
     ]
+    # In a closed study, only the members of its listed institutions (sites) train.
     if posted.job.study.closed:
         site_members = local.sites.members_of_all(posted.job.study.sites)
         trainers = [peer for peer in trainers if peer in site_members]

@@ -8,6 +8,11 @@ Terms:
 - a *job* is the settings with which all peers train, and its *author* is the member that submitted
   it. A network has a *first* job, and can have *added* jobs;
 - `node` is the running daemon. Its `signer` is None in a network without certificates.
+
+A *revocation* is a signed statement that excludes a member for good. A member's `record` is its
+signed entry in the member table, with its certificate `chain`. A job's `posted` is its submitted
+version, and a *run* is one training of it. ε is the privacy budget that a run with differential
+privacy spends.
 """
 
 from __future__ import annotations
@@ -67,19 +72,24 @@ async def revoke(
     # key is still valid until it is revoked.
     forgotten = _id_in(peer) if credentials.is_founder else ()
     revoked = peer_named(node.catalogue.member_names(with_relays=True, ids=forgotten), peer)
+    # Find the member's entry, also if it is a former member; None if it is forgotten.
     former = node.overlay.table.former.get(revoked)
     record = former.member.record if former is not None else node.overlay.table.get(revoked)
     if revoked == node.overlay.my_id:
         raise refused("a peer cannot exclude itself; to end it: gossipctl leave")
     revocation = signer.revocation(revoked, reason, record)
+    # The founder signs with the authority's key, and so can revoke anybody. Another issuer can
+    # revoke only the members that it has certified.
     if credentials.authority_key is not None:
         revocation = seal(revocation, credentials.authority_key, signer.network, chain=())
     elif record is None or node.overlay.my_id not in read_chain(record.chain).issuers:
         raise refused("an issuer revokes only members that it certified: ask the founder")
     if not signer.may_revoke(revocation):
         raise refused("this peer's certificate is not valid now: compare clocks")
+    # Store and spread the revocation. As it is valid, this fails only if there are too many.
     if not await node.exclude(revocation):
         raise refused(f"the network has {MAX_REVOCATIONS:,} revocations: ask the founder")
+    # The member is revoked. Deal with the jobs that it has submitted.
     answer: RevokedMember = {
         "revoked": revoked,
         "name": (site_of(record.chain) or record.name) if record else "",
@@ -116,9 +126,11 @@ async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
     first = node.catalogue.first
     if first.posted is None or first.posted.brief()["author"] != revoked:
         return {"submitted": ""}
+    # A new run with differential privacy would spend more of the budget.
     if first.posted.job.privacy.active:
         return {"submitted": "", "warning": NEW_BUDGET}
-    # Submitting the job would approve it, without the user's consent.
+    # Submitting the job would approve it without the user's consent. The same holds for its request
+    # to share figures that rest on fewer records (`asked_threshold`).
     if first.board.unapproved or asked_threshold(first.posted.job):
         return {"submitted": "", "warning": JOBLESS.format(error="that needs your approval")}
     try:
@@ -180,6 +192,8 @@ async def rotate_key(node: Node, /) -> RotatedKey:
         new = await rotate(node)
     except (NotRenewed, OSError) as error:
         raise refused(f"nobody certifies the new key: {error}") from None
+    # The daemon restarts under the new id. Answer when the new node runs, and has had the time to
+    # link again.
     successor = await node.successor()
     if had_links:
         await successor.first_neighbour()

@@ -9,6 +9,10 @@ Terms:
 - a *relay* forwards the connections of members that cannot reach each other directly;
 - `node` is the running daemon. It restarts to open a port, and `node.successor()` is then the new
   node. Its address is NOWHERE while it does not listen.
+
+An *outbound only* peer dials others, and never listens. A *private* address works only in a local
+network. `page=` gives a message's wording for the peer's web page, in place of that for the
+terminal.
 """
 
 from __future__ import annotations
@@ -93,10 +97,11 @@ async def make_ticket(
     remote: bool = False,
 ) -> tuple[NewTicket, list[Message]]:
     """Make a ticket as `invite` describes. Returns it and its warnings. Raises RpcError."""
+    # Step 1: check the arguments before the node may be restarted.
     if site is not None and node.registrar is None:
         raise refused(f"{PLAIN}; here a peer stands for a site by its name: gossipd start --name")
     registrar = _registrar(node)
-    notes = []
+    site_warnings = []
     # The test with `is` tells the default from a 3600 that the client has given, which is another
     # object.
     if site is not None and ttl_s is TTL_S:
@@ -110,9 +115,11 @@ async def make_ticket(
             raise refused("a site has one member, so its ticket has one use: leave --uses out")
         try:
             registrar.check(ttl_s, uses, role)
-            notes.append(node.site_tickets.check(site))
+            site_warnings.append(node.site_tickets.check(site))
         except InvitationRefused as error:
             raise refused(Message.of(error)) from None
+    # Step 2: without relays, the newcomer must dial a member, so open this peer's port if
+    # necessary. That restarts the node, and the new node has its own registrar.
     needs_port = not relay_addresses(node.overlay.table)
     if needs_port and node.overlay.address == NOWHERE and not node.config.overlay.outbound_only:
         # A daemon that `gossipd open` has started does not listen yet.
@@ -125,8 +132,10 @@ async def make_ticket(
         and node.overlay.address != NOWHERE
         and is_loopback(split_address(node.overlay.address)[0])
     ):
+        # The ticket is for another machine, but this daemon listens only on loopback.
         node = await _listen_for_others(node)
         registrar = _registrar(node)
+    # Step 3: make the ticket.
     addresses, warning = await _addresses_and_warning(node)
     try:
         text, ticket = await registrar.invite(
@@ -143,7 +152,7 @@ async def make_ticket(
         "role": checked_role,
         "site": site,
     }
-    return answer, [note for note in (*notes, warning) if note]
+    return answer, [note for note in (*site_warnings, warning) if note]
 
 
 @method("network.tickets", read_only=True, errors=[Code.NETWORK_REFUSED])
@@ -177,6 +186,7 @@ async def cancel(
 
 
 def _registrar(node: Node) -> Registrar:
+    """Return the node's registrar. Raises RpcError in a network without certificates."""
     if node.registrar is None:
         raise refused(PLAIN)
     return node.registrar
@@ -208,11 +218,14 @@ async def _addresses_and_warning(node: Node) -> tuple[tuple[str, ...], Message]:
             )
         )
     table = node.overlay.table
+    # With relays, the ticket works if one of them is online.
     if relay_addresses(table):
         is_relay_online = any(map(table.is_live, table.relays))
         return addresses, NO_MESSAGE if is_relay_online else NO_RELAY_ONLINE
+    # This peer does not listen, so the ticket has only other members' addresses.
     if node.overlay.address == NOWHERE:
         return addresses, NO_MESSAGE
+    # Judge by the best address: if that is loopback or private, there is no public one.
     is_loopback_only, is_private_only = min(map(_public_first, addresses))
     if is_loopback_only:
         return addresses, LOCAL_TICKET
@@ -246,11 +259,8 @@ def ticket_addresses(node: Node) -> tuple[str, ...]:
     """
     own = sorted(node.overlay.members.me.own_addresses, key=_public_first)
     relays = sorted(relay_addresses(node.overlay.table), key=_public_first)
-    addresses = (
-        *relays[: MAX_ADDRESSES - 1],
-        *own,
-        *_others(node),
-    )  # leave room for one of this peer's addresses
+    # The relays leave room for one of this peer's addresses.
+    addresses = (*relays[: MAX_ADDRESSES - 1], *own, *_others(node))
     return tuple(address for address in addresses if address != NOWHERE)[:MAX_ADDRESSES]
 
 
@@ -261,6 +271,7 @@ def _others(node: Node) -> list[str]:
     overlay = node.overlay
     records = [overlay.members.get(peer) for peer in sorted(overlay.links)
                if overlay.version_of(peer) >= PASSES_ON_VERSION]  # fmt: skip
+    # A neighbour that names `relays` can be reached only through them.
     best = [min(record.own_addresses, key=_public_first)
             for record in records
             if record is not None and record.own_addresses and not record.relays]  # fmt: skip

@@ -6,6 +6,11 @@ This peer asks other members for two numbers: the number of the key's last mean,
 the mean that they keep. A member that keeps the last mean is a *keeper*. This peer takes a mean
 only if no member knows of a later mean.
 
+`partners` knows the members that use `average` (its *users*), and which of them the owner *admits*.
+`arithmetic` checks the values of tensors, `policy` has the owner's limits, and `lookup` is the
+program's request. A mean's *layout* is the names, shapes and dtypes of its tensors. Its *weights*
+are the factors that the members had in it, and not a model's parameters.
+
 Rules kept here:
 - "the key has no mean yet" is said only after the neighbours and all known users of `average` have
   answered twice. A peer that has just started hears of further users meanwhile;
@@ -64,8 +69,10 @@ class LastMean:
         self._policy = policy
         self._lookup = lookup
         self._key = digest(lookup.key)
+        # The longest wait for a first link, and for further answers once a mean is known.
         self._patience_s = min(LINKING_S, lookup.timeout_s / 4)
         self.number = number
+        # The random id of the current question, who was asked it, and who has answered.
         self._question = 0
         self._asked: set[str] = set()
         self._answers: dict[str, AverageAnswer] = {}
@@ -81,6 +88,7 @@ class LastMean:
             await self._await_a_link()
             await self._ask()
             self.number = self._highest_number()
+            # This peer's own copy is the last mean. A blob's `version` is the mean's number.
             if own is not None and own.version >= self.number:
                 return await self._parse_mean(own.data, own.version)
             if not self._keepers():
@@ -95,6 +103,7 @@ class LastMean:
                 except FetchFailed as error:
                     self._failures[peer] = printable(str(error)[:200])
             raise self._not_kept()
+        # This line is reached only if the time has run out.
         raise self._timed_out()
 
     def on_answer(self, peer: str, answer: AverageAnswer) -> None:
@@ -128,6 +137,7 @@ class LastMean:
         enough_at = trio.current_time() + self._patience_s
         with trio.CancelScope() as scope:
             while unanswered := self._not_answered():
+                # Ask each member once, as soon as there is a link to it.
                 for peer in sorted(
                     (unanswered & self._partners.overlay.links.keys()) - self._asked
                 ):
@@ -147,10 +157,12 @@ class LastMean:
         possible = {*partners.users(), *overlay.links}
         if not overlay.links:
             possible = {record.peer_id for record in overlay.members.live()}
+        # Neighbours of an older release are not asked.
         older = {peer for peer in overlay.links if not partners.keeps_groups(peer)}
         return partners.admitted(possible, self._lookup.peers) - older - self._answers.keys()
 
     def _highest_number(self) -> int:
+        """Return the number of the latest mean that anybody has named; 0 if there is none."""
         return max([self.number, *(answer.number for answer in self._answers.values())])
 
     def _keepers(self) -> list[str]:
@@ -164,7 +176,7 @@ class LastMean:
     async def _fetch(self, peer: str) -> tuple[Layout, Mean]:
         """Fetch the mean from a member. Raises FetchFailed, and AverageFailed if it is too
         large."""
-        sizes = []
+        sizes = []  # the size that the member has offered, if it came that far
 
         def check(offer: Offer) -> None:
             sizes.append(offer.size_bytes)
@@ -178,19 +190,23 @@ class LastMean:
         try:
             offer, file = await overlay.fetch(peer, f"{SCOPE}#{self._key}", KEPT, 0, check=check)
         except FetchFailed:
+            # A mean that is too large ends the whole attempt, because every keeper has the same.
             self._policy.check_size(max(sizes, default=0))
             raise
+        # The owner may have blocked the member during the download.
         if not self._partners.admitted([peer], self._lookup.peers):
             raise FetchFailed("the owner has blocked it")
         try:
             return await self._parse_mean(file, offer.version)
         except AverageFailed as error:
+            # The check itself has failed at this peer, which is not the member's fault.
             if error.why == "failed":
                 raise
             raise FetchFailed("it has sent an invalid mean") from None
 
     async def _parse_mean(self, file: Payload, number: int) -> tuple[Layout, Mean]:
         """Parse and check the safetensors file of a kept mean. Raises AverageFailed."""
+        # The file has three parts: the header's length, the header (JSON), and the values.
         data = memoryview(file)
         header_bytes = int.from_bytes(data[:LENGTH_BYTES], "little")
         if header_bytes > MAX_HEADER_BYTES:
@@ -198,10 +214,12 @@ class LastMean:
         header = bytes(data[LENGTH_BYTES : LENGTH_BYTES + header_bytes])
         values = data[LENGTH_BYTES + header_bytes :]
         layout = Layout(header)
+        # The tensors must fill the values exactly, in the header's order.
         places = [slice(*entry.data_offsets) for entry in layout.entries.values()]
         if len(values) != layout.size_bytes or layout.places_in_file_order != places:
             raise malformed("its tensors do not fit its header")
         try:
+            # The members' weights are a JSON text inside the header's metadata.
             weights = msgspec.json.decode(
                 msgspec.json.decode(header)[METADATA]["weights"], type=Weights
             )
@@ -220,6 +238,7 @@ class LastMean:
     # Errors.
 
     def _not_kept(self) -> AverageFailed:
+        """Return the error for a mean that exists, but that no member has given."""
         mean = f"mean {self.number} of the key {self._lookup.key!r}"
         if self._failures:
             reasons = (f"{self._names([peer])}: {why}" for peer, why in self._failures.items())
@@ -233,6 +252,7 @@ class LastMean:
         return AverageFailed("not_kept", text, remedy, self._not_answered())
 
     def _timed_out(self) -> AverageFailed:
+        """Return the error for a timeout. It names the members that were waited for."""
         peers = {self._source} if self._source else self._not_answered()
         what = "the data" if self._source else "the answer"
         text = (

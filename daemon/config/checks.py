@@ -3,6 +3,10 @@
 A *source* is where settings come from: the file, the environment or the command line's flags. A
 *matching* says how the columns of the user's table correspond to a job's columns.
 
+A *ticket* is a secret text that admits a peer to a network; `overlay.join` may hold tickets and
+addresses. Each `Problem` has the source, the setting's key, a message and perhaps a hint. The
+setting `data.source` is something else than a source of settings: it names the training data.
+
 Rules kept here:
 - all problems are reported at once, with hints for the right value;
 - unencrypted (*plain*) links, simulated attacks (`lie`) and the control port without TLS are only
@@ -35,6 +39,7 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
     in the messages.
     """
     problems = []
+    # The network: the form of each address and ticket, and the limits of two settings.
     addresses = [("overlay.advertise", a) for a in config.overlay.advertise]
     addresses += [("overlay.join", a) for a in config.overlay.join if not is_ticket(a)]
     if config.overlay.listen:
@@ -57,6 +62,8 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
     if len(config.overlay.advertise) > MAX_ADDRESSES:
         message = f"can have at most {MAX_ADDRESSES} addresses"
         problems.append(Problem(source, "overlay.advertise", message))
+    # The data. `data.own` has the user's settings for reading its table, and `data.part` selects
+    # one of several parts of a data set.
     if config.data.source and (wrong := check_source(source_of(config.data.source))):
         problems.append(Problem(source, "data.source", wrong))
     problems += check_own(config.data.own, source)
@@ -68,6 +75,7 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
         Problem(source, "learner.allow", wrong)
         for reference in config.learner.allow if (wrong := check_allowed(reference))
     ]  # fmt: skip
+    # The simulated attack, and the peer's name.
     if config.lie.attack:
         try:
             parse_attack(config.lie.attack)
@@ -79,12 +87,17 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
 
 
 def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
+    """Check `data.matchings`, which has a matching for each job. A matching is a dict of tables,
+    whose names must be in ALL_PARTS.
+    """
     problems = []
     for job, matching in data.matchings.items():
         key = f"data.matchings.{job}"
         if isinstance(matching, dict) and all(
             part in ALL_PARTS and isinstance(table, dict) for part, table in matching.items()
         ):
+            # Check it like the same tables of [data], and report each problem under the matching's
+            # key.
             for problem in check_own(DataSettings().own | matching, source):
                 problems.append(replace(problem, key=key + problem.key.removeprefix("data")))
             problems += _check_texts(matching, key, source)
@@ -114,18 +127,20 @@ def check_merged(config: Config, source: str) -> list[Problem]:
     merged.
     """
     problems = _check_control(config.control, source)
+    # A peer that only dials others (`outbound_only`) cannot have these settings.
     for key in ("listen", "advertise", "insecure") if config.overlay.outbound_only else ():
         if getattr(config.overlay, key):
             hint = "leave it out, or start with --no-outbound-only"
             problems.append(Problem(source, f"overlay.{key}", "contradicts outbound_only", hint))
     if config.lie.accomplices and not config.lie.attack:
         problems.append(Problem(source, "lie.accomplices", "have no use without lie.attack"))
+    # Plain links and simulated attacks must stay on this machine.
     addresses = (a for a in config.overlay.join if not is_ticket(a))
-    beyond = [a for a in (*config.overlay.advertise, *addresses) if not _is_loopback(a)]
+    remote_addresses = [a for a in (*config.overlay.advertise, *addresses) if not _is_loopback(a)]
     if config.overlay.insecure:
-        problems += _check_plain(config, beyond, source)
-    if config.lie.attack and beyond:
-        message = f"lies are for loopback only, not for {', '.join(beyond)}"
+        problems += _check_plain(config, remote_addresses, source)
+    if config.lie.attack and remote_addresses:
+        message = f"lies are for loopback only, not for {', '.join(remote_addresses)}"
         hint = "leave lie.attack out, or advertise and join addresses of this machine"
         problems.append(Problem(source, "lie.attack", message, hint))
     if config.lie.attack and not config.learner.enabled:
@@ -188,6 +203,7 @@ def _check_control(control: ControlSettings, source: str) -> list[Problem]:
 
 
 def _is_loopback(address: str) -> bool:
+    """Whether the host of 'host:port' is this machine. False for an invalid address."""
     try:
         return is_loopback(split_address(address)[0])
     except ValueError:

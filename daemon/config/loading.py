@@ -92,6 +92,7 @@ def config_of(
     `path` is the configuration file. `problems` has what went wrong while the sources were read.
     Raises SchemaError with these problems and all new ones.
     """
+    # Check each source alone first, so that a problem names the source that has it.
     for source, table in layers:
         try:
             parse(Config, table, source=source, check=check_source_alone)
@@ -102,6 +103,7 @@ def config_of(
     merged: dict[str, Any] = {}
     for _, table in layers:
         _merge(merged, table)
+    # Complete the name of the training data: ward.csv becomes csv:ward.csv.
     if source := merged.get("data", {}).get("source"):
         merged["data"]["source"] = source_of(source)
     config = parse(Config, merged, source="configuration", check=check_merged)
@@ -128,6 +130,7 @@ def read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[st
     """Return the table of the settings in the variables GOSSIPD_<SECTION>_<KEY>, and in short forms
     such as GOSSIPD_DATA_DIR. Unknown variables are appended to `problems`.
     """
+    # By each variable's name: the section and the dataclass field of its setting.
     known = {
         f"GOSSIPD_{section.name}_{key.name}".upper(): (section.name, key)
         for section in settable(Config)
@@ -167,15 +170,18 @@ def _from_text(text: str, hint: str) -> Any:
     check.
     """
     text = text.strip()
+    # Remove enclosing quotes, which some tools pass on.
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
         text = text[1:-1]
     if hint == "str":
         return text
+    # The items of a list are separated by commas or spaces.
     if hint.startswith("tuple"):
         return [item for item in re.split(r"[,\s]+", text) if item]
     if hint == "bool":
         return {**dict.fromkeys(YES, True), **dict.fromkeys(NO, False)}.get(text.lower(), text)
     try:
+        # Numbers and tables are written as in TOML.
         return parse_toml(f"value = {text}", source="environment")["value"]
     except SchemaError:
         return text
@@ -191,6 +197,7 @@ def nested(flags: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _merge(base: dict[str, Any], layer: Mapping[str, Any]) -> None:
+    """Write the values of `layer` into `base`. Tables are merged key by key, at any depth."""
     for key, value in layer.items():
         if isinstance(value, dict):
             _merge(base.setdefault(key, {}), value)
@@ -208,6 +215,7 @@ def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:
             getattr(old, section), **{key: getattr(getattr(new, section), key)}
         )
         old = dataclasses.replace(old, **{section: changed})
+    # `old` now has the reloaded values, so each remaining difference needs a restart.
     before = dataclasses.asdict(old)
     after = dataclasses.asdict(new)
     return old, [

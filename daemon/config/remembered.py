@@ -9,6 +9,11 @@ contain secrets.
 
 The *page* is the daemon's web interface. An *upload* is a data file that the user has chosen there.
 
+A *variable* is an environment variable. Settings have two forms here: a *table* is a dict of
+sections, as in the TOML file, and `Settings` is a flat dict with *dotted* keys, such as
+'data.source'. In the helper functions, `written` are the settings in the configuration file, and
+`kept` are the remembered settings that still apply.
+
 Rules kept here:
 - a flag, a variable or a file that is named at this start overrides what is remembered;
 - if no file is named, the last start's file is read again. A setting that has changed in it since
@@ -117,6 +122,8 @@ def recall(
     """
     problems: list[Problem] = []
     warnings: list[str] = []
+    # Step 1: read what this start names. That tells where the data directory is, which holds the
+    # memory of the last start.
     variables = read_environ(environ, problems)
     options = nested(flags)
     given_now = _dotted(variables) | _dotted(options)
@@ -125,18 +132,24 @@ def recall(
     data_dir = _data_dir(_dotted(config_file.table) | given_now)
     last = Memory() if forget else _read(data_dir / FILE, warnings)
 
+    # Step 2: if no file is named, use the last start's file. If that is gone, its site settings
+    # still apply.
     remembered = dict(last.given)
     if not named and last.file:
         config_file = _file_of_last_start(last, default=config_file)
         remembered = _settings_of_lost_file(last, warnings) | remembered
 
-    # A setting that is given now, or has changed in the file, replaces the remembered one.
+    # Step 3: drop each remembered setting that is given now, or has changed in the file. All
+    # settings of a named or different file count as changed.
     file_settings = _dotted(config_file.table)
     is_same_file = not named and str(config_file.path.absolute()) == last.file
     changed = _changed_keys(file_settings, last.in_file if is_same_file else {})
     if _keeps_upload(last, given_now, file_settings):
+        # The upload stays. So the file's [data] settings override it only if the user has really
+        # edited them since the last start.
         edited = _changed_keys(file_settings, last.in_file)
         changed = {key for key in changed if key in edited or not key.startswith("data.")}
+        # The command still names the data that the upload has replaced. Ignore them.
         if SOURCE in given_now:
             warnings.append(UPLOAD_STAYS.format(last.replaced))
             _drop_settings_of_data(variables)
@@ -147,9 +160,12 @@ def recall(
     }
     if upload_with(str(last.given.get(SOURCE))):
         _separate_upload_settings(remembered, config_file.table.get("data"), warnings)
+    # Step 4: keep the file's relative paths of data valid in another working directory.
     folder = _base_folder(file_settings, changed, last.folder if is_same_file else "")
     _anchor_paths(config_file.table, file_settings, folder)
 
+    # Step 5: build the configuration. Each layer has a name for error messages, and overrides the
+    # layers before it.
     layers = [
         (str(config_file.path), config_file.table),
         (f"{data_dir / FILE} (see {FORGET})", _remembered_table(remembered, config_file, data_dir)),
@@ -158,6 +174,8 @@ def recall(
     ]
     config = config_of(layers, config_file.path, [*config_file.problems, *problems])
     _warn_of_missing_data(config, warnings)
+    # Step 6: collect what the next start should remember. A lost file stays in the memory, because
+    # it may come back.
     has_file = is_same_file or config_file.path.exists()
     memory = Memory(
         given=remembered | _absolute(_site_settings(given_now), _working_directory()),
@@ -205,16 +223,19 @@ def _settings_of_lost_file(last: Memory, warnings: list[str]) -> Settings:
     """
     if os.path.exists(last.file):
         return {}
+    # Do not warn if it was the default file, and had no setting that is remembered.
     if last.in_file or Path(last.file) != default_config_file().absolute():
         warnings.append(_file_is_gone(last.file))
     return _absolute(_site_settings(last.in_file), last.folder)
 
 
 def _changed_keys(settings: Settings, before: Settings) -> set[str]:
+    """Return the keys of `settings` that are new or have another value than in `before`."""
     return {key for key, value in settings.items() if before.get(key) != value}
 
 
 def _drop_settings_of_data(table: dict[str, Any]) -> None:
+    """Remove the keys that belong to an upload from the [data] section of `table`."""
     for key in OF_UPLOAD:
         table.get("data", {}).pop(key, None)
 
@@ -230,6 +251,7 @@ def _anchor_paths(table: dict[str, Any], written: Settings, folder: str) -> None
 
 
 def _remembered_table(kept: Settings, file: _ConfigFile, data_dir: Path) -> dict[str, Any]:
+    """Return the remembered settings as a table, which is one layer of the configuration."""
     if file.is_recalled:
         # Keep the present data directory. The file may name it relative to another folder, or may
         # name the directory from which a backup was made.
@@ -263,6 +285,8 @@ def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
     source = str(last.given.get(SOURCE))
     if not upload_with(source) or missing_path(source):
         return False
+    # The data are not new if the flags and variables (`now`) name none, or those that the upload
+    # has replaced, and if the file names none, or the same as at the last start.
     named = _absolute(now, _working_directory()).get(SOURCE)
     return named in (None, last.replaced) and written.get(SOURCE) in (
         None,
@@ -276,6 +300,7 @@ def _separate_upload_settings(kept: Settings, in_file: object, warnings: list[st
     If the upload stays, its settings are removed from the file's [data] section (`in_file`). If it
     is replaced, they are removed from the remembered settings (`kept`).
     """
+    # `recall` has already removed SOURCE from `kept` if other data replace the upload.
     if SOURCE not in kept:
         warnings.append("the data that are named now replace those that were chosen on the page")
     for key in OF_UPLOAD:
@@ -290,6 +315,7 @@ def remember_also(data_dir: Path, settings: Settings) -> None:
     OSError.
     """
     last = _read(data_dir / FILE, [])
+    # Note which data the upload replaces. A second upload does not overwrite that note.
     if SOURCE in settings and not upload_with(before := str(last.given.get(SOURCE, ""))):
         last = replace(last, replaced=before)
     _write(data_dir / FILE, replace(last, given=last.given | settings))
@@ -310,6 +336,7 @@ def remember(start: Start) -> None:
 
 
 def _write(path: Path, memory: Memory) -> None:
+    """Store the memory in a file that only this user can read. An empty memory needs no file."""
     if memory == Memory():
         remove(path)
     else:
@@ -332,6 +359,7 @@ def _read(path: Path, warnings: list[str]) -> Memory:
             " --data and --config again"
         )
         return Memory()
+    # Ignore any setting in the file that must not be remembered, such as a permission.
     site_settings = _site_settings(memory.given)
     in_file = _watched_settings(memory.in_file)
     return replace(memory, given=site_settings, in_file=in_file)
@@ -358,6 +386,7 @@ def _dotted(table: Mapping[str, Any]) -> Settings:
 
 
 def _site_settings(settings: Settings) -> Settings:
+    """Select the settings that are remembered: those of SITE, and the LIMITS that are strict."""
     return {
         key: value
         for key, value in settings.items()
@@ -398,6 +427,9 @@ def _absolute(settings: Settings, folder: str) -> Settings:
     if isinstance(path := absolute.get(DATASETS), str) and path:
         absolute[DATASETS] = os.path.join(folder, os.path.expanduser(path))
     source = absolute.get(SOURCE)
+    # A source is a path unless it is empty, a built-in name (SOURCES), or a reference to code. A
+    # path may begin with its kind, as in 'folder:pictures'. `source_of` adds the kind that a file's
+    # extension implies.
     if isinstance(source, str) and source not in ("", *SOURCES) and not is_code_reference(source):
         kind, colon, path = source.partition(":")
         prefix, path = (f"{kind}:", path) if colon and kind in PATHS else ("", source)

@@ -5,6 +5,9 @@ HTTP or websockets.
 The library jsonrpcserver only validates each request and its arguments. docs/architecture.md says
 why the dispatching is done here. A `hint` is a type annotation.
 
+A *notification* is a request without an id, which gets no response. A *batch* is a list of
+requests. A *read-only caller* has a token that allows it to look, but not to change anything.
+
 Rules kept here:
 - every error has a code, a message and `data.kind`, a stable name for programs. No error has a
   traceback;
@@ -113,6 +116,10 @@ class Method:
         return inspect.signature(self.handler, eval_str=True).return_annotation
 
     def _annotated_parameters(self) -> dict[str, inspect.Parameter]:
+        """Return the handler's parameters that a client may give, still with `Annotated`.
+
+        The daemon itself supplies the others: `connection`, and those before the `/`.
+        """
         return {
             name: parameter
             for name, parameter in inspect.signature(self.handler, eval_str=True).parameters.items()
@@ -139,6 +146,7 @@ async def answer(
     `on_refused` is called for each call that a `read_only` caller is not allowed to make.
     """
     try:
+        # Python would accept NaN and Infinity, which are not JSON.
         request = json.loads(body, parse_constant=_refuse_constant)
     except ValueError:
         return json.dumps(_error_response(None, RpcError(Code.PARSE_ERROR, "not valid JSON")))
@@ -147,6 +155,7 @@ async def answer(
     if _is_too_deep(request):
         return json.dumps(_too_deep())
     caller = _Caller(methods, connection, read_only, on_refused)
+    # A single request. Anything after this branch is a batch.
     if not isinstance(request, list):
         response = await _answer_one(request, caller)
         return "" if response is None else _to_json(response)
@@ -169,6 +178,10 @@ class _Caller:
 
 
 async def _answer_one(item: Any, caller: _Caller) -> dict[str, Any] | None:
+    """Call the method of one request, and return the response; None for a notification.
+
+    Every exception becomes an error response without a traceback.
+    """
     request_id = _id_of(item)
     try:
         method, arguments = _resolve_call(item, caller)
@@ -184,6 +197,7 @@ async def _answer_one(item: Any, caller: _Caller) -> dict[str, Any] | None:
         if error.code == Code.INVALID_REQUEST:
             # Answer even without an id, because an invalid request may not be a notification.
             return response
+    # The installed gossipd has changed while this daemon runs. The error's text says so.
     except Upgraded as error:
         response = _error_response(request_id, RpcError(Code.INTERNAL_ERROR, str(error)))
     except Exception:
@@ -198,6 +212,8 @@ def _resolve_call(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
     name = item.get("method") if isinstance(item, dict) else None
     method = caller.methods.get(name) if isinstance(name, str) else None
     arguments, error = _bind_arguments(item, method)
+    # Report the first of these errors: the request's form, the method's name, the permission, the
+    # arguments. A list here is a batch inside a batch, which JSON-RPC does not allow.
     if isinstance(item, list) or error.get("code") == Code.INVALID_REQUEST:
         raise RpcError(Code.INVALID_REQUEST, "not a JSON-RPC 2.0 request")
     if method is None:
@@ -223,15 +239,18 @@ def _bind_arguments(item: Any, method: Method | None) -> tuple[dict[str, Any], d
     """
     arguments: dict[str, Any] = {}
 
-    def note(*positional: Any, **named: Any) -> Result:
+    def store_arguments(*positional: Any, **named: Any) -> Result:
         arguments.update(signature.bind(*positional, **named).arguments)
         return Success()
 
     signature = inspect.Signature(list(method.parameters.values()) if method else [])
-    note.__signature__ = signature  # type: ignore[attr-defined]
+    store_arguments.__signature__ = signature  # type: ignore[attr-defined]
     request = {"id": None, **item} if isinstance(item, dict) else item
+    # The request is parsed already, so the deserializer passes it through.
     response = dispatch_to_serializable(
-        request, {method.name: note} if method else {}, deserializer=lambda parsed: parsed
+        request,
+        {method.name: store_arguments} if method else {},
+        deserializer=lambda parsed: parsed,
     )
     return arguments, response.get("error", {}) if isinstance(response, dict) else {}
 
@@ -254,16 +273,16 @@ def _checked(method: Method, arguments: dict[str, Any]) -> dict[str, Any]:
 def _with_integers(value: Any, hint: Any) -> Any:
     """Turn floats without a fraction into int wherever `hint` has that type, at any depth."""
     origin = typing.get_origin(hint)
-    inner = typing.get_args(hint)
+    type_arguments = typing.get_args(hint)
     if hint is int and type(value) is float and value.is_integer():
         return int(value)
     if origin in (types.UnionType, typing.Union):
-        for alternative in inner:
+        for alternative in type_arguments:
             value = _with_integers(value, alternative)
     elif origin is list and type(value) is list:
-        return [_with_integers(item, inner[0]) for item in value]
+        return [_with_integers(item, type_arguments[0]) for item in value]
     elif origin is dict and type(value) is dict:
-        return {key: _with_integers(item, inner[1]) for key, item in value.items()}
+        return {key: _with_integers(item, type_arguments[1]) for key, item in value.items()}
     elif typing.is_typeddict(hint) and type(value) is dict:
         hints = typing.get_type_hints(hint)
         return {key: _with_integers(item, hints.get(key)) for key, item in value.items()}
@@ -290,6 +309,10 @@ def _class_of(hint: Any) -> Any:
 
 
 def _fits(value: Any, hint: Any) -> bool:
+    """Whether a JSON value has the type `hint`. The content of a dict is not checked.
+
+    Types are compared exactly, because `isinstance` would accept True as an integer.
+    """
     if isinstance(hint, types.UnionType):
         return any(_fits(value, arg) for arg in typing.get_args(hint))
     origin = _class_of(hint)
@@ -319,6 +342,7 @@ def _is_too_deep(value: Any) -> bool:
 
 
 def _too_deep() -> dict[str, Any]:
+    """Return the error response for a request that is nested deeper than MAX_DEPTH."""
     message = f"a request can have at most {MAX_DEPTH} levels of nesting"
     return _error_response(None, RpcError(Code.INVALID_REQUEST, message))
 
@@ -338,6 +362,7 @@ def _to_json(response: Any) -> str:
 
 
 def _finite(value: Any) -> Any:
+    """Return `value` with None in place of each NaN and infinity, at any depth."""
     if isinstance(value, dict):
         return {key: _finite(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
@@ -347,6 +372,7 @@ def _finite(value: Any) -> Any:
 
 def _id_of(item: Any) -> Any:
     """Return a request's id, or None if it has no valid one (JSON-RPC specification, section 5)."""
+    # `bool` is a subclass of `int`, but true and false are no valid ids.
     request_id = item.get("id") if isinstance(item, dict) else None
     return (
         request_id
@@ -356,5 +382,6 @@ def _id_of(item: Any) -> Any:
 
 
 def _error_response(identity: Any, error: RpcError) -> dict[str, Any]:
+    """Build the response that reports `error` to the request with the id `identity`."""
     error_object = {"code": error.code, "message": str(error), "data": error.data}
     return {"jsonrpc": "2.0", "error": error_object, "id": identity}

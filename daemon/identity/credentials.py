@@ -10,6 +10,10 @@ A *site* is an institution's name in a certificate.
     deputy.key      a copy of it, at those who can take over (mode 0600)
     identity.next   the next key and its certificate, during a key change (mode 0600)
 
+A peer's id is derived from its key, so a new key means a new id. `prepare` stores the new key
+beside the old one, and `turn_over` switches to it. A *revocation* is a signed statement that
+excludes an id from the network.
+
 Rules kept here:
 - files are written atomically, and a certificate that does not match network.crt is ignored. After
   `kill -9` at any moment, the peer can start again;
@@ -56,8 +60,8 @@ class Credentials:
         """
         self._folder = folder
         self._lifetime_s = lifetime_s
-        self.chain: Chain = ()
-        self.authority = b""
+        self.chain: Chain = ()  # empty while this peer has no certificate
+        self.authority = b""  # the authority's certificate, in DER
         self.authority_key = read_key(folder / "authority.key")
         self.deputy_key = read_key(folder / "deputy.key")
         key = read_key(folder / "identity.pem")
@@ -108,7 +112,9 @@ class Credentials:
         self.deputy_key = key
 
     def take_over(self) -> None:
-        """Make this deputy a founder."""
+        """Make this deputy a founder: use its copy as the authority's key, and issue itself a
+        founder's certificate.
+        """
         assert self.deputy_key is not None
         write_secret(self._folder / "authority.key", to_pem(self.deputy_key))
         self.authority_key = self.deputy_key
@@ -119,6 +125,7 @@ class Credentials:
         if self.authority_key is None:
             self.authority_key = new_key()
             write_secret(self._folder / "authority.key", to_pem(self.authority_key))
+        # Store the authority's certificate with an empty chain. `renew_own` then issues the chain.
         self._join(Enrolled(found_authority(self.authority_key), ()))
         self.renew_own()
 
@@ -128,6 +135,8 @@ class Credentials:
 
         An authority's key of another network is deleted.
         """
+        # Each of these attributes has a file: authority.key and deputy.key. A network's id is the
+        # id of its authority's key.
         for name in ("authority_key", "deputy_key"):
             held = getattr(self, name)
             if held is not None and key_id(held) != enrolled.network:
@@ -148,6 +157,7 @@ class Credentials:
         key = read_key(prepared)
         if key is None:
             return False
+        # Write identity.pem before identity.next is removed, so that a crash cannot lose the key.
         self.renew(from_pem(prepared.read_bytes()), key=key)
         remove(prepared)
         self.next_key = None
@@ -181,6 +191,7 @@ class Credentials:
         """
         assert self.authority_key is not None
         now = int(time.time())
+        # The copy gets new times. It needs no chain, because all members know the authority.
         unsigned = msgspec.structs.replace(revocation, at=now, ends_at=end_of(now, self.certified))
         return seal(unsigned, self.authority_key, self.network, chain=())
 
@@ -194,6 +205,8 @@ class Credentials:
         is_relay: bool = False,
     ) -> Chain:
         """Issue a certificate. Raises ValueError if this peer may not issue one for this role."""
+        # The founder signs with the authority's key. Another issuer signs with its own key, and
+        # adds its own chain, which proves that it may issue certificates.
         return certify(
             key,
             role,
@@ -215,12 +228,18 @@ class Credentials:
         return contexts(identity, identity, self.authority)
 
     def _join(self, enrolled: Enrolled) -> None:
+        """Adopt a network's authority and this peer's chain, and write both files.
+
+        A crash between the two writes can leave a chain that does not match network.crt.
+        `_read_membership` ignores such a chain.
+        """
         self.authority = enrolled.authority
         self.chain = enrolled.chain
         write_secret(self._folder / "network.crt", certificates_to_pem(self.authority))
         self._save_identity(self.key, self.chain)
 
     def _save_identity(self, key: Ed25519PrivateKey, chain: Chain) -> None:
+        """Write the key and its chain atomically into one file, so that they always match."""
         text = to_pem(key) + certificates_to_pem(*chain)
         write_secret(self._folder / "identity.pem", text)
 
@@ -232,6 +251,8 @@ class Credentials:
             (self.authority,) = from_pem((self._folder / "network.crt").read_bytes())
             self.chain = from_pem((self._folder / "identity.pem").read_bytes())
             certified = read_chain(self.chain)
+            # Check the chain as of its first valid moment, so that an expired certificate is loaded
+            # too.
             check_chain(self.chain, self.authority, certified.begins_at)
             if certified.peer_id == self.peer_id:
                 return

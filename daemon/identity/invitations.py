@@ -6,6 +6,12 @@ A newcomer may show its ticket to any member, which then passes the request on t
 *redeem* a ticket is to exchange it for a certificate. A *site* is an institution; a ticket can be
 made for one site, whose name then goes into the certificate.
 
+A *chain* is a member's certificate together with its issuer's. A *revocation* excludes a member for
+good. A *deputy* has a copy of the founder's key, and can take over. A *relay* only forwards the
+connections of other members. A *preview* shows a job to a ticket's holder who has not joined yet.
+`Denied(kind, text)` is the refusal that the other peer gets; programs decide by its `kind`. `page=`
+gives a message's wording for the peer's web page.
+
 Rules kept here:
 - only the hash of a ticket's secret is stored, so a reader of the database cannot redeem it;
 - a use is stored before the certificate is given. The same key may ask again if the answer was
@@ -67,6 +73,13 @@ class InvitationRefused(Exception):
 class SiteRegister(Protocol):
     """Knows for which site each ticket was made (`daemon.site_tickets`). Tickets are named by their
     hashes.
+
+    - `bind` stores a ticket's site, and `site_of` returns it, or ''.
+    - `check_admission` raises Denied if the site has a member that cannot be replaced.
+    - `admit` returns the site of a peer that has just used a ticket, and revokes that site's
+      previous member.
+    - `site_for_issuer` returns the site for the next certificate of an issuer that has none, or ''.
+    - `on_changed` is called after a ticket was made, used or cancelled.
     """
 
     async def bind(self, ticket: str, site: str, expires_at: int) -> None: ...
@@ -120,11 +133,13 @@ class Registrar:
         self.check(ttl_s, uses, role)
         secret = secrets.token_bytes(SECRET_BYTES)
         expires_at = int(time.time() + ttl_s)
+        # Only the secret's hash is stored. The secret itself is only in the returned ticket.
         invitation = Invitation(_hash(secret), role, uses, expires_at)
         # Store the site first, so that a site's ticket never exists without its site.
         if site and self._sites is not None:
             await self._sites.bind(invitation.hash, site, expires_at)
         await self._store.in_thread(self._store.add_invitation, invitation)
+        # Whether one of the ticket's addresses is that of a relay.
         names_relay = not set(addresses).isdisjoint(relay_addresses(self._overlay.table))
         ticket = Ticket(self._credentials.network, addresses, secret, expires_at, names_relay)
         self._on_changed()
@@ -169,10 +184,13 @@ class Registrar:
         role = invitation.role
         if sites is not None and sites.site_of(invitation.hash):
             sites.check_admission(invitation.hash, newcomer)
+            # A member may redeem a ticket to get a site. It keeps its role if that is higher than
+            # the ticket's. ROLES begins with the highest role.
             if (known := self._overlay.members.get(newcomer)) is not None:
                 role = min(role, read_chain(known.chain).role, key=ROLES.index)
             if role != "member" and not self._credentials.is_founder:
                 raise Denied("role", "only the founder gives an issuer a site: ask it for a ticket")
+        # Store the use before the certificate is given. The same key may redeem the ticket again.
         if not await self._store.in_thread(self._store.redeem, invitation.hash, newcomer):
             raise Denied("used", USED)
         site = "" if sites is None else await sites.admit(invitation.hash, newcomer)
@@ -192,6 +210,7 @@ class Registrar:
         invitation = self._store.invitation(_hash(secret))
         if invitation is None:
             raise Denied("unknown", UNKNOWN)
+        # A cancelled ticket stays in the store, with `expires_at` 0.
         if not invitation.expires_at:
             raise Denied("expired", "the ticket was cancelled: ask for a new one")
         if time.time() >= invitation.expires_at:
@@ -199,16 +218,20 @@ class Registrar:
         return invitation
 
     async def show_job(self, asked: Ask, accept: Accept, *, passes_on: bool) -> Preview:
-        """Return the job that a ticket's holder asks to see. Raises Denied.
+        """Return the job that a ticket's holder asks to see. This is no use of the ticket. Raises
+        Denied.
 
         If this peer does not know the ticket and `passes_on` is true, the issuers are asked.
+        `accept` tells the holder that the ticket is valid, before the job is prepared.
         """
         try:
             invitation = self._valid_invitation(asked.secret)
         except Denied as error:
+            # These two kinds mean that another issuer may have made the ticket.
             if not passes_on or error.kind not in ("unknown", "role"):
                 raise
             return await self._job_of_issuers(asked, accept)
+        # `tickets` lists only the tickets that have uses left.
         if all(usable.hash != invitation.hash for usable, _ in await self.tickets()):
             raise Denied("used", USED)
         if not self._previews.available_tokens:
@@ -220,12 +243,18 @@ class Registrar:
     async def _job_of_issuers(self, asked: Ask, accept: Accept) -> Preview:
         """Ask the issuers to show the job to the holder of a ticket that was not made here."""
         issuer_addresses = issuers(self._overlay, "member")[:MAX_ASKED]
+        # The issuers that have not answered so far.
         silent = {issuer for issuer, _ in issuer_addresses}
-        denied = None
+        denied = None  # the refusal of an issuer whose release is too old for previews
         with trio.move_on_after(ASKING_S) as limit:
             async with AsyncExitStack() as asking:
 
                 async def accepted() -> None:
+                    """An issuer has accepted the ticket: lift the time limit, and tell the holder.
+
+                    From now on `limit.deadline` is infinite, by which the loop below knows that it
+                    must not try another issuer.
+                    """
                     limit.deadline = math.inf
                     # Release the lock, so that peers that join do not wait for the transfer of a
                     # large job.
@@ -243,6 +272,8 @@ class Registrar:
                             raise Denied("busy", reason) from None
                     except Denied as error:
                         silent.discard(issuer)
+                        # Try the next issuer if this one is too old, or does not know the ticket.
+                        # Any other refusal is final.
                         if error.kind == "older":
                             denied = error
                         elif error.kind != "unknown" or limit.deadline == math.inf:
@@ -255,6 +286,8 @@ class Registrar:
         """
         issuer_addresses = issuers(self._overlay, "member")[:MAX_ASKED]
         silent = {issuer for issuer, _ in issuer_addresses}
+        # Only the ticket's maker knows it. So go on after no answer, or the answer "unknown". Any
+        # other refusal is final.
         async with self._asking:
             for issuer, address in issuer_addresses:
                 try:
@@ -277,6 +310,7 @@ class Registrar:
         """
         if silent:
             return Denied("away", AWAY)
+        # An issuer that is offline may have made the ticket.
         for member in self._overlay.members.members():
             is_absent = member.state not in (State.ALIVE, State.REVOKED)
             if is_absent and read_chain(member.record.chain).role != "member":
@@ -292,12 +326,14 @@ class Registrar:
         If `key` is a new key, the member must also send a `revocation` of its old id that names the
         new id as its successor.
         """
+        # Step 1: check that the member may have a new certificate, and that this peer may issue it.
         member = check_chain(chain, self.authority, time.time())
         new_id = key_id(key)
         revocations = self._overlay.members.revocations
         is_known = self._overlay.table.get(member.peer_id) is not None
         revoked_by = revocations.against(member, known=is_known)
-        # A member whose answer was lost may ask again for the same key.
+        # A member whose answer was lost may ask again for the same key, although its old id is
+        # revoked already. A revocation's `key` is the pair of the revoked id and its successor.
         is_repeated = revoked_by is not None and revoked_by.key == (member.peer_id, new_id)
         if (revoked_by is not None and not is_repeated) or new_id in revocations:
             raise Denied("revoked", "this peer was revoked")
@@ -305,10 +341,14 @@ class Registrar:
             raise Denied("role", "that member is no issuer")
         if member.is_relay and new_id != member.peer_id:
             raise Denied("role", "a relay keeps its key, so that it can be removed")
+        # Step 2: make the certificate, with the same role and site. An issuer without a site may
+        # get one now.
         site = member.site
         if member.role == "issuer" and not site and self._sites is not None:
             site = self._sites.site_for_issuer(member.peer_id)
         new_chain = self._certify(key, member.role, site, is_relay=member.is_relay)
+        # Step 3: for a new key, revoke the old id before the certificate is given. Otherwise one
+        # member would have two valid ids.
         if new_id != member.peer_id:
             names_successor = revocation is not None and revocation.key == (member.peer_id, new_id)
             if revocation is None or not names_successor or not await self._exclude(revocation):
@@ -318,6 +358,7 @@ class Registrar:
     def _certify(
         self, key: Ed25519PublicKey, role: Role, site: str, *, is_relay: bool = False
     ) -> Chain:
+        """Issue a certificate for `key`. Raises Denied if this peer may not issue it."""
         try:
             return self._credentials.certify(key, role, site=site, is_relay=is_relay)
         except ValueError as error:

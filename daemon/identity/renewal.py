@@ -3,6 +3,10 @@
 An *issuer* is a member that may certify others; the *founder*, who created the network, is an
 issuer too. A peer's id is derived from its key. A *site* is an institution's name in a certificate.
 
+A *revocation* is a signed statement that excludes an id from the network. A *relay* is a member
+that only forwards connections. A *chain* is a certificate together with its issuer's. A
+certificate's `begins_at` is BACKDATED, so that peers whose clocks are behind accept it.
+
 Rules kept here:
 - a certificate is renewed after two thirds of its lifetime, by any issuer that answers. Only the
   founder renews an issuer's certificate. A failure is reported, and the renewal is tried again;
@@ -93,9 +97,10 @@ def due_at(certified: Certified) -> float:
 
 async def keep_certificate(node: Renewing) -> None:
     """Renew this peer's certificate in time, for ever."""
-    reported = ""
+    reported = ""  # the last failure that was reported; the same one is not reported again
     while True:
         certified = node.credentials.certified
+        # A certificate that others would reject is renewed at once.
         is_useless = _has_lost_its_issuer(node) or _is_not_valid_yet(node)
         left_s = 0.0 if is_useless else due_at(certified) - time.time()
         if left_s > 0:
@@ -120,6 +125,7 @@ async def renew(node: Renewing) -> None:
     """Get a newer certificate for the same key. Raises NotRenewed or OSError."""
     credentials = node.credentials
     async with node.certificate_lock:
+        # The node is being replaced, for example after a change of its key.
         if node.wants_restart:
             return
         if credentials.is_founder:
@@ -158,12 +164,16 @@ async def rotate(node: Renewing) -> str:
     signer = node.signer
     assert signer is not None
     async with node.certificate_lock:
+        # If an earlier attempt got no answer, use its key again: an issuer may have accepted it.
         key = credentials.next_key or new_key()
+        # The revocation of the old id, which names the new key as its successor.
         change = signer.revocation(credentials.peer_id, "its owner changed the key", successor=key)
         if credentials.is_founder:
             chain = credentials.certify(key.public_key(), "founder", site=credentials.site)
         else:
             chain = await _from_an_issuer(node, key, change)
+        # The order matters after a crash: store the new key, then the revocation, and only then
+        # switch to the new key. So the new key is on disk whenever the old id is stored as revoked.
         credentials.prepare(key, chain)
         await node.keeper.remember_revocations([change])
         credentials.turn_over()
@@ -185,6 +195,8 @@ async def _from_an_issuer(
     credentials = node.credentials
     for _, address in issuers(node.overlay, credentials.certified.role):
         try:
+            # An ordinary renewal, or the test of the issuer. The test is skipped if the new key was
+            # sent before, because the old id may be revoked already.
             if revocation is None or credentials.next_key is None:
                 chain = await _ask(node, address, credentials.key)
                 if flaw := _why_worse(node, read_chain(chain), must_outlast=revocation is None):
@@ -192,6 +204,7 @@ async def _from_an_issuer(
                     continue
                 if revocation is None:
                     return chain
+            # The real request for the new key. Remember the key first, in case the answer is lost.
             credentials.next_key = key
             return await _ask(node, address, key, revocation)
         except (Denied, Unreachable) as error:
@@ -202,6 +215,7 @@ async def _from_an_issuer(
 async def _ask(
     node: Renewing, address: str, key: Ed25519PrivateKey, revocation: Revocation | None = None
 ) -> Chain:
+    """Ask the issuer at `address` to certify `key`. Raises Denied or Unreachable."""
     credentials = node.credentials
     return await enrolment.renew(
         node.overlay.network,
@@ -218,12 +232,14 @@ def _why_worse(node: Renewing, offered: Certified, *, must_outlast: bool) -> str
     if it is not worse.
     """
     current = node.credentials.certified
+    # ROLES begins with the highest role.
     if ROLES.index(offered.role) > ROLES.index(current.role):
         return f"a certificate of role {offered.role}, and this peer's is {current.role}"
     if current.site and offered.site != current.site:  # releases before 0.3.0 leave the site out
         return f"a certificate without the site {current.site}: upgrade gossipd there"
     if current.is_relay and not offered.is_relay:  # releases before 0.4.0 leave the mark out
         return "a certificate that is not a relay's: upgrade gossipd there"
+    # If the current certificate's issuer was revoked, even a shorter certificate is better.
     if must_outlast and offered.expires_at <= current.expires_at and not _has_lost_its_issuer(node):
         return "a certificate that ends no later than the one that this peer has"
     return ""
@@ -263,8 +279,10 @@ def issuers(overlay: Overlay, wanted: Role) -> list[tuple[str, str]]:
             addresses_by_issuer.append(
                 [(record.peer_id, way) for way in overlay.ways_to(record.peer_id)]
             )
+    # Interleave the lists: the first address of each issuer, then the second of each, and so on.
     return [way for rank in zip_longest(*addresses_by_issuer) for way in rank if way]
 
 
 def _lifetime_s(certified: Certified) -> float:
+    """Return the time from a certificate's issue to its expiry."""
     return certified.expires_at - certified.begins_at - BACKDATED.total_seconds()

@@ -8,6 +8,10 @@ table that it can read completely. Then this module scans the file's leaf pages 
 other tables, and recognises them by the types of their columns. The file format is that of
 https://www.sqlite.org/fileformat2.html.
 
+A *page* is one block of the database file. A *leaf* page holds rows, each in a *cell*. The *rowid*
+is SQLite's own number for a row; the code calls it `number`. A row is *sound* if its texts have no
+damaged characters. A table is *lost* if some of its rows may be missing.
+
 Rules kept here:
 - the damaged file is kept until the owner deletes it;
 - if the disk has too little space, only metrics are left out;
@@ -74,6 +78,7 @@ _CLASSES: dict[str, type | tuple[type, ...]] = {
 def is_damage(error: sqlite3.Error) -> bool:
     """Whether an error means that the file is damaged."""
     code = getattr(error, "sqlite_errorcode", 0)
+    # The low byte is the primary error code. The higher bits give the reason.
     return code & 0xFF in DAMAGED or code in UNREADABLE
 
 
@@ -85,6 +90,7 @@ def is_intact(path: Path) -> bool:
         with closing(_connect(path)) as db:
             for name in _tables(db):
                 if name not in METRICS:
+                    # SQLite checks the table's structure, and `_is_sound` the texts in its rows.
                     if db.execute(f"PRAGMA quick_check({name})").fetchone() != ("ok",):
                         return False
                     if not all(_is_sound(row) for _, row in _small_rows(db, name)):
@@ -102,6 +108,8 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
     `schema` creates the tables; `version` is the `user_version` if the damaged file does not tell
     it. Returns what may be missing, for the owner. Raises sqlite3.Error or OSError.
     """
+    # Build the new database as `unfinished`. `whole_path` gives it the name from `_rescued` only
+    # when it is complete.
     unfinished = path.with_name(f"{path.name}.rescued.part")
     with (
         files.whole_path(_rescued(path), sync="contents", unfinished=unfinished),
@@ -110,16 +118,21 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
         db.execute("PRAGMA journal_mode = MEMORY")
         db.execute("PRAGMA synchronous = OFF")  # the whole file is synced at the end
         db.executescript(schema)
+        # The METRICS tables come last, so that a full disk costs only metrics.
         names = sorted(_tables(db), key=METRICS.__contains__)
         with suppress(sqlite3.Error):  # without its first page, the file has no tables for SQLite
             db.execute("ATTACH ? AS damaged", (str(path),))
             (version,) = db.execute("PRAGMA damaged.user_version").fetchone()
         db.execute(f"PRAGMA main.user_version = {version:d}")
+        # Step 1: let SQLite copy each table that it can read.
         lost = [name for name in names if not _copy_table(db, name)]
         with suppress(sqlite3.Error):
             db.execute("DETACH damaged")
+        # Step 2: search the leaf pages for the rows of the other tables.
         for name in lost:
             _insert_leaves(db, name, path)
+        # What these tables hold may be outdated. `distrust` drops it, or lets it wait for the
+        # owner, and returns a sentence about each such item.
         distrusted = distrust(db, lost)
         if "tickets" in distrusted:
             lost = sorted({*lost, "invitations"})
@@ -150,6 +163,8 @@ def complete_rescue(path: Path) -> Path | None:
         return None
     date = time.strftime("%Y%m%d-%H%M%S", time.localtime(rescued.stat().st_mtime))
     damaged = f"{path}.damaged-{date}"
+    # Move the damaged file aside with its write-ahead log, which must not be applied to the new
+    # file. After a crash, one or both may have been moved already.
     for end in ("-wal", ""):
         with suppress(FileNotFoundError):
             files.replace(Path(f"{path}{end}"), Path(f"{damaged}{end}"))
@@ -159,10 +174,12 @@ def complete_rescue(path: Path) -> Path | None:
 
 
 def _rescued(path: Path) -> Path:
+    """Return the path of a new database that is complete, but not yet in place."""
     return path.with_name(f"{path.name}.rescued")
 
 
 def _connect(path: Path) -> sqlite3.Connection:
+    """Open a database in autocommit mode. Undecodable bytes in texts become U+FFFD."""
     db = sqlite3.connect(path, isolation_level=None)
     db.text_factory = _text
     return db
@@ -205,6 +222,7 @@ def _copy_table(db: sqlite3.Connection, name: str) -> bool:
 
 
 def _has_schema(db: sqlite3.Connection) -> bool:
+    """Whether SQLite can read the damaged file's list of tables, and that list is not empty."""
     try:
         return bool(db.execute("SELECT count(*) FROM damaged.sqlite_master").fetchone()[0])
     except sqlite3.Error:
@@ -224,10 +242,14 @@ def _insert_leaves(db: sqlite3.Connection, name: str, path: Path) -> None:
     )
     try:
         db.execute("BEGIN")
+        # Insert in the order of the rowids, so that the highest wins. The METRICS tables may be
+        # large, and are not sorted in memory.
         for number, row in rows if name in METRICS else sorted(rows, key=_number):
+            # SQLite stores an INTEGER PRIMARY KEY as NULL, because its value is the rowid.
             db.execute(insert, [number if value is None else value for value in row])
         db.execute("COMMIT")
     except sqlite3.Error as error:
+        # If the disk is full, go on without this table of metrics. Any other error is fatal.
         if name not in METRICS or getattr(error, "sqlite_errorcode", 0) != FULL:
             raise
         with suppress(sqlite3.Error):
@@ -266,6 +288,9 @@ def _leaf_rows(path: Path) -> Iterator[tuple[int, list[Value]]]:
         for number in range(1, pages.count + 1):
             page = pages.read(number)
             start = FILE_HEADER_BYTES if number == 1 else 0
+            # A leaf page has a header of 8 bytes: byte 0 is the page's type, and bytes 3 and 4 are
+            # the number of cells. Then follows the offset of each cell, in 2 bytes. A damaged cell
+            # is skipped.
             if len(page) == pages.size and page[start] == LEAF:
                 for index in range(_integer(page, start + 3, 2)):
                     with suppress(IndexError, ValueError, struct.error):
@@ -279,6 +304,7 @@ class _Pages:
         self._descriptor = descriptor
         header = self._read(0, FILE_HEADER_BYTES)
         is_known = header.startswith(b"SQLite format 3\0")
+        # Bytes 16 and 17 of an intact header are the size of a page. Otherwise assume the default.
         self.size = (_integer(header, 16, 2) if is_known else PAGE_BYTES) or PAGE_BYTES
         self.count = os.fstat(descriptor).st_size // self.size
 
@@ -297,6 +323,8 @@ def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
     """Parse the row at offset `at` of a leaf page, and return its rowid and its values. Raises
     IndexError, ValueError or struct.error if it is damaged.
     """
+    # A cell is: the row's size, the rowid, the row's first bytes, and for a long row the number of
+    # its first overflow page, in 4 bytes.
     size, at = _varint(page, at)
     number, at = _varint(page, at)
     if size > MAX_ROW_BYTES:
@@ -312,6 +340,7 @@ def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
         local_bytes = min_local
     payload = bytearray(page[at : at + local_bytes])
     next_page = _integer(page, at + local_bytes, 4) if local_bytes < size else 0
+    # Each overflow page begins with the number of the next one, in 4 bytes; 0 ends the chain.
     while len(payload) < size:
         part = pages.read(next_page) if next_page else b""
         if len(part) < pages.size:
@@ -323,14 +352,16 @@ def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
 
 def _record(payload: bytes) -> list[Value]:
     """Parse a row in SQLite's record format: a header of serial types, followed by the values."""
-    end, at = _varint(payload, 0)
-    body = end
+    # The header begins with its own length. A *serial type* is a number that gives one value's type
+    # and size. `at` moves through the header, and `value_at` through the values.
+    header_end, at = _varint(payload, 0)
+    value_at = header_end
     row = []
-    while at < end:
-        kind, at = _varint(payload, at)
-        value, body = _value(payload, body, kind)
+    while at < header_end:
+        serial_type, at = _varint(payload, at)
+        value, value_at = _value(payload, value_at, serial_type)
         row.append(value)
-    if body != len(payload):
+    if value_at != len(payload):
         raise ValueError("damaged")
     return row
 
@@ -339,14 +370,19 @@ def _value(payload: bytes, at: int, kind: int) -> tuple[Value, int]:
     """Parse the value at offset `at` by its serial type `kind`. Returns the value, and the offset
     of the next value.
     """
+    # From 12 on, an even type is a blob and an odd type is a text. The type includes the length.
     if kind >= 12:
         end = at + (kind - 12) // 2
         raw = payload[at:end]
         return (_text(raw) if kind % 2 else raw), end
+    # Type 7 is a big-endian float of 8 bytes.
     if kind == 7:
         return struct.unpack_from(">d", payload, at)[0], at + 8
+    # Types 8 and 9 are the integers 0 and 1, which take no bytes.
     if kind in (8, 9):
         return kind - 8, at
+    # Type 0 is NULL, and types 1 to 6 are integers of these sizes. The unused types 10 and 11 raise
+    # IndexError.
     size = (0, 1, 2, 3, 4, 6, 8)[kind]
     value = int.from_bytes(payload[at : at + size], signed=True)
     return (value if kind else None), at + size
@@ -358,6 +394,7 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
     """
     value = 0
     for place in range(at, at + 8):
+        # The highest bit of a byte says that another byte follows.
         value = value << 7 | data[place] & 0x7F
         if data[place] < 0x80:
             return value, place + 1
@@ -365,4 +402,5 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _integer(data: bytes, at: int, size: int) -> int:
+    """Read an unsigned big-endian integer of `size` bytes at offset `at`."""
     return int.from_bytes(data[at : at + size])

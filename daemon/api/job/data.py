@@ -7,6 +7,10 @@ the job again with the combined scale.
 
 A *job* is the settings with which all peers train, and `posted` is its current, submitted version.
 A *run* is one training of it. The figures travel as *notices*, signed messages to all members.
+
+`job` is usually the `LocalJob` that runs a job at this peer. A *record* is one row of the table. A
+job is *private* if it has differential privacy. A *withdrawal* is the owner's decision not to take
+part in the job.
 """
 
 from __future__ import annotations
@@ -49,6 +53,8 @@ async def figures(job: LocalJob, /) -> OwnScales:
     source = config.data.source or complete_job.data.source
     min_records = config.share.least_records
     try:
+        # Another process reads the table and computes the figures. Columns for which it gives no
+        # figures are listed as `withheld` below.
         own_figures: Figures = await ask(
             ColumnFigures(
                 source, complete_job.to_json(), config.own_table(complete_job.name), min_records
@@ -67,6 +73,7 @@ async def figures(job: LocalJob, /) -> OwnScales:
         "run": posted.run,
         "figures": own_figures,
         "in_job": job_scales,
+        # The scale of these columns refers to logarithms of the values.
         "logarithms": [name for name in own_figures if job_columns[name].log_around],
         "withheld": [name for name in scaled_names if name not in own_figures],
         "least": max(MIN_ROWS, min_records),
@@ -86,6 +93,7 @@ async def share(
     if job.board.withdrawal:
         raise job_invalid(STILL_OUT)
     try:
+        # `read` only checks the form here, and raises ValueError.
         read(text := json.dumps(figures))
         if len(text) > MAX_NOTICE:
             raise ValueError(f"{len(figures)} columns are too many for this message")
@@ -104,6 +112,7 @@ async def scales(job: LocalJob, /) -> AgreedScales:
         return {"run": job.local.progress.run, "owners": [], "changed": {}, "logarithms": []}
     complete_job = await _job_with_columns(job, posted)
     owner_figures = _figures_by_owner(job, run := posted.run)
+    # `agreed` combines the owners' figures into new scales. List the columns that it changes.
     before = await _columns_of(complete_job)
     after = agreed(before, owner_figures.values())
     changed: dict[str, ScaleChange] = {
@@ -143,6 +152,7 @@ async def _job_with_columns(job: LocalJob, posted: PostedJob) -> Job:
     it, and is added here. Raises RpcError.
     """
     try:
+        # The callback would be told why the columns are not here yet; that is ignored.
         return await job.attachments.whole(posted.job, lambda reason: None)
     except SchemaError as error:
         raise job_invalid(str(error)) from None

@@ -13,7 +13,19 @@ Terms:
 - a *record* is one example in the data. Before some runs, the *learner* (the PyTorch process)
   compares the records with those of earlier runs. If only a few differ, the results could reveal
   them, so the owner is asked;
-- a *secure sum* adds the updates of a group of members, so that nobody sees a single update.
+- a *secure sum* adds the updates of a group of members, so that nobody sees a single update;
+- a *study* is a job that names the institutions that take part, its *sites*;
+- a *withdrawal* is the owner's decision to decline a job, or to stop taking part in it;
+- the *threshold* (`least_records`) is the fewest records on which a shared figure may rest.
+
+`job` usually is a `LocalJob`, the object that runs a job at this peer; the settings are a `Job`.
+These parts of a `LocalJob` are used here:
+- `spreader` stores the job and the approval, and passes the job on to neighbours;
+- `extension` adds the work of a study, such as the comparison of records;
+- `defaults` knows which algorithm gossipd has chosen for a script's job that names none;
+- `approval_keeper` knows which members could be in a secure sum.
+
+`page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations
@@ -95,16 +107,19 @@ async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | No
     """The network's job, or that of a `run` from model.list."""
     job = _job_with_run(node, run) or job
     board = job.board
+    # The comparison of records decides whether the owner has to approve a change of the data.
     await job.extension.wait_for_comparison()
     if run and (board.posted is None or run != board.posted.run):
         return await _show_earlier_run(job, run)
     if (posted := board.posted) is None:
         return {"version": 0, "job": None}
+    # Collect what the owner reads before approving. `ShownJob` explains each key.
     study = job.extension.approval_details(node.store)
     author = posted.brief()["author"]
     changes = board.changes
     default_choice = job.defaults.current()
     template = job.templates.current() if posted.job.trains_script else None
+    # The template is shown only at the peer that has submitted the job.
     own_template = template if posted.run == board.own_run else None
     return {
         **posted.brief(),
@@ -155,7 +170,9 @@ def _job_with_run(node: Node, run: str) -> LocalJob | None:
 
 
 async def _show_earlier_run(job: LocalJob, run: str) -> ShownJob:
+    """Answer `job.show` for a run that is no longer the current one, from its stored settings."""
     stored = await StoredRuns(job).job(run)
+    # A run's name is its job's version and digest, such as '3-1f…'.
     version, _, digest = run.partition("-")
     return unposted(stored, job.config) | {
         "version": int(version),
@@ -215,6 +232,7 @@ async def _describe_code(job: LocalJob, settings: Job, before: Job | None) -> Br
     attachments = job.attachments
     text = await attachments.code(settings)
     had_code = before is not None and before.brings_code
+    # For the current job, `reads` must name the data that this peer would really give the code.
     if job.posted is not None and settings is job.posted.job:
         settings = replace(settings, data=replace(settings.data, source=job.board.allowed_source()))
     return {
@@ -222,6 +240,7 @@ async def _describe_code(job: LocalJob, settings: Job, before: Job | None) -> Br
         "text": text,
         "hash": code_hash(text) if text is not None else "",
         "before": await attachments.code(before) if before is not None and had_code else None,
+        # What this machine's sandbox cannot prevent, and which places it lets the code read.
         "not_prevented": list(not_prevented()),
         "reads": readable_places(reach_to_read(job.config, settings)),
     }
@@ -261,6 +280,7 @@ async def approve(
 
     Approve again to change the `members`."""
     job = _job_with_run(node, run) or job
+    # An approval is only for the run that the owner has read.
     if (posted := job.posted) is None or posted.run != run:
         message = Message(
             f"{run!r} is not the network's job any more: look at gossipctl job show",
@@ -269,12 +289,14 @@ async def approve(
         raise job_invalid(message)
     await node.application.check_approval(job, least_records)
     approved_members = None if unseen else _members_to_approve(job, members)
-    # The job itself is approved already, so only the members for secure sums change.
+    # If the job is approved already, and neither `later` nor `least_records` asks for more, only
+    # the members for secure sums change.
     if posted.job.privacy.secure_aggregation and not (
         job.board.unapproved or later or least_records
     ):
         await job.spreader.approve_members(posted, approved_members)
         return {"run": run, "approved": True}
+    # The caller must give the beginning of the code's hash, to show which code the owner has read.
     if (brought := await _describe_code(job, posted.job, None)) is not None:
         if brought["text"] is None:
             raise refused("no neighbour has given the job's code yet; try again in a minute")
@@ -290,13 +312,16 @@ async def approve(
     await job.spreader.approve(
         posted, later=later, stays_standing=stays_standing, members=approved_members, lowers=lowers
     )
+    # Approve the changed records too, unless another job has arrived during the last await.
     if job.run == run:
         job.extension.approve_change(data_digest)
     try:
+        # An owner who approves takes part again.
         job.withdrawals.end()
     except OSError as error:
         raise refused(f"the withdrawal cannot be ended: {error}; check the disk") from None
     answer: Approval = {"run": run, "approved": True}
+    # Warn if later jobs could now spend privacy budget without an approval or a limit.
     if warning := unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
     return answer
@@ -353,7 +378,9 @@ async def submit(
     if fresh:
         training = dataclasses.replace(parsed.training, start="fresh")
         parsed = dataclasses.replace(parsed, training=training)
+    # `uncorrected` is given only if a training script submits the job.
     script = None if uncorrected is None else ScriptTraits(uncorrected[:MAX_REASON], has_samples)
+    # For a table, the answer waits for the comparison of its records; see `post`.
     has_table = bool(parsed.data.columns)
     return await post(current, parsed, script=script, copy_of=copy_of, awaits_comparison=has_table)
 
@@ -367,6 +394,8 @@ def _correct_template(job: LocalJob, template: Job) -> SubmittedJob:
     posted = job.posted
     if posted is None or posted.run != job.board.own_run or not job.templates.is_assumed():
         raise job_invalid(NO_TEMPLATE)
+    # Both jobs must be for scripts. A job with an experiment's number was made from a template, so
+    # it is not a template itself.
     if not (posted.job.trains_script and template.trains_script) or template.experiment.number:
         raise job_invalid(NO_TEMPLATE)
     job.templates.correct(template)
@@ -388,9 +417,12 @@ async def post(
     With `awaits_comparison` or `is_repeat`, it first waits for the comparison of the records, so
     that the answer can say whether the owner must approve them.
     """
+    # Refuse jobs that cannot work: frozen layers with random weights, or too few members for a
+    # secure sum.
     if reason := freezing.refusal(job.local, settings.model):
         raise job_invalid(reason)
     check_company(job, settings)
+    # The format in which tensors are sent. It has a `reason` if gossipd has chosen it.
     wire = job.spreader.wire_for(settings)
     try:
         posted = await job.submit(settings, is_repeat=is_repeat, script=script, copy_of=copy_of)
@@ -398,6 +430,8 @@ async def post(
         raise refused(Message.of(error)) from None
     await note_run(job.config.peer_dir, settings.name, posted.run)
     answer: SubmittedJob = {"version": posted.version, "digest": posted.digest, "run": posted.run}
+    # The job is submitted. The rest adds hints: first whether this peer's own owner still has to
+    # act, then what gossipd has chosen, and what the job means for privacy and accuracy.
     if job.board.withdrawal:
         answer["withdrawal"] = text_with_job(STILL_OUT, job.local.added_name)
     elif approval := await _own_approval(job, waits=is_repeat or awaits_comparison):
@@ -426,6 +460,7 @@ async def _own_approval(job: LocalJob, *, waits: bool) -> str:
     run = job.run
 
     def is_comparing() -> bool:
+        """Whether the comparison of this run's records is still worth waiting for."""
         if not waits or job.run != run or not job.is_trained:
             return False
         return job.extension.may_find_change and not job.obstacle
@@ -452,6 +487,7 @@ def check_company(job: LocalJob, settings: Job) -> None:
     if not settings.privacy.secure_aggregation or settings.training.min_peers > 1:
         return
     keeper = job.approval_keeper
+    # Count the study's sites. For another job, count the members that could take part.
     if (count := len(settings.study.expected or keeper.possible() | keeper.older())) < MIN_MEMBERS:
         message = Message(
             f"secure aggregation needs at least {MIN_MEMBERS} members, and {count} can train now:"
@@ -479,6 +515,7 @@ async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | No
 
 
 def _parse_job(table: dict[str, Any] | None, toml: str | None, bases_dir: Path) -> Job:
+    """Parse a job from exactly one of `table` and `toml`. Raises RpcError."""
     try:
         if toml is not None and table is None:
             return job_from_toml(toml, source="job", bases_dir=bases_dir)
@@ -494,9 +531,11 @@ async def _check_code(config: Config, job: Job) -> None:
     """Raise RpcError if the code that the job names or brings cannot be imported. Such a job would
     stop all peers.
     """
+    # Code that the job only names is installed on this machine, and is imported as it is.
     names = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
     if names:
         await _check_import(CheckCode(names))
+    # Code that comes with the job is imported in the sandbox.
     if job.brings_code:
         with TemporaryDirectory(prefix="gossipd-") as folder:
             question = CheckCode([job.model.name], job.model.code)
@@ -536,6 +575,9 @@ async def resume(job: LocalJob, /) -> JobOrder:
 
 
 def _order(job: LocalJob, order: str) -> JobOrder:
+    """Give the order PAUSE, STOP or GO_ON to all peers. Raises RpcError if there is no job, or if
+    this peer may not submit jobs.
+    """
     if job.posted is None:
         message = "there is no job yet"
         raise job_invalid(message)

@@ -52,11 +52,14 @@ async def show(job: LocalJob, /) -> PrivacyStatus:
     """What neighbours can learn about this peer's records, and the limits to it."""
     posted = job.posted
     store = job.local.store
+    # EPSILON_UNKNOWN is set after a restore from a backup, until the owner declares what was spent
+    # since.
     meter, restored = await store.in_thread(
         lambda: [store.get(key) for key in (RESULT, EPSILON_UNKNOWN)]
     )
     by_run = await store.in_thread(declared, store)
     settings = None if posted is None else posted.job
+    # What has entered the run's model without being covered by ε, such as an imported model.
     causes = [] if posted is None else await store.in_thread(uncounted, store, posted.run)
     return {
         "meter": json.loads(meter) if meter else None,
@@ -70,6 +73,7 @@ async def show(job: LocalJob, /) -> PrivacyStatus:
         "restored": bool(restored),
         "declared_by_script": job.is_declared_by_script or SCRIPT in causes,
         "uncounted": causes,
+        # A warning about runs of earlier releases whose ε did not hold.
         "failed_epsilon": notice(await store.in_thread(failed_runs, store, job.config.data_dir)),
         "samples": job.local.progress.data.samples,
         "batch_size": None if settings is None else settings.training.batch_size,
@@ -91,20 +95,26 @@ async def sent(
     now = time.time()
     # The entries are stored by the hour, so `since` counts hours from the Unix epoch.
     since = int((now - min(max(days, 0.0), now / 86400) * 86400) // HOUR_S)
+    # Write the entries that are still in memory, so that the store has all of them.
     await node.catalogue.sent.write()
     entries = await store.in_thread(store.sent, since, bounded)
     members = node.overlay.members
     sites = node.catalogue.first.local.sites
     rows: list[SentInHour] = []
-    jobs = {job.run: job.name for job in node.catalogue.jobs() if job.posted}
+    job_name_by_run = {job.run: job.name for job in node.catalogue.jobs() if job.posted}
     for job in node.catalogue.jobs():
-        jobs |= {saved.run: saved.job.name for saved in await StoredRuns(job).all() if saved.job}
+        job_name_by_run |= {
+            saved.run: saved.job.name for saved in await StoredRuns(job).all() if saved.job
+        }
     for entry in entries:
-        record = members.get(entry.peer)
+        member_entry = members.get(entry.peer)
         # An invited person who was shown the job before joining is listed by the invitation ticket.
         stranger = entry.peer if entry.peer.startswith(TICKET) else ""
-        name = sites.ever_of(entry.peer) or (stranger if record is None else sites.name_in(record))
-        rows.append({**entry.to_json(name), "job": jobs.get(entry.run, "")})
+        # Prefer the name of the site (institution) that the peer has or once had.
+        name = sites.ever_of(entry.peer) or (
+            stranger if member_entry is None else sites.name_in(member_entry)
+        )
+        rows.append({**entry.to_json(name), "job": job_name_by_run.get(entry.run, "")})
     return {"sent": rows}
 
 
@@ -143,6 +153,7 @@ async def confirm(
                 by_run.setdefault(known_job.board.approval.run, 0.0)
     await store.in_thread(store.put, {DECLARED: json.dumps(by_run), EPSILON_UNKNOWN: ""})
     for known_job in node.catalogue.jobs():
+        # Each job computes again how many private steps the remaining budget allows.
         known_job.replan()
     node.report("privacy.confirmed", {"epsilon": epsilon, "run": run})
     return {"declared": sum(by_run.values())}

@@ -13,6 +13,10 @@ Terms:
   folds of a cross-validation;
 - a *saved* run has a checkpoint on disk;
 - a script's run is a *row* in the table of runs, and may span several versions of the job.
+
+`job` is the `LocalJob` that runs a job at this peer, and `job.posted` is the submitted job, or
+None. A run's *answer* is its result for the user. A *base* is a pretrained model that a job builds
+on. The *store* is the daemon's database.
 """
 
 from __future__ import annotations
@@ -56,14 +60,17 @@ async def list_runs(node: Node, job: LocalJob, /) -> DescribedRuns:
     """The job's runs at this site, each with its date, what has changed, and its answer.
 
     Those of training scripts also have a row's number, a name, a config and final metrics."""
+    # Write the metrics that are still in memory, and describe the runs of scripts.
     await job.local.rounds.write()
     script_runs: list[DescribedRun] = []
     if job.posted is not None and has_table(job):
         script_runs = await job.local.store.in_thread(describe_runs, job, job.posted)
+    # The package `gossipd_study` (`application`) describes the other runs that have trained.
     described = {version for run in script_runs for version in run["versions"]}
     saved = await StoredRuns(job).all_but(described)
     trained = [run for run in saved if run.metadata and run.metadata.round]
     other_runs = await node.application.describe_runs(job, trained, with_current=not script_runs)
+    # The reply has the current run first, and then the others by falling number.
     ordered = sorted(
         [*other_runs, *script_runs], key=lambda run: (run["is_current"], run["number"])
     )
@@ -86,6 +93,7 @@ async def report(
         raise job_invalid(f"a metric's name has at most {MAX_NAME_LENGTH} characters")
     finite = {name: value for name, value in metrics.items() if math.isfinite(value)}
     names = add_reported(job.local.run_table, run, finite)
+    # If it is the current run, update the scores that this peer shares with the other members.
     if names and job.posted is not None and job.posted.run == run:
         SharedScores(job.local, job.notices).post(job.posted.job)
     return {"names": names}
@@ -127,6 +135,7 @@ async def delete(
 ) -> DeletedRuns:
     """Permanently delete the checkpoints of runs; if one of them is refused, delete none.
     A pretrained model that nothing else needs is deleted with them. Metrics stay."""
+    # Check all names before anything is deleted.
     chosen = {run: await StoredRuns(job).named(run) for run in runs}
     if old:
         chosen |= {saved.run: saved for saved in await _old_runs(job)}
@@ -169,6 +178,7 @@ async def _old_runs(job: LocalJob) -> list[SavedRun]:
         # from that model, or may be waiting for a script that continues that experiment.
         needed.add(readable[0].run)
         experiments.add((readable[0].job or posted.job).experiment.number)
+    # Keep all runs of these experiments, because their scripts may ask for them again.
     for number in experiments:
         needed |= await store.in_thread(versions_of_experiment, store, number)
     return [saved for saved in runs if saved.run not in needed]

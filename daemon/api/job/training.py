@@ -11,7 +11,9 @@ Terms:
 - a *record* is one example in the data, such as a table's row;
 - a *site* is an institution that takes part with its peer;
 - the *preparation* is how raw data are turned into the model's inputs. It has versions, because
-  releases differ in it.
+  releases differ in it;
+- `job` (`LocalJob`) runs one job at this peer. `job.posted` is the submitted job with its run's
+  name, or None.
 """
 
 from __future__ import annotations
@@ -48,6 +50,7 @@ from learner.job import reasons
 from learner.job.sizes import counted, weighs_records
 from learner.protocol.messages import Judged
 
+# The upper bounds of `limit` and `points` in metrics.get.
 MAX_HISTORY = 10_000
 MAX_POINTS = 1000
 
@@ -57,6 +60,7 @@ async def status(job: LocalJob, /) -> TrainStatus:
     """The state of training, at this peer and at its neighbours."""
     local = job.local
     posted = job.posted
+    # By member: why it does not train. `local.view` has what the neighbours have reported.
     left_out = job.left_out.members()
     neighbours: dict[str, NeighbourTraining] = {
         peer: {
@@ -94,6 +98,7 @@ def progress_of(job: LocalJob) -> TrainProgress:
         "time": time_to_json(job),
         "final_models": None,
     }
+    # Warn of a peer without progress, or of an unusually long wait.
     if delay := hold_up(job):
         answer["warnings"].append(str(delay.message))
     comparison = job.final_models.compare()
@@ -105,6 +110,7 @@ def progress_of(job: LocalJob) -> TrainProgress:
             "away": sorted(map(local.name_of, comparison.away)),
             "text": str(job.final_models.verdict(job.posted.job)),
         }
+    # The run has had its *merge*, the last averaging. Add whether it gave all the same model.
     if answer["merged"] is not None:
         is_equal = comparison is not None and comparison.is_equal
         answer["merged"] = {**answer["merged"], "equal": is_equal}
@@ -119,8 +125,10 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
     """
     sizes = job.local.sizes
     posted = job.posted
-    record = job.record.current()
-    claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, record, peer)}
+    # The members' signed statements about who has made the model. `has_share` uses them to select
+    # the sites that are listed.
+    provenance = job.record.current()
+    claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, provenance, peer)}
     weighs_by_records = posted is not None and weighs_records(posted.job)
     counts = counted(posted.job, claims) if posted is not None else {}
     return {
@@ -183,6 +191,7 @@ async def resume(job: LocalJob, /) -> ResumedTraining:
     _needs_learner(job)
     local = job.local
     job.pause(False)
+    # Who has paused or stopped the job at all peers. That order still holds after this call.
     for_all = local.paused_for_all or local.stopped_for_all
     return {"paused": False, "state": local.progress.state, "still": for_all}
 
@@ -224,6 +233,7 @@ async def prepare(
 
 
 def _needs_learner(job: LocalJob) -> None:
+    """Raise RpcError if this daemon does not train at all."""
     if not job.config.learner.enabled:
         raise RpcError(Code.NOT_TRAINING, "this daemon was started without a learner")
 
@@ -239,11 +249,14 @@ async def get(
     run: RunName = "",
 ) -> MetricsHistory:
     """The newest metrics, and those of earlier rounds."""
+    # Write the metrics that are still in memory, so that the store has all rounds.
     if limit > 0 or points > 0 or run:
         await job.local.rounds.write()
+    # Refuse a run that this peer does not know.
     if run and run != job.local.progress.run:
         await StoredRuns(job).check(run)
     run = run or ("" if job.posted is None else job.posted.run)
+    # Keep the client's numbers in the allowed range.
     bounded = max(0, min(limit, MAX_HISTORY))
     first = max(0, min(since, 2**53))
     end = before if 0 < before < 2**53 else 2**53

@@ -9,6 +9,10 @@ user's own permission from the Hub, so no neighbour is asked or waited for.
 
 The *owner* is the person or organization that runs a peer. `page=` gives a message's wording for
 the peer's web page, in place of that for the terminal.
+
+A base is *whole* when all of its files are here. `local` is the state of the job that makes the
+attempt; it knows the neighbours and their names. The module `storage` manages the bases' folders,
+and raises BaseError if a base is missing or does not match its hashes.
 """
 
 from __future__ import annotations
@@ -31,13 +35,13 @@ from gossipd.bases import hub, libraries, storage
 from gossipd.bases.pin import Base, BaseError, megabytes
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 
-NEIGHBOURS_S = 15.0
+NEIGHBOURS_S = 15.0  # how long the neighbours may give nothing before the Hub is tried
 MACHINE_RETRY_S = 30.0  # a search on this machine may hash gigabytes
-HUB_RETRY_S = 300.0
+HUB_RETRY_S = 300.0  # the pause after a failed download from the Hub
 SPARE_BYTES = 50_000_000  # this much disk space must stay free, for the database and checkpoints
 SPEED_S = 20.0  # the remaining time is estimated from the speed in this many recent seconds
 MAX_NAMED = 3  # a message names at most this many neighbours
-HERE = "this machine"
+HERE = "this machine"  # the `source` of a base that needed no download
 
 
 class Arrival:
@@ -64,9 +68,8 @@ class Arrival:
         self.needs_owner = False
         # Recent pairs of a time and the value of `received` at that time.
         self._progress_samples: deque[tuple[float, int]] = deque()
-        self._last_offer_at = (
-            trio.current_time()
-        )  # when a neighbour last gave or promised something
+        # When a neighbour last gave a piece, or answered that it is still fetching the base.
+        self._last_offer_at = trio.current_time()
         # When this machine and the Hub were last tried in vain.
         self._machine_at = -math.inf
         self._hub_at = -math.inf
@@ -77,6 +80,7 @@ class Arrival:
         """The estimated time until the base is here, None while no bytes come."""
         if self.is_whole or len(self._progress_samples) < 2:
             return None
+        # The missing bytes, divided by the speed between the oldest and the newest sample.
         (began, before) = self._progress_samples[0]
         (now, after) = self._progress_samples[-1]
         return (self.base.size - after) * (now - began) / max(1, after - before)
@@ -96,18 +100,23 @@ class Arrival:
 
         `is_own` is true if this peer has submitted that job. It then does not wait for neighbours.
         """
+        # A peer that trains needs the libraries that load the base. The owner must install them.
         if config.learner.enabled and (lack := libraries.lacking(self.base)):
             self.problem = Message(lack)
             self.needs_owner = True
             return
         try:
             if await self._from_machine(config) or await self._from_others(local, config, is_own):
+                # The base is complete. Delete the partial download and the Hub client's cache.
+                # (`True` makes `rmtree` ignore errors.)
                 for leftover in (storage.partial_of, cache_of):
                     path = leftover(self._folder, self.base)
                     await trio.to_thread.run_sync(shutil.rmtree, path, True)
                 self.is_whole = True
                 self.received = self.base.size
                 self.problem = NO_MESSAGE
+            # This attempt found no missing library and no disk error, so an earlier problem of that
+            # kind is solved.
             if self.needs_owner:
                 self.problem = NO_MESSAGE
                 self.needs_owner = False
@@ -115,6 +124,7 @@ class Arrival:
             self.problem = self._disk_problem(error)
             self.needs_owner = True
         finally:
+            # No bytes arrive between two attempts.
             self._progress_samples.clear()
             self.source = self.source if self.is_whole else ""
 
@@ -124,6 +134,7 @@ class Arrival:
             return False
         if not storage.is_whole(self._folder, self.base):
             await self._scan_disk()
+        # `storage.take` looks for a copy, and puts it into the directory of bases.
         take = partial(storage.take, self._folder, self.base, map(Path, config.bases.folders))
         try:
             await trio.to_thread.run_sync(take, abandon_on_cancel=True)
@@ -143,6 +154,7 @@ class Arrival:
         """Ask the neighbours, and then the hub. Returns whether the base is complete."""
         neighbours = self.neighbours
         await self._scan_disk()
+        # No neighbour passes on a gated base.
         if self.base.gated:
             return await self._from_last_source(local, config)
 
@@ -150,6 +162,7 @@ class Arrival:
             self._last_offer_at = trio.current_time()
             self._on_progress(local.name_of(peer), neighbours.received)
 
+        # Fetch the missing pieces. If all are here, check the files and move them into place.
         if await neighbours.attempt(local, on_piece):
             try:
                 await trio.to_thread.run_sync(storage.finish, self._folder, self.base)
@@ -157,6 +170,9 @@ class Arrival:
                 return False
             self.source = self.source or HERE
             return True
+        # The neighbours have not completed the base. Wait for them until NEIGHBOURS_S after their
+        # last offer. The answer COMING (the neighbour is still fetching the base) is an offer too.
+        # The peer that has submitted the job does not wait.
         self.source = ""
         self.received = neighbours.received
         self._progress_samples.clear()
@@ -169,6 +185,7 @@ class Arrival:
 
     async def _from_last_source(self, local: LocalPeer, config: Config) -> bool:
         """Try the hub if that is allowed. If it fails, record that no source is left."""
+        # Only a base with a `revision` is from the Hub.
         if config.bases.hub and self.base.revision and await self._from_hub():
             return True
         self.problem = self._no_source(local, config)
@@ -176,6 +193,9 @@ class Arrival:
         return False
 
     async def _from_hub(self) -> bool:
+        """Download the base from the Hub, unless that has failed within the last HUB_RETRY_S.
+        Returns whether the base is here. Raises OSError if the disk is too full.
+        """
         if trio.current_time() < self._hub_at + HUB_RETRY_S:
             return False
         # Twice the size, because the files are copied out of the Hub client's cache.
@@ -190,8 +210,10 @@ class Arrival:
         return True
 
     def _on_progress(self, source: str, received: int) -> None:
+        """Note that `received` bytes are here in total, and that the newest came from `source`."""
         now = trio.current_time()
         samples = self._progress_samples
+        # The old samples say nothing about the speed of another source, or of a new start.
         if source != self.source or received < self.received:
             samples.clear()
         self.source = source
@@ -203,10 +225,12 @@ class Arrival:
             samples.popleft()
 
     def _check_space(self, needed: int) -> None:
+        """Raise OSError if `needed` more bytes would leave less than SPARE_BYTES free."""
         if needed and shutil.disk_usage(self._folder).free < needed + SPARE_BYTES:
             raise OSError(errno.ENOSPC, "")
 
     def _disk_problem(self, error: OSError) -> Message:
+        """Tell the owner why the base cannot be written, and what to do."""
         base = f"the base {self.base.name} ({megabytes(self.base.size)})"
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             return Message(
@@ -234,6 +258,7 @@ class Arrival:
         else:
             hub_reason = f"its download failed ({self._hub_error})"
         if self.base.gated:
+            # `way_through_gate` tells the owner how to get access to the base.
             advice = self.base.way_through_gate
             if self.base.revision:
                 advice += " as the user that runs gossipd"

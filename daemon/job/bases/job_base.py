@@ -5,7 +5,12 @@ owner's own permission from the Hugging Face Hub.
 Terms:
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
 - the *owner* is the person or organization that runs a peer;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`.
+- the *board* (`JobBoard`) holds the network's current job, as `posted`;
+- an *arrival* (`Arrival`) is the download of one base. It is *whole* when all files are here;
+- the *directory* (`BaseDirectory`) has the stored bases and the arrivals of all jobs of this peer;
+- a *piece* is the part of a file that a neighbour fetches with one request (a `Want`);
+- `local` is the state that the job's tasks share. `local.news()` waits until that state changes,
+  and `local.touch()` wakes the tasks that wait.
 
 Rules kept here:
 - nothing is fetched or given for a job that waits for approval or is refused;
@@ -38,7 +43,7 @@ from learner.job import reasons
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
 
-RETRY_S = 2.0
+RETRY_S = 2.0  # between two attempts to get the base
 SHOW_S = 1.0  # between two updates of the progress
 
 
@@ -53,7 +58,7 @@ class JobBase:
         self._config = config
         self._directory = directory
         self.base: Base | None = None
-        self.digest = ""
+        self.digest = ""  # identifies the base; '' without a base
 
     def on_posted(self) -> None:
         """Switch to the base of the new current job."""
@@ -79,6 +84,9 @@ class JobBase:
 
     @property
     def _is_accepted(self) -> bool:
+        """Whether this peer accepts the current job: the job is not refused, waits for no approval,
+        and is not a closed study that leaves this peer out. See the module's first rule.
+        """
         posted = self._board.posted
         if posted is None or self._local.is_outside:
             return False
@@ -99,6 +107,7 @@ class JobBase:
             self._directory.forget(self.digest)  # the owner has deleted the base from the disk
             self._local.touch()
             arrival = self._directory.arrival(base)
+        # The job has failed only if the owner must act. Otherwise it is still starting.
         if arrival.problem:
             state = State.FAILED if arrival.needs_owner else State.STARTING
             return Status(state, arrival.problem, reasons.NO_BASE)
@@ -110,8 +119,11 @@ class JobBase:
         """
 
         def missing() -> Arrival | None:
+            """Return the download that should run now, or None if no download is needed."""
             if self.base is None or (self.arrival is not None and self.arrival.is_whole):
                 return None
+            # The peer that has submitted the job gets the base even if it does not train, because
+            # it may be the only source for the others.
             is_needed = may_run() or (self.is_own and self._is_accepted)
             return self._directory.arrival(self.base) if is_needed else None
 
@@ -119,6 +131,8 @@ class JobBase:
             if (arrival := missing()) is None:
                 await self._local.news()
                 continue
+            # Download until the base is whole, or is no longer needed. Meanwhile, wake the other
+            # tasks every SHOW_S, so that the status shows the progress.
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._fetch, arrival)
                 while missing() is arrival:
@@ -137,6 +151,7 @@ class JobBase:
         had_problem = False
         event_data = {"name": arrival.base.name, "size_bytes": arrival.base.size}
         while True:
+            # Another job with the same base may complete it while this task waits for the lock.
             async with arrival.lock:
                 if not arrival.is_whole:
                     await arrival.attempt(local, self._config, is_own=self.is_own)
@@ -146,6 +161,7 @@ class JobBase:
                     "base.ready", {**event_data, "source": arrival.source, "seconds": seconds}
                 )
                 return
+            # Report a problem when it begins, and not at each attempt.
             if arrival.problem and not had_problem:
                 local.report("base.missing", {**event_data, "reason": str(arrival.problem)})
             had_problem = bool(arrival.problem)
@@ -201,11 +217,15 @@ class JobBase:
         folder = self._directory.folder
         if base is None or not self.pins(want.scope):  # another job has arrived
             raise FetchFailed(LACKS)
-        record = local.overlay.members.get(peer)
+        # Check the neighbour: it must not be blocked, and must take part in training (`learner`).
+        # The caller, `provide_piece`, has already refused gated bases.
+        member_entry = local.overlay.members.get(peer)
         if local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
-        if record is None or not record.learner:
+        if member_entry is None or not member_entry.learner:
             raise FetchFailed("it gives the base only to those who take part in the job")
+        # Check this peer: it must have accepted the job, and have the whole base. LACKS says that
+        # it does not have the base, and COMING that it is still fetching it.
         if not self._is_accepted:
             raise FetchFailed(LACKS)
         if (arrival := self.arrival) is not None and not arrival.is_whole:
@@ -217,6 +237,7 @@ class JobBase:
         if in_turn:
             await self._directory.turns.wait(peer)
         blob = await read_piece(storage.folder_of(folder, base) / file.name, file.size, want)
+        # Enter the piece into the owner's log of what was sent.
         local.record_blob(peer, run, want.stream, blob)
         return blob
 
@@ -225,9 +246,11 @@ async def provide_piece(jobs: Sequence[JobBase], peer: str, want: Want) -> Blob:
     """Return the piece that a neighbour requests, from any of this peer's `jobs` that may give it.
     Raises FetchFailed.
     """
+    # While any job trains, serve one neighbour after the other, to leave bandwidth for rounds.
     in_turn = any(job.is_training for job in jobs)
     refusal = FetchFailed(LACKS)
     jobs_with_file = [job for job in jobs if job.pins(want.scope)]
+    # If one job knows the file as gated, no other job may give it either.
     if any(job.is_gated for job in jobs_with_file):
         raise FetchFailed(GATED)
     for job in jobs_with_file:
@@ -242,6 +265,7 @@ def described(base: Base | None, config: Config) -> BaseDescription | None:
     """Describe a base for an owner who is asked to approve its job; None without a base."""
     if base is None:
         return None
+    # List where the base would come from. Only a base with a `revision` is from the Hub.
     hub_addresses = [hub.address()] if config.bases.hub and base.revision else []
     others = ["your neighbours", *hub_addresses]
     if base.gated:

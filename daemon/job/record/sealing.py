@@ -132,6 +132,7 @@ def seal(path: Path, record: Record, signer: Signer) -> int:
         file.write(len(header_bytes).to_bytes(PREFIX_BYTES, "little") + header_bytes)
         shutil.copyfileobj(source, file, PIECE_BYTES)
         size = file.tell()
+        # The file is complete, with zeros as its seal. Hash it, and write the seal over the zeros.
         digest = _file_sha256(file)
         _, signature = signer.word(EXPORT, (digest,))
         file.seek(SEAL_AT)
@@ -142,6 +143,8 @@ def seal(path: Path, record: Record, signer: Signer) -> int:
 def verify(path: Path) -> Verified:
     """Check an exported file. Raises NotVerified, OSError."""
     with path.open("rb") as file:
+        # Step 1: the seal must be in its place, and begin with the file's hash. The signature
+        # follows.
         beginning = file.read(SEAL_AT + SEAL_BYTES)
         if beginning[PREFIX_BYTES:SEAL_AT] != BEFORE_SEAL:
             raise NotVerified(NO_RECORD)
@@ -150,6 +153,7 @@ def verify(path: Path) -> Verified:
         if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", seal_text) is None:
             raise NotVerified(CHANGED)
         try:
+            # Step 2: read the record, and check the signatures of the sites and of the exporter.
             file.seek(0)
             header = _header(file)
             text = header.pop(METADATA)[RECORD]
@@ -170,12 +174,14 @@ def verify(path: Path) -> Verified:
 def _check(enclosed: Enclosed, digest: str, signature: bytes) -> tuple[str, Certified | None]:
     """Verify all signatures, and return the network's id and the exporter. Raises NotVerified,
     BadCertificate."""
+    # A network without certificates signs nothing, so the file must have no signature or chain.
     if not enclosed.authority:
         if any(signature) or enclosed.chain or any(signed.chain for signed in enclosed.signed):
             raise NotVerified(CHANGED)
         return "", None
     network = id_of_key(authority_key(enclosed.authority))
     for signed in enclosed.signed:
+        # A statement was signed as a *notice*, a message to all members, which has these fields.
         fields = (signed.peer, TOPIC, enclosed.run, signed.text, signed.at)
         if (
             author_of(enclosed.authority, signed.chain, signed.signature, NOTICE, fields).peer_id
@@ -192,6 +198,7 @@ def author_of(
 ) -> Certified:
     """Return the member that has signed these `fields`. Raises NotVerified, BadCertificate."""
     network = id_of_key(authority_key(authority))
+    # Check the chain as of its first valid moment, because it may have expired since.
     member = check_chain(chain, authority, read_chain(chain).begins_at)
     if not is_signed(member.public_key, signature, purpose, network, fields):
         raise NotVerified(f"a signature is wrong, so {CHANGED}")
@@ -224,6 +231,7 @@ def _tensors_sha256(file: IO[bytes], header: dict[str, Any]) -> str:
     start = file.tell()
 
     def pieces(begin: int, end: int) -> Iterator[bytes]:
+        """Yield the bytes of one tensor. The offsets count from the end of the header."""
         if not 0 <= begin <= end:
             raise ValueError("no range of bytes")
         file.seek(start + begin)

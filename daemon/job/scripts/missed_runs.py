@@ -12,7 +12,11 @@ Terms:
 - the *leader* is the peer that submitted the current job, and whose script begins each new run;
 - the *merge* is the averaging after the last round, which gives all peers the same model;
 - a *robust rule* is a way of averaging that limits the influence of Byzantine peers;
-- a *donor* is a neighbour that gives its model.
+- a *donor* is a neighbour that gives its model;
+- `local` is the state that the job's tasks share, and the `board` holds the current job (`posted`);
+- a run's *tally* counts what this peer has contributed to it. Its *outcome* records how it has
+  ended, with the hash of its final model;
+- an `Experiment` object names one run: it has the experiment's `number`, and the `run`'s name.
 
 Rules kept here:
 - only runs of the current experiment are given, to members that may get the current run's model;
@@ -91,10 +95,12 @@ class MissedRuns:
         posted = self._board.posted
         if posted is None or why_not_shared(posted.job):
             raise FetchFailed("this peer gives no model of an earlier run")
+        # Only runs of the current experiment are given. The run's name follows STREAM.
         wanted = replace(posted.job.experiment, run=want.stream.partition(" ")[2])
         version = self._experiments.finished_version(wanted)
         if not version:
             raise FetchFailed("this run has not ended here")
+        # A model that the user has imported from a file is never given.
         tally = read_tally(self._local.store, version)
         if tally is not None and tally.is_replaced:
             raise FetchFailed("this run's model was replaced here")
@@ -103,8 +109,10 @@ class MissedRuns:
             metadata, weights = await trio.to_thread.run_sync(read_final_weights, folder)
         except (OSError, NoCheckpoint):
             raise FetchFailed("this run's checkpoint cannot be read") from None
+        # The earlier job may have had fewer recipients, or a robust rule.
         if not _may_share(metadata.job, posted):
             raise FetchFailed("this run had other settings")
+        # If the final model's hash is known, the checkpoint must have exactly that model.
         outcome = self._local.run_table.final_outcome_of(version)
         if outcome is not None and not await _is_final(memoryview(weights), outcome):
             raise FetchFailed("this run's final model is not stored here")
@@ -149,6 +157,9 @@ class MissedRuns:
     async def _download_final(
         self, version: str, outcome: Outcome
     ) -> tuple[str, memoryview] | None:
+        """Ask the donors in turn, until one gives a model with the outcome's hash. Returns as
+        `_download` does. Only a run of the current experiment can be fetched.
+        """
         posted = self._board.posted
         stored = self._local.run_table.get(job_key(version))
         if posted is None or not stored:
@@ -156,6 +167,7 @@ class MissedRuns:
         experiment = job_from_json(stored, source="the run's job").experiment
         if experiment.number != posted.job.experiment.number:
             return None
+        # The model cannot be larger than this peer's own checkpoint of that run.
         max_bytes = checkpoint_files(self._stored_at(version))[0].stat().st_size
         for peer in self._donors(posted):
             download = await self._download(peer, posted, experiment.run, max_bytes)
@@ -190,6 +202,7 @@ class MissedRuns:
         def on_progress(received: int, size: int) -> None:
             silence.deadline = trio.current_time() + SILENT_DONOR_S
 
+        # Give up after SILENT_DONOR_S without any bytes: `on_progress` moves the deadline.
         with trio.move_on_after(SILENT_DONOR_S) as silence:
             try:
                 offer, weights = await self._local.overlay.fetch(
@@ -206,19 +219,26 @@ class MissedRuns:
         experiments.
         """
         number = posted.job.experiment.number
+        # 0 means that the job belongs to no experiment.
         if number in (0, self._experiment):
             return
         self._experiment = number
+        # Downloaded models lie beside the checkpoint folders. Their names begin with RECEIVED and
+        # the experiment's number.
         for path in self._stored_at(RECEIVED).parent.glob(f"{RECEIVED}*"):
             if not path.name.startswith(f"{RECEIVED}{number}-"):
                 with contextlib.suppress(OSError):  # a leftover file only uses disk space
                     path.unlink()
 
     def _path_of(self, wanted: Experiment) -> Path:
+        """Return the path of the file for a run's downloaded model."""
         return self._stored_at(f"{RECEIVED}{wanted.number}-{digest_of(str(wanted))}")
 
 
 async def _is_final(weights: memoryview, outcome: Outcome) -> bool:
+    """Whether the weights have the hash of the run's final model. Only the parts of the model that
+    the peers share are hashed.
+    """
     sha256 = await trio.to_thread.run_sync(sha256_of, weights, outcome.shared_ranges)
     return sha256 == outcome.shared_sha256
 

@@ -7,6 +7,10 @@ the person who runs a peer. The *learner* is the daemon's process that serves a 
 
 A member that does not train sends a short *reason code* to all others, in a signed *notice*.
 `learner.job.reasons` has a fixed text for each code.
+
+`local` is the state that the job's tasks share. The `board` holds the current job (`posted`), and
+the owner's *withdrawal*: the decision not to take part. A *deputy* is a member with a copy of the
+founder's key.
 """
 
 from __future__ import annotations
@@ -65,12 +69,15 @@ class ScriptWaits:
             return ""
         if interruption := self.interruption():
             return interruption
+        # The members for which the round, or its secure sum, waits now.
         awaited = {*progress.waits.awaited, *(progress.sums.awaited if progress.sums else ())}
         if progress.state is State.TRAINING and awaited:
             first_sentence = f"the round waits for {self._local.names_of(awaited)}"
             return ". ".join(
                 [first_sentence, *(self._describe_members(awaited) or ["See: gossipctl status"])]
             )
+        # No round is waiting. If the run itself waits, give its reason, and then describe the
+        # members that it waits for, or else all that are missing.
         if progress.state not in (State.WAITING, State.STARTING) or not progress.reason:
             return ""
         sentences = [str(progress.reason)]
@@ -105,6 +112,7 @@ class ScriptWaits:
         return f"{finding}. Unless a script runs there, its owner starts one: gossipd run SCRIPT"
 
     def _leader(self) -> str | None:
+        """Return the leader's id, or None if it is not known."""
         posted = self._board.posted
         return None if posted is None else posted.brief()["author"]
 
@@ -116,6 +124,7 @@ class ScriptWaits:
         """
         local = self._local
         me = local.overlay.my_id
+        # All other members that could train, whether they are online or not.
         members = {
             member.record.peer_id
             for member in local.overlay.members.members()
@@ -124,7 +133,9 @@ class ScriptWaits:
         lacks_peers = local.trainers.count_ready() < peers_needed
         if not lacks_peers:
             members &= {*local.trainers.live_others(), self._leader()}
+        # A member whose script has ended is not missing.
         sentences = self._describe_members(members - local.members.ended)
+        # Even all members together, with this peer, would be too few.
         if lacks_peers and len(members) + 1 < peers_needed:
             sentences.append(f"The network has too few members; {INVITE}")
         if lacks_peers and self._leader() == me:
@@ -149,9 +160,12 @@ class ScriptWaits:
         if not local.overlay.members.is_live(peer):
             sentence = f"{name} is offline; {START_AGAIN}"
             return f"{sentence}; or {TAKE_OVER}" if peer == self._leader() else sentence
+        # The member is online. Its owner may have declined the job or withdrawn from it.
         code = local.progress.withdrawals.get(peer)
         if code is not None:
             return f"{name} takes no part: {reasons.TEXTS[code]}"
+        # Otherwise use its notices: the topic REASON has its reason code for this run, and the
+        # topic SCRIPT says whether its script is starting.
         code = self._notices.read(REASON, local.progress.run).get(peer)
         if code in (None, reasons.NO_SCRIPT) and self._notices.read(SCRIPT).get(peer) == STARTING:
             return f"The script of {name} is still starting"

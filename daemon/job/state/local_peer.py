@@ -16,7 +16,10 @@ Terms:
 - a *notice* is a member's signed message to all other members, on a named *topic*;
 - a *study* is a job that lists the institutions that take part, its *sites*;
 - a network has a *first* job, and can have *added* jobs that run beside it;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+- a *closed* study exchanges models and results only among its sites;
+- a job's *author* is the member that has submitted it. An *order* is its command to all peers;
+- a *blob* is a large payload, such as a model, that a neighbour fetches from a named *stream*;
+- a *secure sum* adds the updates of several members, so that nobody sees a single update.
 """
 
 from __future__ import annotations
@@ -101,19 +104,24 @@ class LocalPeer:
         timeline: Timeline = NOT_WATCHED,
     ) -> None:
         """`sent`, `planned_steps` and `timeline` are shared by all jobs of this peer."""
+        # The overlay as this job sees it. In a closed study, it admits only the sites.
         self.closed_group = ClosedGroup(overlay, lambda names: self.sites.members_of_all(names))
         self.overlay: Group = self.closed_group
         self.store = store
         self.events = events
+        # The neighbours that the owner has blocked.
         self.trust = Trust(store, self.report)
+        # What the neighbours have reported about their training.
         self.view = View(self.ignores, trio.current_time)
         self.progress = Progress()
+        # The state that the owner sees (training, paused, …), and its reason.
         self.status = StatusKeeper(
             self.progress,
             reword=lambda reason: with_job(reason, self.added_name),
             on_change=self._on_status,
         )
         self.doing = self.status.doing
+        # The allowlist of the messages that may leave this peer.
         self.gate = Gate(self.is_recipient)
         self.trainers = Trainers(
             self.overlay,
@@ -122,14 +130,19 @@ class LocalPeer:
             progress=self.progress,
             members=lambda: self.members,
         )
+        # How many rounds, records and seconds this peer has contributed to the run's model.
         self.contribution = Contribution(store, self.trainers.has_older_neighbour)
         self.run_table = RunTable(store)
+        # The members that the owner accepts as partners in secure sums.
         self.approvals = MemberApprovals(store, self.able_to_sum)
         self.rounds = RoundLog(store, self.report)
+        # The owner's log of what this peer has sent about its model or data.
         self.sent = sent
         self.planned_steps = planned_steps
         self.timeline = timeline
-        # The neighbours that have returned this peer's own notices since their link came up.
+        # The neighbours that have *greeted* this peer since their link came up. A neighbour first
+        # returns this peer's own notices, and then sends its state, which is the greeting. Those
+        # notices may show that this peer was restored from an old snapshot.
         self.greeted_by: set[str] = set()
         # The name of an added job, or ''. Commands that are suggested to the owner need it as
         # --job.
@@ -158,6 +171,7 @@ class LocalPeer:
         self.sharing = MetricSharing(
             self.progress, send_to_neighbours=self._send_to_neighbours, report=self.report
         )
+        # The tasks that wait in `changed`, and those that wait in `news`.
         self._changed = trio.lowlevel.ParkingLot()
         self._news = trio.lowlevel.ParkingLot()
 
@@ -182,7 +196,11 @@ class LocalPeer:
         return self.sharing.min_records
 
     def is_recipient(self, peer: str) -> bool:
-        """Whether a neighbour may get messages about the current run."""
+        """Whether a neighbour may get messages about the current run.
+
+        In a closed study, both the neighbour and this peer must be sites, and the neighbour's
+        release must not be too old.
+        """
         group = self.closed_group
         if not group.is_closed:
             return True
@@ -245,6 +263,7 @@ class LocalPeer:
         """
         if job.training.mode == "async":  # releases that gave no order have ignored the setting
             return job.merges and self.merges_for_all
+        # The author's order matters only if the job's own setting does not ask for a merge.
         is_ordered = self.merges_for_all and not job.training.merge
         return job.merges or (job.can_merge and is_ordered)
 
@@ -262,21 +281,31 @@ class LocalPeer:
         self.touch()
 
     def send(self, peer: str, note: Note) -> None:
-        """Send a message to a neighbour. Blocked neighbours get no messages about jobs."""
+        """Send a note to a neighbour, or drop it if the neighbour may not have it.
+
+        Every note of the job leaves through this method. The caller is not told of a drop.
+        """
+        # A blocked neighbour is not told which job this peer has.
         if self.trust.blocks(peer) and isinstance(note, (JobState, JobOffer)):
             return
+        # In a closed study, notes about the run go only to its sites.
         if not self.gate.may_receive(peer, note):
             return
+        # The current run must allow this kind of note. A late note of an earlier run is normal, so
+        # it causes no warning.
         if not self.gate.passes_note(note, me=self.overlay.my_id):
             if not self.gate.is_outdated(note):
                 kind = note.topic if isinstance(note, Notice) else type(note).__name__
                 log.warning("a message of the kind %s is not sent: the current job has none", kind)
             return
         me = self.overlay.my_id
+        # After the owner has declined the job or withdrawn from it, no metrics leave this peer.
         if me in self.progress.withdrawals and has_own_metrics(note, me):
             return
+        # Metrics (`Shared`) go only to a neighbour that has greeted this peer; see `greeted_by`.
         if isinstance(note, Shared) and peer not in self.greeted_by:
             return
+        # The note may go. Adapt it to the neighbour's protocol version, log it, and send it.
         version = self.overlay.version_of(peer)
         if isinstance(note, TrainState):
             note = note.for_version(version)
@@ -292,8 +321,10 @@ class LocalPeer:
         A fetched model has the weights of that moment, so it may include steps of the round after
         `blob.version`.
         """
+        # A stream's first word names the kind of payload.
         what = stream.partition(" ")[0]
         progress = self.progress
+        # For a model: the last round whose steps it may include.
         until = min(blob.version + 1, progress.position.rounds) if what == "model" else 0
         size = memoryview(blob.data).nbytes
         self.bytes_sent += size
@@ -312,6 +343,7 @@ class LocalPeer:
         """Tell the owner and the neighbours of a new state, and the tasks of a new reason code."""
         if status.state is not before.state:
             if status.state in (State.PAUSED, State.NO_SCRIPT):
+                # In these states this peer takes no steps, and the others go on without it.
                 self.progress.position.drop_out()
             self.report("train.state", {"state": status.state.value, "reason": str(status.reason)})
             self.send_state()

@@ -16,7 +16,15 @@ Terms:
 - a *plan* is the compression and the overlap of training with transfers that the peers choose for
   slow connections;
 - a model's *layout* is the names, shapes and dtypes of its tensors;
-- the *joint model* is a model of which all peers hold an identical copy.
+- the *joint model* is a model of which all peers hold an identical copy;
+- a *preparation* is a numbered version of the code that turns files into the model's inputs
+  (`gossipd.inputs.preparation`);
+- a model's *body* is its frozen weights, which training does not change;
+- a *round's message* is the model or update that a peer offers in that round. It is not a note.
+
+Each class is one kind of note, and its `tag` names it on the wire. `since(N)` marks a field that
+exists from protocol version N on. A note comes from another machine, so each `__post_init__` checks
+its ranges and lengths, and raises ValueError.
 """
 
 from __future__ import annotations
@@ -184,12 +192,16 @@ class TrainState(Packed, frozen=True, tag="train"):
         return _STATE_BY_NAME[self.state]
 
     def fits(self, other: TrainState) -> bool:
-        """Whether the models of two peers can be mixed."""
+        """Whether the models of two peers can be mixed. They need the same layout, the same inputs,
+        and the same frozen weights.
+        """
         if _COMPARED(self) == _COMPARED(other):  # the usual case, asked for often in each round
             return True
+        # If either run is marked LENIENT, the digests in `facts` may differ.
         is_lenient = LENIENT in (self.facts[:1], other.facts[:1])
         has_same_inputs = (is_lenient or self.has_inputs_of(other)) and self.prepares_like(other)
-        # Runs of earlier releases go on as they began, with a warning.
+        # AS_RELEASED is the `freezing` of runs that an earlier release began. They go on as they
+        # began, with a warning, even if their frozen weights differ.
         has_same_body = AS_RELEASED in (self.freezing, other.freezing) or self.has_body_of(other)
         return self.layout == other.layout and has_same_inputs and has_same_body
 
@@ -200,17 +212,22 @@ class TrainState(Packed, frozen=True, tag="train"):
     def prepares_like(self, other: TrainState) -> bool:
         """Whether both peers preprocess their data alike: the versions are equal, or no difference
         in the inputs is known."""
-        named = {self.preparation, other.preparation} - {0}
-        # A state does not say whether the job has a pretrained base.
-        if len(named) > 1 and max(named) >= WHOLE:
+        known_versions = {self.preparation, other.preparation} - {0}
+        # Version WHOLE changed what a pretrained encoder reads. A state does not say whether the
+        # job has such an encoder, so from that version on, both versions must be equal.
+        if len(known_versions) > 1 and max(known_versions) >= WHOLE:
             return False
+        # Version BY_RECORD changed the pixels of transparent pictures, and of pictures with a
+        # colour profile. That matters only if one of the peers has such pictures.
         has_other_pixels = self.has_converted_colours or other.has_converted_colours
-        if has_other_pixels and len(named) > 1 and BY_RECORD in named:
+        if has_other_pixels and len(known_versions) > 1 and BY_RECORD in known_versions:
             return False
-        versions = {
+        # Apart from these cases, SAME_INPUTS maps each version to the earliest one that gives the
+        # same inputs. A remaining difference matters only if the data of a peer depend on it.
+        equivalent_versions = {
             SAME_INPUTS.get(state.preparation, state.preparation) for state in (self, other)
         }
-        differ = len(versions - {0}) > 1
+        differ = len(equivalent_versions - {0}) > 1
         return not (differ and (self.depends_on_preparation or other.depends_on_preparation))
 
     def from_version(self, version: int) -> TrainState:
@@ -227,10 +244,13 @@ class TrainState(Packed, frozen=True, tag="train"):
         """This state as it is sent to a peer with this protocol `version`. An older peer cannot
         compare preparations. If its preparation differs, it gets a changed `layout`, so that it
         refuses the trained model and shows the difference to its owner."""
+        # An older peer would refuse the unknown state STALLED.
         if self.state == STALLED and version < STALLS_SINCE:
             return msgspec.structs.replace(self, state="paused").for_version(version)
+        # A newer peer compares preparations itself, and an untrained model suits any inputs.
         if version >= PREPARATION_SINCE or not self.trained:
             return self
+        # `from_version` gives this state with the preparation that the older peer must have.
         if self.prepares_like(self.from_version(version)):
             return self
         text = f"data of preparation {self.preparation} (upgrade gossipd), {self.layout_text}"
@@ -358,6 +378,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
             raise ValueError("out of range")
 
 
+# The default of `Have.share`: both peers move halfway, to the mean of their models.
 HALF = 0.5
 
 
@@ -463,7 +484,8 @@ class Notice(Packed, frozen=True, tag="notice"):
 # `daemon.job.posting.notice_transfer` explains the next three messages. Since OFFERS_SINCE.
 NOTICE_ID_BYTES = 20
 CHAIN_ID_BYTES = 8  # the end of a notice's id
-MAX_OFFERED = 128  # more signed notices than fit a page
+MAX_OFFERED = 128  # more signed notices than fit into one `NoticePage`
+# The values of a byte in `NoticeRequest.wishes`.
 SKIP, WITHOUT_CHAIN, WITH_CHAIN = range(3)
 
 
@@ -497,15 +519,20 @@ class NoticeRequest(Packed, frozen=True, tag="notices?"):
 
 
 class NoticePage(Packed, frozen=True, tag="notices!"):
-    """The requested notices, each in the place that its id has in the offer."""
+    """The answer to a `NoticeRequest`: a batch of the requested notices.
+
+    `offer` identifies the offer, as in the request. Each notice has the position that its id has in
+    the offer; None stands for a notice that is not sent.
+    """
 
     offer: int
     notices: Annotated[tuple[Notice | None, ...], msgspec.Meta(max_length=MAX_OFFERED)]
 
 
 class InJob(Packed, frozen=True, tag="in"):
-    """A message about a job that was added to the network's first one. `job` is its id. Since
-    JOBS_SINCE."""
+    """An envelope for a note about an *added* job, which runs beside the network's first job. `job`
+    is that job's id, and `body` is the encoded note. Since JOBS_SINCE.
+    """
 
     job: str
     body: bytes
@@ -542,10 +569,12 @@ NOTES = Codec(Note | AverageNote, max_bytes=MAX_NOTE_BYTES)
 
 
 def _only_preparation(protocol_version: int) -> int:
+    """Return the preparation of a peer whose protocol version is too old to name it."""
     return AS_STORED if protocol_version <= 12 else AS_SEEN
 
 
 def _check_round(run: str, number: int) -> None:
+    """Raise ValueError unless a run's name and a count of rounds or steps are in range."""
     if not 0 <= number < 2**53 or len(run) > 128:
         raise ValueError("out of range")
 

@@ -5,7 +5,10 @@ Terms:
 - a *study* is a job that lists the institutions that take part, its *sites*;
 - an *issuer* is a member that may invite others and sign their certificates;
 - a *ticket* is a secret text with which a new peer joins the network;
-- the *store* is the daemon's database on disk.
+- the *store* is the daemon's database on disk;
+- the *member table* (`overlay.members`) has each member's signed entry, a `Record`. An entry's
+  `chain` is the member's certificate chain, which is empty in a network without certificates;
+- a member's id is derived from its key. A new key revokes the old id, and names its *successor*.
 
 Rules kept here:
 - a member's site is in its certificate, so only an issuer can give it. A network without
@@ -42,11 +45,12 @@ class Sites:
     ) -> None:
         self._overlay = overlay
         self._store = store
+        # Writes values to the store.
         self._remember = remember
         # The ids of each site's members. An empty list means that the site's member was revoked.
         self._members: dict[str, list[str]] = {}
         self._sites: dict[str, str] = {}  # the site of each member
-        self._former: dict[str, str] = {}
+        self._former: dict[str, str] = {}  # the site of each id that was revoked or replaced
         self._names = Counter[str]()  # how many live members have each name
         self._known_at = -1  # the version of the member table at the last `follow`
         # The names of all sites that studies have listed so far, in lower case.
@@ -78,6 +82,8 @@ class Sites:
         table = self._overlay.members
         if table.me.chain:
             return list(self._members.get(site, ()))
+        # Without certificates, the members that have the site's name stand for it: the live ones,
+        # or else one that is away.
         ids_with_name = [row.record.peer_id for row in table.members() if row.record.name == site]
         return [*filter(table.is_live, ids_with_name)] or ids_with_name[:1]
 
@@ -107,7 +113,9 @@ class Sites:
         site = self.of(peer)
         name = site if (record := table.get(peer)) is None else self.name_in(record)
         if site:
+            # The site's name is ambiguous if another member stands for that site.
             return site if self._members.get(site) in ([peer], []) else short(peer)
+        # A chosen name is ambiguous if another live member has it too.
         own_count = 1 if table.is_live(peer) else 0
         is_ambiguous = self._names[name] > own_count
         return short(peer) if not name or is_ambiguous else name
@@ -132,6 +140,7 @@ class Sites:
             known.append(member)
         if not table.me.chain:
             return MemberNames(known)
+        # Also pass the names that belong to sites, even if these have no member yet.
         invited = (site for site, expires_at in self.invited.items() if expires_at > time.time())
         return MemberNames(known, (*self.listed, *self.enrolled, *invited))
 
@@ -155,6 +164,8 @@ class Sites:
             self._former = json.loads(self._store.get(FORMER, "{}"))
         self._known_at = table.version
         self._names = Counter(record.name for record in table.live())
+        # Take the sites from the members' certificates, and keep the remembered site of each other
+        # member, such as one that the table has forgotten.
         records = (row.record for row in table.members())
         certified = {record.peer_id: site for record in records if (site := site_of(record.chain))}
         self._keep(
@@ -170,12 +181,16 @@ class Sites:
         """Store the site of each member in `claims`, after replacing changed keys by the new ids,
         and dropping revoked members.
         """
+        # Begin with the sites whose member was revoked, so that `is_excluded` stays true for them.
         by_site: dict[str, list[str]] = {site: [] for site, ids in self._members.items() if not ids}
         for peer, site in claims.items():
+            # The member's id after all changes of its key; empty if it was excluded.
             current_id = self._overlay.members.revocations.successor(peer)
             members = by_site.get(site, [])
+            # The new id inherits the site, unless it is certified for another site.
             keeps_site = current_id and claims.get(current_id, site) == site
             by_site[site] = sorted({*members, current_id}) if keeps_site else members
+        # Forget the oldest sites beyond MAX_KNOWN.
         by_site = dict([*by_site.items()][-MAX_KNOWN:])
         self.listed.update(site.casefold() for site in by_site)
         if by_site != self._members:
@@ -186,4 +201,5 @@ class Sites:
             self._remember({STORED: json.dumps(by_site), FORMER: json.dumps(self._former)})
 
     def _by_member(self) -> dict[str, str]:
+        """Return the site of each member, by inverting `_members`."""
         return {peer: site for site, members in self._members.items() for peer in members}

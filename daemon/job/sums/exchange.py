@@ -11,7 +11,16 @@ Terms:
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
 - a *note* is a small message to one neighbour;
 - the *owner* is the person or organization that runs a peer;
-- this peer's *approval* lists the members that its owner accepts as partners in a sum.
+- this peer's *approval* lists the members that its owner accepts as partners in a sum;
+- a *share* is the part of one member's masked update that goes to one member. A *slice* is the sum
+  of the shares that one member has got;
+- the *agreement* is the state machine by which the members find a group. The *driver* feeds it with
+  events. `driver.follow()` tells it what has changed at this peer and at the others;
+- the agreement has two results. `driver.mask` (a `Mask`) is the decision to mask for a certain
+  group, and not the random numbers. `driver.given_up` says why this update will not be summed;
+- an update *counts* if it comes from training steps; otherwise it is empty, and hides nothing;
+- an update *repeats* if training the round again would give about the same values;
+- a member's *weight* is its factor in the sum.
 
 Rules kept here:
 - the update stays in the learner. Only shares, slices and the joint model are served;
@@ -80,20 +89,19 @@ class SumExchange:
         self._local = setup.local
         self._job = setup.job
         self._driver = Driver(setup.local, run=setup.run, job=setup.job)
+        # Shows the owner for whom this peer waits, and what became of each sum.
         self._reporter = SumReporter(setup.local, setup.run)
+        # What other members can fetch: the shares and the slice, and the joint model.
         self._served = Served()
         self._models = self._new_outbox()
-        self._has_model = False
+        self._has_model = False  # true after the first `take_up_model`
         self._last: Mask | None = None  # the last complete sum
-        self._delay_s = 0.0
-        self._state_at = 0.0
+        self._delay_s = 0.0  # the pause after the next sum in which this peer finds a problem
+        self._state_at = 0.0  # the earliest time at which this peer's state is sent again
         self.epoch = 0  # a digest of the last group
-        if (
-            not setup.configured.trained
-            # Forget the last group: sums from new initial weights reveal nothing about the earlier
-            # sums.
-        ):
-            # If that fails, the last group stays binding, and the owner is asked.
+        if not setup.configured.trained:
+            # Forget the last group: sums from a new, untrained model reveal nothing about the
+            # earlier sums. If that fails, the last group stays binding, and the owner is asked.
             with suppress(StoreFailed):
                 setup.local.approvals.keep_group(())
         setup.nursery.start_soon(self._driver.run)
@@ -168,10 +176,15 @@ class SumExchange:
         return False
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Add this peer's update to the sum of a group, or discard it."""
+        """Add this peer's update to the sum of a group, or discard it.
+
+        `trained` describes the round's local training. `mix` ends the round in the learner.
+        """
         driver = self._driver
         number = trained.round
         began = trio.current_time()
+        # Step 1: the learner makes a key for this update. `incoming` will fetch the shares and
+        # slices of the others; `sizes` has their length in bytes for each size of the group.
         offered, _ = await self._call(commands.OfferSum(number), commands.SumOffered)
         incoming = Incoming(
             self._local,
@@ -187,10 +200,13 @@ class SumExchange:
             wake=self._local.touch_round,
         )
         try:
+            # Step 2: offer the key, and run the sum. The shares of the proposed group are requested
+            # in advance.
             self._offer(number, offered)
             incoming.ask(driver.agreement.proposed)
             with self._reporter.waiting():
                 problem = await self._sum(trained, incoming, offered)
+            # Step 3: a problem makes the agreement give up. If it has not given up, apply the sum.
             if problem:
                 driver.handle(events.Failed())
             if driver.given_up is None:
@@ -203,6 +219,7 @@ class SumExchange:
             incoming.close()
             self._local.bytes_received += incoming.received_bytes
             self._served.end_sum()
+        # The agreement has given up, so the update is discarded and the round is trained anew.
         return await self._discard(trained, mix, problem, has_work=offered.counts)
 
     async def finish_run(self) -> bool:
@@ -221,6 +238,11 @@ class SumExchange:
     # One sum.
 
     def _offer(self, number: int, offered: commands.SumOffered) -> None:
+        """Tell the agreement that this peer has an update for round `number`.
+
+        `Ready` describes the update without revealing it. `Joint` names the model from which the
+        update was trained.
+        """
         local = self._local
         weight = local.sizes.own if weighs_records(self._job) else 1
         ready = Ready(offered.key, float(weight), offered.exponents, offered.counts)
@@ -242,6 +264,8 @@ class SumExchange:
             is_needed = offered.is_held_back and not driver.agreement.proposed
             return driver.mask is not None or is_needed or trained.is_run_over()
 
+        # Step 1: wait for a group. If the wait ends without a decision of the agreement, take the
+        # offer back.
         await self._wait(is_decided)
         if driver.mask is None and driver.given_up is None:
             driver.withdraw()
@@ -249,10 +273,13 @@ class SumExchange:
                 driver.follow()  # the others have to wait for its next update
         if (mask := driver.mask) is None or driver.given_up:
             return ""
+        # Step 2: check the group against the owner's approval, before anything is masked.
         if problem := self._close_approval(mask, repeats=bool(offered.repeats)):
             return problem
         incoming.on_group(mask)
 
+        # Step 3: the learner masks the update, and cuts it into shares. A `Term` describes one
+        # member's summand. No command is cancelled, so check `given_up` when the command is done.
         group = tuple(
             commands.Term(peer, ready.key, ready.weight, tuple(ready.exponents))
             for peer, ready in mask.members.items()
@@ -263,6 +290,7 @@ class SumExchange:
             return masked.problem
 
         async def add(others: list[Payload]) -> Buffer:
+            """Let the learner add the others' shares to its own share, and return the slice."""
             nonlocal problem
             added, own = await self._call(commands.AddShares(number), commands.SharesAdded, others)
             problem = added.problem
@@ -271,8 +299,10 @@ class SumExchange:
         async def wait(is_done: Callable[[], bool]) -> bool:
             return not problem and await self._wait(is_done, incoming.awaited)
 
+        # Step 4: exchange the shares, and then the slices. The result is None if that was given up.
         if await all_reduce(mask, shares, self._served, incoming, add=add, wait=wait) is None:
             return problem
+        # Step 5: the learner *opens* the sum: it puts the slices together, and decodes them.
         opening = commands.OpenSum(number)
         opened, _ = await self._call(opening, commands.SumOpened, incoming.take(SLICE))
         return opened.problem
@@ -284,9 +314,13 @@ class SumExchange:
         approvals = self._local.approvals
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
         try:
+            # If the owner was never asked, the approval is still *open*: each member that arrives
+            # counts. Closing it fixes the members that are there now.
             approved = approvals.close()
             if counting and not approved.admits(mask.members, counting, repeats=repeats):
                 return "the approved members have changed meanwhile"
+            # If updates repeat, store this group: a later sum in another group could reveal an
+            # update.
             if counting:
                 approvals.keep_group(mask.members if repeats else ())
         except StoreFailed as error:
@@ -301,6 +335,7 @@ class SumExchange:
         me = self._local.overlay.my_id
         mask = self._driver.mask
         assert mask is not None
+        # Describe the round for the metrics: the weights, and how long this peer has waited.
         total = sum(ready.weight for ready in mask.members.values())
         weights = {peer: ready.weight / total for peer, ready in mask.members.items()}
         own_weight = weights.pop(me)
@@ -318,7 +353,9 @@ class SumExchange:
             began + self._reporter.idle_s, driver.ready_times(others)
         )
         self._reporter.on_summed(mask, incoming.slow(trained.local_s))
+        # Slower members may still need this peer's slice.
         self._served.keep_slice()
+        # Apply the sum, and tell the agreement the digest of the new joint model.
         averaged = await mix(gathered, counts=True)
         self.on_model_replaced()
         joint = await self._describe(trained.round)
@@ -337,10 +374,13 @@ class SumExchange:
         """
         given_up = self._driver.given_up
         assert given_up is not None
+        # An empty update that this peer has taken back itself is not worth a report.
         if has_work or given_up.cause is not Cause.WITHDRAWN:
             self._reporter.on_discarded(trained.round, given_up, problem)
         averaged = await mix(Gathered(), counts=False)
         if problem:
+            # Back off: no pause after the first problem, then FIRST_DELAY_S, then twice as long
+            # each time. The pause ends early if training is paused, or a member has a later model.
             delay_s = self._delay_s
             self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
             with self._reporter.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
@@ -371,6 +411,7 @@ class SumExchange:
     async def _call(
         self, command: Command, answer: type[R], payload: Sequence[Payload] = ()
     ) -> tuple[R, Buffer]:
+        """Send the learner a command, and return its reply of type `answer` with the payload."""
         return await self._setup.learner.call(command, answer, payload)
 
     async def _describe(self, completed: int) -> Joint:

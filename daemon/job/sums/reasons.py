@@ -29,16 +29,23 @@ def why_no_group(
 ) -> tuple[str, tuple[str, ...]]:
     """Explain why `choice.best_group` found no group with these arguments.
 
-    Returns a text, and the members whose names are to replace {} in it.
+    `terms` has the conditions of each known member, including this peer (`me`). Returns a text,
+    and the members whose names are to replace {} in it. The first cause that applies is given.
     """
+    # A member is *present* if it hears this peer. `counted` is the number of present, approved
+    # members that have an update.
     present = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
     away = tuple(sorted(approved.members - present))
     idle_approved = tuple(sorted(approved.members & idle))
     counted = len(approved.counted(present - idle))
+    # Cause 1: this peer needs exactly its approved members, and they are too many, or not all are
+    # there with an update.
     if terms[me].whole and len(approved.members) > MAX_MEMBERS:
         return f"{WHOLE}, but these are more than {MAX_MEMBERS}; use private training", ()
     if terms[me].whole and (away or idle_approved):
         return WHOLE + "; it waits for {}", away + idle_approved
+    # Cause 2: too few approved members have an update. Say what would help: approving the newcomers
+    # if they fill the gap, or else the idle or absent members.
     if counted < approved.smallest:
         too_few = (
             f"a secure sum needs updates of {approved.smallest} approved members, and has {counted}"
@@ -52,6 +59,7 @@ def why_no_group(
                 idle_approved,
             )
         return (too_few + "; it waits for {}", away) if away else (too_few, ())
+    # Cause 3: there are enough members, but not all of them hear each other.
     candidates = present & approved.members if terms[me].whole else present
     if not_hearing_all := tuple(
         sorted(peer for peer in candidates if not candidates <= set(terms[peer].hears))
@@ -60,11 +68,13 @@ def why_no_group(
             "too few members all reach each other for a secure sum; {} miss some",
             not_hearing_all,
         )
+    # Cause 4: the group does not meet another member's conditions.
     refusing = tuple(
         sorted(peer for peer in candidates if not accepts(terms[peer], candidates, idle))
     )
     if refusing:
         return "{} approved other members than those present; their status says which", refusing
+    # Only one cause is left: the group is full.
     return f"a secure sum has at most {MAX_MEMBERS} members, and this peer is not among them", ()
 
 
@@ -81,6 +91,7 @@ def why_left_out(
     excluding = tuple(sorted(peer for peer in terms if me in terms[peer].sit_out))
     if excluding:
         return "this peer sits out some rounds, because it was lost during sums with {}", excluding
+    # Look for members that those `elsewhere` hear, but that do not hear this peer.
     mutual = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
     if unreachable := {other for peer in elsewhere for other in terms[peer].hears} - mutual:
         reason = "the others propose a group without this peer, as it has no connection to {}"

@@ -9,7 +9,9 @@ Terms:
 - a model's *layout* is the names, shapes and dtypes of its tensors;
 - the *joint model* is a model of which all peers hold an identical copy;
 - a run *gives way* when it is resubmitted with the algorithm dpsgd in place of scaffold, so that a
-  member with an older release can take part.
+  member with an older release can take part;
+- a *closed* study gives its model only to its sites;
+- *personal* layers (`model.personal`) stay at each peer, and are never sent.
 
 Rules kept here:
 - every run keeps its last checkpoint until the owner deletes it; only the current run keeps two.
@@ -131,6 +133,7 @@ def disk_usage(data_dir: Path, run: str = "*") -> int:
 
 
 def _saved_run(folder: Path) -> SavedRun:
+    """Describe the run in `folder` by its newest checkpoint that can be read."""
     size = disk_usage(folder.parent.parent, folder.name)
     for path in checkpoint_files(folder):
         with contextlib.suppress(OSError, NoCheckpoint):
@@ -187,6 +190,8 @@ def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: st
         if saved.metadata is not None
         and (saved.run == run or _may_start_from(saved, job, run, gave_way))
     }
+    # A run resumes from its own checkpoint. Otherwise it starts from the first of `runs` that it
+    # may continue.
     if run in trained:
         return trained[run]
     return next(iter(trained.values()), 0)
@@ -200,10 +205,14 @@ def supersedes(latest: SavedRun, finished: SavedRun) -> bool:
     later = latest.job
     if job is None or later is None or finished.metadata is None or latest.metadata is None:
         return False
+    # A finished run of a script's experiment is never resumed.
     if job.experiment.number:
         return True
+    # The job could not start from the latest model if that would reveal a secret model, or if the
+    # job has differential privacy and the latest run had none.
     if why_exposed(job, later, latest.run) or (job.privacy.active and not later.privacy.active):
         return False
+    # The model `values` is input data, so only the same training can continue it.
     if job.model.name == "values" and not job.is_same_training(later):
         return False
     has_same_layout = finished.metadata.layout == latest.metadata.layout
@@ -223,6 +232,7 @@ def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
         return _is_same_run(job, earlier) and _has_same_columns(job, earlier)
     if saved.run != gave_way or earlier is None:
         return False
+    # The job must be the very next version, and the replacement of the one that gave way.
     return _version_of(run) == _version_of(saved.run) + 1 and is_fallback(job, earlier)
 
 
@@ -234,6 +244,7 @@ def _is_same_run(job: Job, earlier: Job | None) -> bool:
 
 
 def _version_of(run: str) -> int:
+    """Return the job's version from a run's name, such as 3 from '3-1f…'."""
     return int(run.partition("-")[0])
 
 
@@ -242,12 +253,16 @@ def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
 
     It must not if that would reveal a model that a closed study or secure aggregation keeps secret.
     """
+    # Case 1: the earlier run was a closed study, and more members would get its model now.
     if earlier is not None and (
         new_recipients := job.study.recipients_beyond(earlier.study.recipients)
     ):
         return CLOSED.format(run=run, further=new_recipients)
+    # Case 2: each member has its own model from the earlier run. A job with a joint model would
+    # give one of these models to all.
     if earlier is None or not exchange_of(earlier).is_joint:
         return OWN_MODEL.format(run=run) if exchange_of(job).is_joint else ""
+    # Case 3: the earlier run had a joint model, but layers that were personal would now be sent.
     if not set(earlier.model.personal) <= set(job.model.personal):
         return PERSONAL.format(run=run)
     return ""

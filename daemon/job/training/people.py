@@ -4,9 +4,12 @@ first.
 A job waits for people if someone has to approve it, join it, start a daemon or a training script,
 repair their data, or end a pause.
 
-People have to approve, join, start a daemon or a script, mend their data, or end a pause.
-
 Terms:
+- the *learner* is the process that trains one job. A job needs a *place* to have a learner, and a
+  peer has few places. A job *gives way* when it leaves its place to another job;
+- a *turn* is a period of ten minutes. If more jobs want a place than there are, they take turns;
+- a *reason code* (`learner.job.reasons`) tells the other members why a peer does not train;
+- the *roster* lists a study's sites, each with its state (`Standing`);
 - the *owner* is the person or organization that runs a peer;
 - a *study* is a job that lists the institutions that take part, its *sites*;
 - a *notice* is a member's signed message to all other members, on a named *topic*;
@@ -88,6 +91,9 @@ class PeopleWait:
         if job is not None:
             self._follow_own_state()
             status = self._why_waiting(job)
+        # A new wait begins a period of GRACE_S, which ends at `look_at`. The status is set when
+        # that period is over. It is set at once if the job waits already, or is at rest and so has
+        # no learner to lose. A wait that has ended is cleared at once.
         now = trio.current_time()
         self.look_at = min(self.look_at, now + GRACE_S)
         is_due = self.status or self._local.progress.state.is_at_rest or now >= self.look_at
@@ -102,6 +108,7 @@ class PeopleWait:
         progress = self._local.progress
         if progress.state.is_finished:
             self._finished_run = progress.run
+        # A job that gives way has no learner that could show a fault, so keep the remembered fault.
         if progress.status.gives_way:
             return
         self._own_fault = None
@@ -114,11 +121,13 @@ class PeopleWait:
     def _why_waiting(self, job: Job) -> Status | None:
         """Return the status that says which action of people the job waits for, or None."""
         local = self._local
+        # First the causes at this peer: its own fault, a pause, and a missing approval.
         if self._own_fault is not None:
             return self._own_fault
         if local.pause:
             command = "gossipctl train resume" if local.paused else "gossipctl job resume"
             resume = Remedy(f"to go on: {command}", page="")
+            # `local.paused` is set by this peer's owner. Otherwise all peers were paused.
             code = reasons.PAUSED if local.paused else reasons.TURN
             return _giving_way(Message(f"training is paused {local.pause}", resume), code)
         if self._has_unapproved_sites(job):
@@ -126,6 +135,8 @@ class PeopleWait:
             message = Message("sites have joined since your approval", approve)
             return _giving_way(message, reasons.APPROVAL)
 
+        # Then the causes at other members: missing sites, or too few peers for the rounds that are
+        # left.
         held_up = self._held_up_members()
         if sites := self._awaited_sites(job, held_up):
             return _giving_way(Message(f"the study waits for {in_words(sites)}"))
@@ -143,6 +154,7 @@ class PeopleWait:
         study begins only when each owner has approved all sites.
         """
         local = self._local
+        # The approved members; None if the owner was not asked, so that all count.
         approved = local.approvals.named
         if not job.privacy.secure_aggregation or approved is None or local.progress.start.has_begun:
             return False
@@ -152,6 +164,8 @@ class PeopleWait:
     def _held_up_members(self) -> set[str]:
         """Return the members that do not train until their owners act."""
         progress = self._local.progress
+        # A member is held up if its owner has withdrawn, or its reason code is not temporary. A
+        # missing script does not count if the member has announced that its script is coming.
         expected_scripts = self._notices.read(SCRIPT)
         held_up = set(progress.withdrawals)
         for peer, code in self._notices.read(REASON, progress.run).items():
@@ -171,6 +185,8 @@ class PeopleWait:
         awaited = []
         for site in missing(progress.start.roster):
             peer = site.peer or ""
+            # A site that is only preparing or connecting needs no person, unless it is held up or
+            # blocked.
             will_be_ready = site.state in (Standing.NOT_READY, Standing.NOT_LINKED)
             will_be_ready = will_be_ready and peer not in held_up and not local.trust.blocks(peer)
             if peer != local.overlay.my_id and not will_be_ready:

@@ -21,7 +21,13 @@ Terms:
 - the *joint model* is a model of which all peers hold an identical copy;
 - a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
 - the *merge* is the averaging after the last round, which gives all peers the same model;
-- the *gate* (`daemon.job.state.gate`) decides which messages may leave this peer.
+- the *gate* (`daemon.job.state.gate`) decides which messages may leave this peer;
+- a round's *message* is the model or update that a peer offers to its partners;
+- a *notice* is a member's signed statement to all other members;
+- `local` is the state that the job's tasks share. `local.touch()` wakes the tasks that wait for a
+  change of it, and `local.report` records an event for the owner;
+- `configured` is the learner's reply after it has loaded the job: the model's size, its *layout* (a
+  digest of the tensors' names and shapes), and the round of its checkpoint.
 """
 
 from __future__ import annotations
@@ -94,7 +100,7 @@ NO_IMPORT = (
 
 
 class Run:
-    """Trains one posted job with a learner that is ready."""
+    """Trains one submitted job with a learner that is ready."""
 
     def __init__(
         self,
@@ -104,6 +110,7 @@ class Run:
         start: Start,
         notices: Notices,
     ) -> None:
+        """Build the parts of the run, and the `Loop` that uses them. `train` starts the loop."""
         run = start.posted.run
         job = start.posted.job
         configured = start.configured
@@ -115,7 +122,7 @@ class Run:
         self._folder = start.folder
         self._tensors = start.tensors
         self._round_lock = trio.Lock()  # held during a round, so that the model is not replaced
-        self.run = run
+        self.run = run  # the run's name: the job's version and digest
         # The neighbours' requests that wait for a message that does not exist yet.
         self._waiting: set[trio.CancelScope] = set()
         self._has_ended = False
@@ -130,11 +137,13 @@ class Run:
         learner = self._watched
 
         def is_planned() -> bool:
-            """Whether the run compresses its messages by a plan. A peer that forges its messages
-            for tests does not, because it sends each neighbour a whole model.
+            """Whether the run has a *plan*, by which peers compress their messages on slow
+            connections. A peer that forges its messages for tests (`lies`) uses no plan, because it
+            sends each neighbour a whole model.
             """
             return not start.lies and has_plan(notices, start.posted)
 
+        # The rounds: the kind of exchange that the job asks for, and the count of completed rounds.
         setup = Setup(
             local, learner, nursery, run, job, shareable_reply, self._take_model, is_planned
         )
@@ -142,6 +151,7 @@ class Run:
         self._counter = RoundCounter(
             setup, self.exchange, history=start.history, was_joint=start.was_joint
         )
+        # The end of the run: the merge, and the comparison of the members' final models.
         final_models = FinalModels(local, notices)
         merging = MergeAtEnd(
             local,
@@ -157,7 +167,9 @@ class Run:
         self.exchanges: Exchanges = (self.exchange, self.merging)
         self.checkpoints = Checkpoints(local, learner, job=job)
         self._report_start()
+        # The ledger counts the privacy budget ε that training spends.
         self.ledger = Ledger(local, learner, run=run, job=job, owner=start.owner)
+        # `RunOwners` records which members have trained the run with their scripts.
         self._owners = RunOwners(local, notices, job)
         self._loop = Loop(
             setup,
@@ -184,6 +196,8 @@ class Run:
         progress.model.layout_text = configured.layout_text
         progress.model.size_bytes = BYTES_PER_VALUE * configured.dimension
         local.touch()
+        # The learner has loaded a checkpoint, either of this run (it is resumed) or of the earlier
+        # run that `continues` names.
         if configured.round:
             self._restart_sums()
         if configured.continues:
@@ -205,9 +219,13 @@ class Run:
         self._nursery.start_soon(self._watched.watch)
         self._nursery.start_soon(self._owners.follow)
         try:
+            # Note that this release trains the run from its first private step, so that the owner
+            # gets no warning about a flaw in the ε of earlier releases.
             await mark_if_new(self._local.store, self._folder.parents[1], self.run, self._job)
             await self._loop.train()
         finally:
+            # Free the reserved privacy budget, note that this peer waits for nobody, and end the
+            # neighbours' requests that wait in `_provide_ahead`.
             self.ledger.release()
             self._local.progress.waits.wait_for((), trio.current_time())
             self._has_ended = True
@@ -218,7 +236,7 @@ class Run:
         """Make all peers restart the algorithm's sum over all peers, if it keeps such a sum (as
         gradient tracking does).
 
-        This peer has lost its term of the sum. Publishing a new member entry changes the digest of
+        This peer has lost its summand. Publishing a new member entry changes the digest of
         the participants, which triggers the restart.
         """
         if self._configured.keeps_sum:
@@ -226,6 +244,7 @@ class Run:
 
     def has_gradients(self, stream: str) -> bool:
         """Whether the blobs of a stream carry this peer's mean gradient, if it has computed one."""
+        # Only the algorithm SCAFFOLD sends gradients, in the streams of a round's messages.
         # ASK also covers the stream ANSWER, whose name begins with the same word.
         has_messages = stream.partition(" ")[0] in (STREAM, SHARE, ASK)
         return self._job.algorithm.name == SCAFFOLD and has_messages
@@ -256,6 +275,7 @@ class Run:
 
     async def export_model(self, target: Path) -> Exported:
         """Write the model as safetensors. Raises LearnerFailed, LearnerDied, OSError."""
+        # A sandboxed learner cannot write to `target`, so it may get a temporary `file`.
         async with written_for(target, self._folder, self._job) as file:
             reply, _ = await self.ask(Export(str(file)), Exported)
         return replace(reply, path=str(target))
@@ -266,6 +286,8 @@ class Run:
         OSError."""
         if self.exchange.is_joint:
             raise LearnerFailed("job", NO_IMPORT)
+        # A sandboxed learner may get a copy as `file`. `run_in` lets the import finish even if the
+        # caller is cancelled.
         async with readable(Path(path), self._folder, self._job) as file:
             return await run_in(self._nursery, lambda: self._import(name or path, file))
 
@@ -273,6 +295,8 @@ class Run:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
         if want.scope != self.run:
             raise FetchFailed("another job is running here")
+        # The names and shapes of the model's tensors. The zeros are the blob's version and its
+        # number of records, which mean nothing here.
         if want.stream == TENSORS:
             return Blob(0, self._configured.layout, 0, self._tensors)
         # With a joint model, always serve: a slower member may need a part of the last secure sum.
@@ -280,13 +304,16 @@ class Run:
             self._check_serving()
         if want.stream == MERGE:
             return self.merging.provide(peer, want)
+        # With `ahead`, the neighbour asks early for a round's message that may not exist yet.
         provide = self._provide_ahead if want.ahead else self.exchange.provide
         blob = await provide(peer, want)
+        # Check this after the wait, because the owner may have blocked the neighbour during it.
         if self._local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you meanwhile")
         return blob
 
     def _check_serving(self) -> None:
+        """Raise FetchFailed if this peer is in a state in which it has no model to give."""
         if self._local.progress.state.lacks_model:
             raise FetchFailed(f"this peer is {self._local.progress.state}")
 
@@ -305,7 +332,11 @@ class Run:
         raise FetchFailed("the run has ended")
 
     async def _take_model(self, fragment: int = 0, *, sent: bool = False) -> tuple[int, Buffer]:
-        """Copy the model from the learner; see `daemon.job.exchange.outbox.TakeModel`."""
+        """Copy the model from the learner, and return the number of completed rounds and the bytes.
+
+        A `fragment` above 0 selects one fragment. With `sent`, return the model as the neighbours
+        know it. See `daemon.job.exchange.outbox.TakeModel`. Raises FetchFailed.
+        """
         if not sent:
             self._check_serving()
         if not sent and fragment not in model_parts(self._job):
@@ -326,14 +357,17 @@ class Run:
                 raise LearnerFailed("job", reason)
             imported, _ = await self._learner.call(Import(str(file)), Imported)
             imported = replace(imported, path=path)
+            # Tell each part that keeps something about the old model.
             local.contribution.on_imported()
             self.exchange.on_model_replaced()
             await self._loop.on_imported()
             self._restart_sums()
             if self._job.privacy.active:
+                # The run's ε does not cover the data on which the imported model was trained.
                 await self.ledger.note_uncounted(IMPORT)
             await evaluate_last(local, self._learner)
         results = {"accuracy": imported.accuracy, "test_loss": imported.test_loss}
+        # `earlier` is the number of rounds that trained the model before this run.
         self._counter.on_model_replaced(earlier=imported.trained - imported.round)
         local.report("model.imported", {"path": path, "round": imported.round, **results})
         await self.checkpoints.save()
