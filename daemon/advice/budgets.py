@@ -37,6 +37,8 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
     if settings is None or not settings.privacy.active:
         return NO_MESSAGE
     store = job.local.store
+    # Count the other runs that have spent ε: those with recorded private steps, and those for which
+    # the owner has *declared* an ε, for example after a restore from a backup.
     earlier_runs = {steps.run for steps in store.private_steps()} - {new_run}
     declared_elsewhere = {
         run: spent for run, spent in declared(store).items() if spent and run != new_run
@@ -50,6 +52,7 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
         )
     if not count:
         return Message(limit_text)
+    # Give an upper bound of the total if every ε is known. Otherwise say where to find the total.
     total: Remedy | str
     spent = _sum_of_epsilons(store, earlier_runs)
     if spent is None:

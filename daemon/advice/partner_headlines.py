@@ -7,7 +7,7 @@ Terms:
   some other peers, its *partners*;
 - `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
 - `job.local` is this peer's state in the job;
-- to *mix* models is to average them;
+- a `Headline` has a tone: "attention" if the owner should look at it, "quiet" if not;
 - an `Absence` is a member that is away, with the time at which it went.
 """
 
@@ -35,6 +35,7 @@ UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
 def cut_off(job: LocalJob) -> Headline | None:
     """Return a headline if this peer has lost its links to all other peers; otherwise None."""
     lost_link_events = job.local.events.since(0, prefix="link.down")
+    # Being cut off needs at least two other peers that train, no link now, and an earlier link.
     if job.local.trainers.count_others() < 2 or job.local.overlay.links or not lost_link_events:
         return None
     since = time.strftime("%H:%M on %d %B", time.localtime(lost_link_events[-1].at))
@@ -65,17 +66,21 @@ def concern(job: LocalJob) -> Headline | None:
     """
     if separation := cut_off(job):
         return separation
+    # A peer without progress, or an unusually long wait.
     delay = hold_up(job)
-    absent = as_sentences(delay.message) if delay else None
+    other_problem = as_sentences(delay.message) if delay else None
     progress = job.local.progress
     # The rounds are over, and the peers only average their final models.
     if progress.results.merged is not None:
-        return Headline("attention", absent) if absent else None
-    absent = absent or _left_out(job)
+        return Headline("attention", other_problem) if other_problem else None
+    other_problem = other_problem or _left_out(job)
     # A member may be absent for the whole run, and that must not hide this peer's own warning.
-    if absent and progress.warnings and not progress.health.alone_rounds:
-        absent = absent.with_remedies(as_sentence(progress.warnings[0]))
-    message = _many_away(job) or _incompatible_neighbour(job) or _harmful_neighbour(job) or absent
+    if other_problem and progress.warnings and not progress.health.alone_rounds:
+        other_problem = other_problem.with_remedies(as_sentence(progress.warnings[0]))
+    # The first of these problems that applies is the most important one.
+    message = (
+        _many_away(job) or _incompatible_neighbour(job) or _harmful_neighbour(job) or other_problem
+    )
     return Headline("attention", message) if message else None
 
 
@@ -107,6 +112,8 @@ def _incompatible_neighbour(job: LocalJob) -> Message | None:
     """
     own_state = job.local.train_state()
     for peer, state in sorted(job.local.view.states().items()):
+        # Look only at models that are mixed with this one (`fits`). Runs that are older than these
+        # checks mix them in spite of a difference.
         if state.run != own_state.run or not own_state.fits(state):
             continue
         name = job.local.name_of(peer)
@@ -190,6 +197,8 @@ def waiting(job: LocalJob) -> Headline:
             f"Training waits for {counted(missing, 'more peer')}.",
             page=f"Training waits for {counted(missing, 'more site')}.",
         )
+    # Add the first cause that is known: members that are away, that are being waited for, that do
+    # not train, or that do not count in a secure sum. Otherwise more peers must be invited.
     if away := absences(job.local):
         return Headline("attention", waits.prefixed(f"{_away(away)} ").with_remedies(CALL_THEM))
     if has_awaited_members:
@@ -217,6 +226,7 @@ def _away(absent: list[Absence]) -> str:
             named.append(counted(len(names) - NAMED, "other"))
         return f"{', '.join(named[:-1])} and {named[-1]} are away."
     ago_s = time.time() - absent[0].since
+    # Choose the largest unit of which at least one has passed.
     length, unit = next(((s, unit) for s, unit in UNITS if ago_s >= s), (0.0, ""))
     if not unit:
         return f"{absent[0].name} is away."

@@ -4,6 +4,11 @@ problems, stopping it, and its events.
 `node` is the running daemon, and `job` is the training job that the client means. The *overlay* is
 the peer-to-peer network. The *headline* is one sentence that tells the user what is going on.
 `gossipd.api` explains each key of the results.
+
+A *site* is the institution that a peer's certificate names. A *deputy* has a copy of the founder's
+key, and can take over. `node.signer` is None in a network without certificates. A job's `posted` is
+its submitted version, its `base` is its pretrained model, and its `board` holds the owner's
+approval or *withdrawal* (the decision not to take part).
 """
 
 from __future__ import annotations
@@ -65,6 +70,7 @@ async def info(node: Node, /) -> NodeInfo:
         "data_dir": str(node.config.data_dir),
         "config": config if await trio.Path(config := node.config.file).is_file() else "",
         "learner": node.config.learner.enabled,
+        # A restart also stops the node, but the daemon goes on.
         "stopping": node.stopping and not node.wants_restart,
     }
 
@@ -75,17 +81,21 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
     live = node.overlay.members.live()
     posted = job.posted
     traffic = node.overlay.traffic()
+    # The connections that this peer forwards for members that cannot reach each other.
     passed_on = node.overlay.passed_on()
     return {
         **await info(node),
+        # A job can have its own folder and settings, so these two replace the values of `info`.
         "data_dir": str(job.config.data_dir),
         "learner": job.config.learner.enabled,
         "headline": headline(node, job).to_json(),
         "uptime_s": time.monotonic() - node.started_at,
         "clock": look_at_clock(node).to_json(),
+        # Whether another daemon runs with a copy of this peer's data directory.
         "duplicate": str(other_daemon(node)),
         "members": len(live),
         "join_error": _join_error(node),
+        # Whether and how the other members can dial this peer.
         "reach": reach(node).to_json() if node.signer is not None else None,
         "neighbours": sorted(node.overlay.links),
         "wanted": sorted(node.overlay.graph.wanted),
@@ -97,6 +107,7 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
         "sums": secure_sums.described(job),
         "unapproved": job.board.unapproved,
         "withdrawal": job.board.withdrawal,
+        # The jobs that were added beside the network's first job, whose `id` is empty.
         "other_jobs": [other.name for other in node.catalogue.shown() if other.id],
         "checkpoint_bytes": await node.store.in_thread(disk_usage, job.config.data_dir),
         "traffic": {
@@ -114,6 +125,7 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
 @method("node.doctor", read_only=True)
 async def doctor(node: Node, job: LocalJob, /) -> Diagnosis:
     """What may keep this peer from training, and what to do about it."""
+    # Find the runs of earlier releases whose differential privacy guarantee ε did not hold.
     failed = await node.store.in_thread(failed_epsilon.failed_runs, node.store, job.config.data_dir)
     findings = [*examine(node, job)]
     if warning := failed_epsilon.notice(failed):

@@ -129,6 +129,7 @@ async def serve_networks(options: RelayOptions, ready: Callable[[Listening], Non
             store = stack.enter_context(closing(open_own_store(folder)))
             if not credentials.chain and store.get("network"):
                 raise not_a_relay  # a peer of an insecure network has a network, but no certificate
+            # Alternate between the two states: show a code if necessary, then serve the network.
             while True:
                 if _needs_code(store, credentials):
                     await _wait_for_network(options, store, credentials, ready)
@@ -142,6 +143,9 @@ async def serve_networks(options: RelayOptions, ready: Callable[[Listening], Non
 
 
 def _needs_code(store: Store, credentials: Credentials) -> bool:
+    """Whether the relay has no usable certificate: it has none, was revoked, or the certificate has
+    expired. The last two causes are logged.
+    """
     if not credentials.chain:
         return True
     if credentials.peer_id in Revocations(stored_revocations(store)[0]):
@@ -165,27 +169,31 @@ async def _wait_for_network(
     """Show a code, and return when an issuer has used it."""
     folder = options.data_dir / "candidate"
     make_private_folder(folder)
-    fresh = Credentials(folder)
-    if not fresh.chain:
-        fresh.found()  # make a self-signed certificate, because TLS needs some certificate
-    secret = hashlib.sha256(b"gossipd relay code" + to_pem(fresh.key)).digest()[:SECRET_BYTES]
+    new_identity = Credentials(folder)
+    if not new_identity.chain:
+        new_identity.found()  # make a self-signed certificate, because TLS needs some certificate
+    # The secret is derived from the key, so that a restart shows the same code.
+    secret = hashlib.sha256(b"gossipd relay code" + to_pem(new_identity.key)).digest()[
+        :SECRET_BYTES
+    ]
 
     def keep(offer: Adopt) -> None:
         """Store the certificate that an issuer offers, in place of the former network."""
         try:
             store.forget_network()
             store.put({"network": "", "profile": offer.profile})
-            credentials.take(Enrolled(offer.authority, offer.chain), key=fresh.key)
+            credentials.take(Enrolled(offer.authority, offer.chain), key=new_identity.key)
         except (OSError, StoreFailed) as error:
             raise Denied("storage", f"it cannot store its certificate: {error}") from None
 
-    candidate = Candidate(fresh.peer_id, secret, fresh.contexts().server, keep)
+    # Listen until an issuer proves that it has the code. `Candidate` then calls `keep`.
+    candidate = Candidate(new_identity.peer_id, secret, new_identity.contexts().server, keep)
     async with open_unwrapping_nursery() as nursery:
         listen = partial(Tcp().listen, scheme="wss")
         address = await nursery.start(listen, _listen_address(options, store), candidate.accept)
         addresses = _announced(options, store, address)
-        code = write_code(RelayCode(fresh.peer_id, addresses, secret))
-        ready(Listening(fresh.peer_id, address, addresses, code=code))
+        code = write_code(RelayCode(new_identity.peer_id, addresses, secret))
+        ready(Listening(new_identity.peer_id, address, addresses, code=code))
         await candidate.adopted.wait()
         nursery.cancel_scope.cancel()
 
@@ -206,6 +214,8 @@ async def _serve_network(
     store.put({"incarnation": str(incarnation), "name": given_name})
     name = given_name or f"relay-{credentials.peer_id[:4]}"
     async with open_overlay(
+        # The relay's member entry. It has no addresses yet, and `False` says that it does not
+        # train.
         Record(credentials.peer_id, name, (), incarnation, False, -1),
         partial(
             RelayNode, credentials=credentials, keeper=keeper, signer=signer, transport=transport
@@ -228,10 +238,12 @@ async def _serve_network(
         ready(Listening(overlay.my_id, overlay.address, addresses, network=overlay.network_id))
         async with open_unwrapping_nursery() as nursery:
             nursery.start_soon(keep_certificate, node)
+            # Serve until the relay is revoked or its certificate has expired.
             while not needs_ticket(credentials, is_revoked=node.is_revoked(overlay.my_id)):
                 await keeper.save(overlay.table, overlay.network_id)
                 await trio.sleep(SAVE_MEMBERS_S)
             nursery.cancel_scope.cancel()
+        # Store the revocations, so that `_needs_code` sees this relay's own.
         await keeper.remember_revocations(overlay.table.revocations.all())
 
 

@@ -2,6 +2,9 @@
 directory* has a peer's keys, database and checkpoints. Its *owner* is the person who runs the peer,
 and *records* are the examples in that person's data.
 
+In this file, a *member* is one entry of the tar file, as in Python's `tarfile`, and not a peer. The
+*audit* log lists the owner's actions.
+
 Rules kept here:
 - a copy can be made while the daemon runs: the database is copied by SQLite, and checkpoints never
   change once they have their name;
@@ -60,6 +63,7 @@ ADDRESSES = ("control.sock", "control*.script")
 MAX_HEADER_BYTES = 1 << 16
 # Each file counts as at least this size, to limit archives with very many empty files.
 FILE_BYTES = 1 << 15
+# The errors that reading a damaged archive can raise.
 DAMAGED = (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError, RecursionError, ValueError)
 
 
@@ -120,6 +124,7 @@ def _add_database(tar: tarfile.TarFile, path: Path) -> None:
                 contextlib.closing(sqlite3.connect(copy)) as target,
             ):
                 source.backup(target)
+            # Remove the hashes of the owner's records from the copy.
             record_hashes.rewrite(copy, record_hashes.delete_digests)
         except sqlite3.Error as error:
             raise BackupFailed(f"cannot copy {path}: {error}") from None
@@ -130,6 +135,7 @@ class _Member(tarfile.TarInfo):
     """A file in an archive, with a limit on its headers."""
 
     def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:  # tarfile's hook for this
+        """Refuse a header that is too large, before tarfile reads it into memory."""
         if not self.isreg() and self.size > MAX_HEADER_BYTES:
             limit = amount(MAX_HEADER_BYTES)
             raise tarfile.TarError(f"a header has {amount(self.size)}, and the limit is {limit}")
@@ -145,6 +151,7 @@ def restore(file: Path, data_dir: Path) -> Restored:
     close_to_others(data_dir)
     try:
         with tarfile.open(file, tarinfo=_Member) as tar:
+            # Check all sizes and names before anything is unpacked.
             _check_sizes(tar, file, data_dir)
             members = dict(_local_names(tar, file))
             if DATABASE not in members:
@@ -179,11 +186,12 @@ def _check_sizes(tar: tarfile.TarFile, file: Path, data_dir: Path) -> None:
     sizes, not their contents. Raises BackupFailed."""
     size = file.stat().st_size
     free = shutil.disk_usage(data_dir).free
-    needed = 0
-    counted = 0
+    needed = 0  # the bytes that the files need on disk
+    counted = 0  # the same, but with at least FILE_BYTES for each file
     for member in tar:
         needed += max(member.size, 0)
         counted += max(member.size, FILE_BYTES)
+        # Compare the unpacked size with the archive's size, to refuse a decompression bomb.
         if excess := beyond_expansion(max(counted, tar.offset), size):
             raise BackupFailed(f"{file} {excess}; if it is a copy, decompress it to a .tar file")
         if needed > free:
@@ -204,6 +212,8 @@ def _local_names(tar: tarfile.TarFile, file: Path) -> list[tuple[str, tarfile.Ta
         if member.isdir():
             continue
         path = PurePosixPath(member.name)
+        # Only regular files inside the directory are allowed. Test the path by the archive's rules
+        # and by this system's, because Windows has other absolute paths.
         is_absolute = path.is_absolute() or Path(member.name).is_absolute()
         if not member.isreg() or is_absolute or ".." in path.parts:
             raise tarfile.TarError(f"{member.name!r} is a link, a device or outside the directory")
@@ -213,6 +223,7 @@ def _local_names(tar: tarfile.TarFile, file: Path) -> list[tuple[str, tarfile.Ta
         if name != str(path):
             log.warning("%r is no file name on this system, and becomes %r", member.name, name)
         members.append((name, member))
+    # Two names may be one file here, for example if they differ only in case.
     if pair := names.collision(name for name, _ in members):
         raise BackupFailed(
             f"{file} has {pair[0]!r} and {pair[1]!r}, which this system takes for one file;"

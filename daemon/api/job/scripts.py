@@ -11,6 +11,10 @@ Terms:
   run. The other scripts follow;
 - a script *attaches* to a run in order to train it, or to get its final model if the run has ended;
 - a *missed* run has ended without this peer.
+
+`job` is the `LocalJob` that runs a job at this peer. Its `run_finder` gives an `Answer`, whose
+`action` tells the script what to do, and whose `version` is the id of a run. `text_with_job` adds
+--job to the commands in a text, if the network has several jobs and this is not the first.
 """
 
 from __future__ import annotations
@@ -60,6 +64,8 @@ async def config(
     _check("", values or {})
     finder = job.run_finder
     leads = finder.leads(is_founder=node.credentials.is_founder)
+    # The leading script keeps its own `values`. Any other script gets those of the experiment that
+    # it has to follow.
     answer = Answer(Action.ATTACH)
     if reason := finder.why_no_experiments():
         answer = Answer(Action.REFUSE, reason)
@@ -96,6 +102,8 @@ async def find_run(
     request = Request(name, config or {}, experiment, fresh_after)
     job.on_script_asking()
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
+    # Two answers need more work: the script waits for a run that this peer may have missed, or it
+    # asks for an earlier run that has ended here.
     if answer.action is Action.WAIT and answer.version:
         answer = _with_missed_run(job, request, answer)
     elif answer.is_finished and answer.version != job.run:
@@ -155,6 +163,7 @@ async def fetch_model(
 ) -> FetchedModel:
     """For gossipd.attach: ask the neighbours for the model of a run that this peer has missed."""
     _check(name, {})
+    # If the run has ended here too, only make sure that the stored model is its final model.
     if job.posted is not None:
         wanted = replace(job.posted.job.experiment, run=name)
         if version := job.experiments.finished_version(wanted):

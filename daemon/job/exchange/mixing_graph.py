@@ -64,6 +64,7 @@ def weighted_rows(rows: Rows, rule: str) -> list[dict[int, float]]:
     `rows`.
     """
     index = {peer: number for number, peer in enumerate(rows)}
+    # For each peer: in how many rows it appears, that is, how many peers mix its model.
     out_degrees = Counter(other for row in rows.values() for other in row)
     by_rule = uniform_row if rule == "uniform" else metropolis_row
     weighted = []
@@ -115,6 +116,7 @@ def mixing_row(
     send away.
     """
     row = ROWS[rule](own_degree, degrees)
+    # With `push`, each peer splits its model equally among itself and its partners.
     if rule == "push":
         return 1.0 / (1 + own_degree), row
     for peer in row:

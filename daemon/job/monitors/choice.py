@@ -25,6 +25,7 @@ def score(result: RoundResult, by: str, on: str = SAME) -> float | None:
     `by` names the metric; a leading "-" says that lower values are better. `on` is OTHER for the
     half that chooses, and SAME for all held-out records."""
     name = by.removeprefix("-")
+    # `reported` has the task's other metrics, or those that a script has reported.
     metrics = {
         **(result.reported or {}),
         "loss": result.test_loss,
@@ -56,6 +57,8 @@ class Choice:
         then not comparable with new scores.
         """
         before = self.on
+        # `choosing` has the metrics on the half of the records that chooses. It is empty if there
+        # are too few records to split, and None if the round has no such evaluation.
         choosing = result.choosing
         if choosing is not None:
             if self.name in choosing:

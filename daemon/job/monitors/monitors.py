@@ -12,6 +12,11 @@ Terms:
 - the *constant answer* is a baseline that ignores the inputs: it predicts the class frequencies, or
   the mean;
 - the *store* is the daemon's database on disk.
+
+A monitor answers each result with a `Verdict`: whether to stop training, and its warnings by kind.
+An empty warning ends that kind. `local` is the state that the job's tasks share; `local.touch()`
+wakes the tasks that wait for a change of it, and `local.remember` writes to the store. A *drop* is
+a sudden change for the worse in one metric.
 """
 
 from __future__ import annotations
@@ -84,6 +89,7 @@ class Monitors:
             Patience(local, job.training, can_evaluate=can_evaluate),
             Convergence(job.training, local.report),
         ]
+        # Replay the stored rounds, so that the monitors continue where they were before a restart.
         for result in history:
             self._add(result)
         if configured.device_warning:
@@ -96,6 +102,7 @@ class Monitors:
         self._show()
 
     def _add(self, result: RoundResult) -> None:
+        """Pass a result to all monitors, without updating the status."""
         self.stop = False
         for monitor in self._monitors:
             self._take(monitor.add(result), result)
@@ -107,6 +114,7 @@ class Monitors:
             if not reason:
                 self.end_warning(kind)
                 continue
+            # A round that is replayed after a restart (`is_restored`) causes no second event.
             if kind not in self._warnings and not result.is_restored:
                 self._report(kind, reason, result.round)
             self._warnings[kind] = reason
@@ -117,12 +125,14 @@ class Monitors:
         """
         local = self._local
         progress = self._local.progress
+        # Identifies the final model, so that stored scores are used only for that model.
         model_key = [progress.run, progress.position.round]
         # Store the scores, because after a restart the script is not there to evaluate again.
         if self._trains_script:
             if (last := last or self._constant.scores) is not None:
                 local.remember({STORED: json.dumps([model_key, asdict(last)])})
             else:
+                # No scores are known now. Use the stored ones if they are for this model.
                 stored_model, *stored_scores = json.loads(local.store.get(STORED, "[null]"))
                 if stored_model == model_key:
                     last = Scores(**stored_scores[0])
@@ -179,6 +189,7 @@ class Monitors:
         self._show()
 
     def _report(self, kind: str, reason: Message, number: int) -> None:
+        """Record the event of a warning that has begun in round `number`."""
         self._local.report("train.warning", {"kind": kind, "round": number, "reason": str(reason)})
 
     def _show(self) -> None:
@@ -205,6 +216,7 @@ class Monitors:
         progress.health.own_warnings = [*filter(None, [*most_important, *others])]
         progress.health.is_harmed = self._constant.is_harmed
         progress.health.alone_rounds = self.alone_rounds
+        # The reason codes that tell the other members why this peer is slow.
         slow = joined([SLOW[kind] for kind in self._warnings if kind in SLOW])
         if progress.health.slow != slow:
             progress.health.slow = slow

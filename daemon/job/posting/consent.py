@@ -12,7 +12,9 @@ Terms:
   update;
 - the *threshold* is the minimum number of records behind a statistic that a site shares. A job can
   ask the sites to lower it;
-- dpsgd and scaffold are two training algorithms.
+- dpsgd and scaffold are two training algorithms. A job with dpsgd in place of scaffold is a
+  *fallback*;
+- a *posted* job is one that has been submitted to the network.
 
 Rules kept here:
 - another member's job that would train on this owner's private data waits for the owner's approval
@@ -61,8 +63,10 @@ class Approval:
 
     def extends_to(self, posted: PostedJob) -> bool:
         """Whether a later run is approved too: it has the same job, or one of the approved kind."""
+        # An approval of a lower threshold is for one run only.
         if self.lowered_for and asked_threshold(posted.job):
             return False
+        # The same job is approved again, unless it is private and so would spend more ε.
         if not posted.job.privacy.active and self.is_for_same_job(posted):
             return True
         if not self.kind:
@@ -79,6 +83,8 @@ class Approval:
         training with as few as `training.min_peers`."""
         if posted.text == self.text:
             return True
+        # Only two kinds of job may differ and still count as the same: one that leaves out sites,
+        # and one for scripts.
         left_out = posted.job.study.without
         if not (left_out or posted.job.trains_script):
             return False
@@ -91,6 +97,7 @@ class Approval:
             return False
         if has_plain_totals(posted.job) and not has_plain_totals(approved):
             return False  # so few sites remain that their totals are no longer masked
+        # The jobs must be equal in everything but the sites that are left out.
         return replace(approved, study=replace(approved.study, without=left_out)) == posted.job
 
 
@@ -99,6 +106,8 @@ def _is_other_run(job: Job, approved: Job) -> bool:
     rounds, because folds differ in size."""
     if not (job.experiment.number and approved.experiment.number) or job.privacy.active:
         return False
+    # Give the approved job what may differ: the rounds, up to the limit, and the experiment's
+    # entries except its config. The result must equal `job`.
     rounds = min(job.training.rounds, 2 * approved.training.rounds)
     training = replace(approved.training, rounds=rounds)
     like_approved = replace(
@@ -131,6 +140,7 @@ def why_asked(job: Job, *, approve: str, private_data: str) -> str:
 
     `approve` is the setting learner.approve: "never", "always", or else the owner is asked if the
     job uses a base or `private_data` (their source, or '')."""
+    # Code always needs an approval, even with "never".
     if job.brings_code:
         return f"the job {job.name} brings code that would run on this machine"
     if approve == "never":

@@ -12,6 +12,9 @@ Terms:
 - a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
   *stream*.
 
+`local` is the state that the job's tasks share. `local.news()` waits until that state changes, and
+`local.touch()` wakes the tasks that wait.
+
 Rules kept here:
 - a withdrawal holds for all versions of the job, whatever the settings, until the owner approves
   the job expressly. Submitting a job does not count as such an approval;
@@ -71,6 +74,7 @@ class Withdrawals:
         self._board = board
         self._file = folder / FILE
         self._first_job = first
+        # The other members' requests that are being served; see `serving`.
         self._requests: set[trio.CancelScope] = set()
         board.withdrawal = _read_kind(self._file)
         self._collect()
@@ -79,6 +83,7 @@ class Withdrawals:
         """Withdraw from the job: stop serving the other members, tell them, and store the decision.
         Raises OSError.
         """
+        # Take effect first, and write the file last, so that a full disk cannot prevent it.
         self._board.withdrawal = kind
         self.cancel_requests()
         self._update()
@@ -115,6 +120,9 @@ class Withdrawals:
         self._refuse_if_withdrawn(was_cancelled=request.cancel_called)
 
     def _refuse_if_withdrawn(self, *, was_cancelled: bool = False) -> None:
+        """Raise FetchFailed if the owner has withdrawn, if the job waits for an approval after a
+        restore, or if the request was cancelled.
+        """
         if was_cancelled or self._board.withdrawal or self._board.is_restored:
             raise FetchFailed("this peer's owner does not take part in the job")
 
@@ -134,6 +142,8 @@ class Withdrawals:
         notice = self._notices.own(WITHDRAWAL.name)
         if board.withdrawal or notice is None or notice.text not in (DECLINED, WITHDRAWN):
             return
+        # Do not reinstate it if the owner has approved the job since the restore, or if the notice
+        # is newer than the restore (`stale_at`).
         has_approved_since = board.approval.run and not board.is_restored
         if has_approved_since or notice.proof.at > stale_at(self._local.store):
             return
@@ -155,6 +165,7 @@ class Withdrawals:
         return self._notices.is_published(WITHDRAWAL, self._board.withdrawal)
 
     def _update(self) -> None:
+        """Announce the owner's decision if that is due, and collect the decisions of all owners."""
         # Announce only with a valid certificate and a job. Neighbours treat a notice as forged if
         # its certificate is not valid, or dates from before this peer joined their network. A peer
         # that has a job joins no other network.
@@ -172,6 +183,7 @@ class Withdrawals:
         notices.publish(WITHDRAWAL, self._board.withdrawal, at_once=True)
         if self._board.withdrawal and self._local.store.get(SHOWS_SCORES):
             self._local.remember({SHOWS_SCORES: ""})
+        # A newer notice with an empty text replaces the one that showed something.
         for topic in (FIGURES.name, RESULTS.name, SCORES.name):
             shown = notices.own(topic)
             if shown is not None and shown.text:
@@ -198,6 +210,7 @@ class Withdrawals:
         the certificates in their notices.
         """
         sites = self._local.sites
+        # In a network without certificates, notices name no site.
         if not self._local.overlay.members.me.chain:
             return
         for notice in self._notices.newest(WITHDRAWAL.name):

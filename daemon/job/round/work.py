@@ -9,6 +9,11 @@ Terms:
 - the *owner* is the person or organization that runs a peer;
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
 - a *run* is one training of a job, and each submission of a job starts a new run.
+
+`local` is the state that the job's tasks share, and `local.touch()` wakes the tasks that wait for a
+change of it. The *monitors* watch the training, and keep the warnings for the owner. During a long
+command, the learner replies `Working` between its batches, and `learner.call` then calls its
+argument `between`.
 """
 
 from __future__ import annotations
@@ -78,6 +83,8 @@ class Work:
         send. Raises LearnerFailed, LearnerDied.
         """
         done, vectors = await self.call(command, LocalDone)
+        # Copy into the shared state what the reply says: a changed number of records (0 means none
+        # is given), a warning, and whether the script has ended.
         if done.samples not in (0, self._local.progress.data.samples):
             self._local.progress.data.samples = done.samples
             self._local.touch()
@@ -87,6 +94,7 @@ class Work:
         if done.ended != self._local.progress.ending.has_script_ended:
             self._local.progress.ending.has_script_ended = done.ended
             self._local.touch()
+        # Keep the round in which the script has first ended, until a script runs again.
         if not done.ended:
             self.ended = NO_MESSAGE
         elif not self.ended:
@@ -174,6 +182,7 @@ class Work:
         """Wait until the owner continues; a training script waits as well."""
         if self._job.trains_script:
             await self._learner.call(TellScript("pause"), ScriptTold)
+        # Evaluate the model first, so that the status shows its metrics during the pause.
         if self._local.progress.health.stall is None:  # a stalled script would not answer
             await evaluate_last(self._local, self._learner, is_mixed=False)
         with self._local.doing(None) as scope:

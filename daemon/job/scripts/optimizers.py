@@ -49,6 +49,7 @@ MAX_NAME = 40  # the maximum length of a setting's name, in characters
 # groups.
 MAX_VALUE = 300
 WITHHELD = ""  # sent in place of a value in a private job
+# Matches a number such as 0.01 or 1e-3, unless it is part of a word or of a version number.
 NUMBER = re.compile(r"(?<![\w.])\d+(\.\d*)?(e[-+]?\d+)?(?![\w.])")
 REMEDY = (
     "A script's own flags and edits reach no other owner. To give all the same values, declare them"
@@ -86,8 +87,10 @@ class OptimizerCheck:
         """
         if trio.current_time() >= self._asked_at + ASK_S:
             self._asked_at = trio.current_time()
+            # An empty instruction asks for nothing. The reply has the settings of the optimizer.
             reply, _ = await self._learner.call(TellScript(""), ScriptTold)
             self._own = comparable(reply.optimizer) if reply.is_attached else None
+        # Compare again only if this script's settings or the members' notices have changed.
         inputs = (self._own, self._notices.version(OPTIMIZER.name))
         if inputs != self._compared:
             self._compared = inputs
@@ -95,6 +98,9 @@ class OptimizerCheck:
         return self._warning
 
     def _compare(self, own: Settings) -> str:
+        """Compare all members' settings with the author's, publish this peer's notice, and return
+        the warning, or ''. `own` has the settings of this peer's script.
+        """
         me = self._local.overlay.my_id
         author = self._author()
         by_member = {
@@ -102,8 +108,11 @@ class OptimizerCheck:
             for peer, settings in self._notices.read(OPTIMIZER, self._run).items()
         }
         by_member[me] = own
+        # The author's settings; empty until its notice has arrived, so that nothing differs.
         reference = by_member.pop(author, {})
         differing = {peer: differences(settings, reference) for peer, settings in by_member.items()}
+        # The author publishes all its settings. Another member publishes only those that differ,
+        # and in a private job only their names.
         shared = own if me == author else differing[me]
         if self._is_private and me != author:
             shared = dict.fromkeys(shared, WITHHELD)
@@ -166,6 +175,7 @@ def in_words(differing: Mapping[str, Settings], author: str, reference: Settings
 
 
 def _listed(settings: Settings) -> str:
+    """List settings in words: 'lr 0.1 and momentum 0.9', or 'another lr' for a withheld value."""
     return " and ".join(
         f"another {name}" if value == WITHHELD else f"{name} {value}"
         for name, value in settings.items()
