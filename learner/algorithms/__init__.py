@@ -4,6 +4,9 @@ A job names a built-in algorithm, or a class that a user has written. An algorit
 the properties that checks of the job rely on, such as whether it uses push-sum
 (`learner.job.algorithms`). `base` defines the algorithms' interface, and docs/algorithms.md
 compares them.
+
+The *trainer* holds the models and computes their gradients. In this file, `settings` is the whole
+job. The first argument of a LearnerError is its kind: "job" means that the job is at fault.
 """
 
 from __future__ import annotations
@@ -58,14 +61,20 @@ def build(trainer: LocalTraining, settings: job.Job) -> Algorithm:
         name = "dpsgd"
     if name in ALGORITHMS:
         return ALGORITHMS[name](trainer, settings)
+    # Any other name refers to a user's class, as in `package.module:Class`. Import and check the
+    # class, and then construct it with the job's options.
     _check(load(name, kind="job"), settings)
     algorithm: Algorithm = call(name, settings.algorithm.options, trainer, settings)
     return algorithm
 
 
 def round_of(algorithm: Algorithm) -> Round:
-    """Return the `Round` that runs an algorithm. A subclass of `Scaffold` gets the plain `Round`,
-    which calls the methods that it may have overridden."""
+    """Return the `Round` that runs an algorithm: the object that calls the algorithm's methods in
+    the right order in each round.
+
+    Only `Scaffold` itself gets the specialized `ScaffoldRound`. A user's subclass of `Scaffold`
+    gets the plain `Round`, which calls the methods that the subclass may have overridden.
+    """
     return ScaffoldRound(algorithm) if type(algorithm) is Scaffold else Round(algorithm)
 
 
@@ -77,27 +86,32 @@ def _check(loaded: object, settings: job.Job) -> None:
             "job", f"{name} must be a class derived from learner.algorithms.base.Algorithm, not"
             f" {loaded!r:.80}",
         )  # fmt: skip
-    declared = getattr(loaded, "traits", settings.traits)
+    # The traits are written twice: in the class, and in the job, whose checks do not import the
+    # class. A class without the attribute `traits` is taken to have those of the job.
+    class_traits = getattr(loaded, "traits", settings.traits)
     # Some built-in algorithms have gained traits after their release. A user's class inherits
     # these, but an older job does not state them. Such a difference is accepted.
-    optional = {
+    # `GAINED` lists these later traits by algorithm. If the job does not state one of them, it is
+    # set to False for the comparison.
+    ignored_traits = {
         trait: False
         for built_in, gained in GAINED.items()
-        if issubclass(loaded, ALGORITHMS[built_in]) or declared is TRAITS[built_in]
+        if issubclass(loaded, ALGORITHMS[built_in]) or class_traits is TRAITS[built_in]
         for trait in gained
         if not getattr(settings.traits, trait)
     }
-    if replace(declared, **optional) != settings.traits:
-        usual = asdict(Traits())
-        unusual = [
+    if replace(class_traits, **ignored_traits) != settings.traits:
+        # Tell the user what to write into the job: each trait that differs from its default.
+        default_traits = asdict(Traits())
+        toml_entries = [
             f"{trait} = {str(value).lower()}"
-            for trait, value in asdict(declared).items()
-            if value != usual[trait]
+            for trait, value in asdict(class_traits).items()
+            if value != default_traits[trait]
         ]
         raise LearnerError(
             "job",
             Message(
                 f"{name} has other traits than the job states",
-                f"write algorithm.traits = {{{', '.join(unusual)}}}",
+                f"write algorithm.traits = {{{', '.join(toml_entries)}}}",
             ),
         )

@@ -5,6 +5,11 @@ The *preparation* is the versioned preprocessing of the inputs. A *base* is a pr
 and an `Encoding` applies it. A *group* is the records of one person. A message's `page=` wording is
 for the browser page.
 
+`learner.data.loading` calls `read`. The *owner* is the person who runs the peer. A *sample* or
+*record* is one example. *Held-out* samples are used for evaluation only. A *reader* stands in for
+an array that is too large for memory, and reads samples when they are needed. A `Look` says how a
+picture is decoded: its size and its colours. *Notes* are warnings for the owner.
+
 Rules kept here:
 - each function returns the arrays unchanged; `loading` checks and splits them;
 - nothing is downloaded unless the job allows it, and nothing is unpickled;
@@ -113,8 +118,11 @@ def read(
     """
     kind, _, path = source.partition(":")
     preparation = data.preparation or UNNAMED
+    # OWN is a placeholder for the file that each owner names. If it arrives here, this owner has
+    # named none.
     if source == OWN:
         raise LearnerError("data", NO_DATA, reasons.NO_DATA)
+    # The kind "csv" stands for tables of every format.
     if data.columns and kind != "csv":
         raise LearnerError("data", NEEDS_TABLE, reasons.NO_DATA)
     if source == "digits":
@@ -135,21 +143,29 @@ def read(
 
 
 def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
+    """Read pictures from a folder that has a subfolder for each class."""
     look = folders.Look.of(data)
+    # The owner's folders may have other names than the job's classes.
     renamed = own.classes_by_folder(data.classes)
     folder = folders.read(path, data.classes, look, decode=encoding is None, renamed=renamed)
     files = [file for part in folder.files for file in part.paths]
+    # Refuse unsuitable pictures: segmentation masks among the pictures (from version WHOLE of the
+    # preparation on), and pictures whose brightness is far from what the job states.
     if look.preparation >= WHOLE and (
         why := masks.in_folder(path, files, [*data.classes, *renamed])
     ):
         raise LearnerError("data", why.prefixed(f"{path}: "))
     brightness.refuse_unlike(files, data, own)
+    # Both lists are [training, test]. `inputs` is what the model sees. `identifying` is what is
+    # hashed to recognize a picture again. They differ only if a base encodes the pictures.
     inputs = identifying = [folder.x, folder.x_test]
     if encoding is not None:
         inputs, identifying = _encoded(folder.files, look, encoding)
     raw = Raw(inputs[0], folder.y, inputs[1], folder.y_test, names=folder.names, look=look)
     groups = folders.groups_in(folder.files, data.groups)
     notes = [*folder.notes, *groups.notes]
+    # Warn if the paths seem to contain ids of persons, but the job does not group by them. One
+    # person's pictures could then be in both the training and the held-out samples.
     if not data.groups and (likely := proposal(folder.files[0].by_class())):
         finding = f"{likely}; then the held-out figures are too good"
         notes.append(Message(f"{finding} without data.{likely.setting}", page=finding))
@@ -169,17 +185,20 @@ def _encoded(
 ) -> tuple[list[Inputs | None], list[Inputs | None]]:
     """Return the inputs of the training and the test images, and the values that identify them.
     Features cannot identify an image, because their last digits differ between machines."""
+    # `parts` has the training files, and perhaps the test files. Encode them together, and split
+    # the result afterwards. A *mark* is a 64-bit hash of a picture's pixels.
     x, marks = encoding.pictures([file for part in parts for file in part.paths], look)
     identifying = x if marks is None else torch.from_numpy(marks.view(numpy.int64))
     if len(parts) == 1:
         return [x, None], [identifying, None]
-    places = torch.split(torch.arange(x.shape[0]), [len(part.paths) for part in parts])
-    return [select(x, indices) for indices in places], [
-        select(identifying, indices) for indices in places
+    indices_by_part = torch.split(torch.arange(x.shape[0]), [len(part.paths) for part in parts])
+    return [select(x, indices) for indices in indices_by_part], [
+        select(identifying, indices) for indices in indices_by_part
     ]
 
 
 def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
+    """Read a table: by the job's descriptions of its columns, or else as plain numbers."""
     from learner.data.tables import source as tables  # imported here: pyarrow takes a moment
 
     if data.columns:
@@ -189,13 +208,14 @@ def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) 
     # No copy is needed, because nothing else uses these arrays.
     x, y = (torch.from_numpy(array) for array in (table.x, table.y))
     raw = Raw(x, y, names=table.classes, inputs=table.inputs, notes=table.notes)
+    # A table that was read by the job's columns has more to report, such as its empty cells.
     if (converted := table.by_columns) is None:
         return raw
     if picture_columns(data.columns):
         raw = replace(raw, look=folders.Look.of(data))
-    left = converted.rows_without_target
+    without_target = converted.rows_without_target
     return replace(
-        raw, records=(converted.records,), empty=converted.empty, rows_without_target=left
+        raw, records=(converted.records,), empty=converted.empty, rows_without_target=without_target
     )
 
 
@@ -217,16 +237,16 @@ def _two_moons(options: dict[str, Any]) -> Raw:
     """
     from sklearn.datasets import make_moons
 
-    wanted = {"peers": 6, "samples": 128, "noise": 0.1, "test_samples": 20, "test_seed": 42}
-    if unknown := options.keys() - wanted.keys():
+    defaults = {"peers": 6, "samples": 128, "noise": 0.1, "test_samples": 20, "test_seed": 42}
+    if unknown := options.keys() - defaults.keys():
         raise LearnerError(
             "data",
             Message(
                 f"data.options: two-moons has no {', '.join(sorted(unknown))}",
-                f"known: {', '.join(wanted)}",
+                f"known: {', '.join(defaults)}",
             ),
         )
-    chosen = {**wanted, **options}
+    chosen = {**defaults, **options}
     try:
         # A size may also be a pair: one for each half circle.
         per_peer, held_out = (
@@ -270,6 +290,7 @@ def _digits_table() -> Any:
 
 
 def _mnist(data_dir: str, *, download: bool) -> Raw:
+    """Read MNIST with torchvision from `data_dir`. It is downloaded only if `download` is true."""
     datasets = imports.torchvision().datasets
     root = Path(data_dir or ".").expanduser()
     try:
@@ -292,12 +313,14 @@ def _mnist(data_dir: str, *, download: bool) -> Raw:
 
 
 def _mnist_pixels(pixels: torch.Tensor) -> torch.Tensor:
+    """Convert uint8 [n, 28, 28] to normalized float32 [n, 1, 28, 28]."""
     return ((pixels.float() / 255 - MNIST_MEAN) / MNIST_STD).unsqueeze(1)
 
 
 def _npz(path: Path, preparation: int) -> Raw:
     """Arrays x, y, and optionally x_test, y_test, groups, groups_test, and the names of the
     `columns` of x."""
+    # A `Mapped` array is a reader that stays on the disk, and applies the preparation itself.
     arrays: dict[str, Any] = {
         name: array.prepared_by(preparation) if isinstance(array, Mapped) else array
         for name, array in archives.read(path).items()
@@ -319,15 +342,19 @@ def _npz(path: Path, preparation: int) -> Raw:
 def _code(
     reference: str, options: dict[str, Any], seed: int, preparation: int, *, identify: bool
 ) -> Raw:
-    """The arrays that a factory returns, or its one or two torch Datasets (training, test)."""
+    """Call the owner's function that `reference` names ("package.module:factory"), and wrap its
+    result. The function returns arrays, or one or two torch Datasets (training, test).
+    """
     returned = call_factory(reference, options)
-    both = returned if isinstance(returned, (tuple, list)) else (returned,)
-    if len(both) in (1, 2) and all(
-        isinstance(dataset, torch.utils.data.Dataset) for dataset in both
+    datasets = returned if isinstance(returned, (tuple, list)) else (returned,)
+    # The first case: Datasets. Each gets a reader, so that its samples are read when needed.
+    if len(datasets) in (1, 2) and all(
+        isinstance(dataset, torch.utils.data.Dataset) for dataset in datasets
     ):
-        readers = [FromDataset(dataset, reference, seed, preparation) for dataset in both]
+        readers = [FromDataset(dataset, reference, seed, preparation) for dataset in datasets]
+        # This becomes [x, y] or [x, y, x_test, y_test], the first fields of `Raw`.
         x_and_y: list[Any] = []
-        for number, (source, reader) in enumerate(zip(both, readers, strict=True)):
+        for number, (source, reader) in enumerate(zip(datasets, readers, strict=True)):
             x: Reader = reader
             if workers := getattr(source, "workers", 0):  # the processes that read it
                 x = InProcesses(
@@ -340,16 +367,21 @@ def _code(
                     preparation=preparation,
                 )
             x_and_y += [x, reader.targets()]
-        pairs = zip(both, readers, strict=True) if identify else ()
-        known = [of_sources.of_dataset(dataset, reader, reference) for dataset, reader in pairs]
-        groups = [getattr(dataset, "groups", None) for dataset in (*both, None)]
+        # Compute the digests that identify the samples, if the caller wants them.
+        pairs = zip(datasets, readers, strict=True) if identify else ()
+        records_and_notes = [
+            of_sources.of_dataset(dataset, reader, reference) for dataset, reader in pairs
+        ]
+        # The added None gives a second entry if there is no test Dataset.
+        groups = [getattr(dataset, "groups", None) for dataset in (*datasets, None)]
         return replace(
             Raw(*x_and_y),
             depends_on_preparation=readers[0].has_channels_last,
-            records=tuple(records for records, _ in known),
-            notes=known[0][1] if known else (),
+            records=tuple(records for records, _ in records_and_notes),
+            notes=records_and_notes[0][1] if records_and_notes else (),
             groups=(groups[0], groups[1]),
         )
+    # The second case: arrays.
     if not isinstance(returned, (tuple, list)) or len(returned) not in (2, 4):
         raise LearnerError(
             "data", f"{reference}() must return (x, y) or (x, y, x_test, y_test), or a torch"

@@ -4,6 +4,11 @@ The statistics of a multi-site study are a table of patient characteristics, a r
 survival curves. The *outcome* is the predicted column, and the other columns are *inputs*. The
 *compared* column defines the treatment arms. A regression's *terms* are the columns that get
 coefficients. *Totals* are the exact sums over all sites from which all this is computed. No numpy.
+
+A *study* is a job that names its participants, the *sites*; its *roster* is the list of them. The
+*exposure* is a row's time at risk in a Poisson regression, and the *entry* is the time from which a
+row is at risk in a Cox regression. A *script* is a user's own training program. In a message,
+`page=` is the wording for the web UI.
 """
 
 from __future__ import annotations
@@ -13,12 +18,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
-from learner.job import columns as meaning
+from learner.job import columns as job_columns
 from learner.job.columns import Column
 from learner.job.sections.statistics import Statistics
 from learner.job.settings import Job
 from learner.schema import Problem, SchemaError, suggestion
 
+# The kinds of columns for which statistics can be computed.
 KINDS = ("number", "date", "yes/no", "category")
 MAX_TERMS = 200  # each step of a regression sends and stores MAX_TERMS² numbers
 # The default time step of survival curves divides the time column's spread into at least this many
@@ -49,7 +55,7 @@ class Analysis:
         """Build the analysis of a job that has its columns. Raises SchemaError."""
         return cls(
             job.statistics,
-            meaning.read(job.data.columns),
+            job_columns.read(job.data.columns),
             is_secure=job.privacy.secure_aggregation,
             evaluates=job.study.evaluation != "none",
         )
@@ -81,6 +87,9 @@ class Analysis:
 
     @property
     def _default_time_step(self) -> float:
+        """The largest power of ten that is at most the time column's spread / TIME_STEPS. For
+        example, a spread of 800 days gives a step of 1 day.
+        """
         power = math.floor(math.log10(self.columns[self.time].spread / TIME_STEPS))
         return float(f"1e{power}")
 
@@ -101,6 +110,7 @@ class Analysis:
     @property
     def terms(self) -> list[str]:
         """The columns of the regression that get estimates. The compared column comes first."""
+        # By default, all inputs are terms. `dict.fromkeys` removes duplicates and keeps the order.
         names = [self.settings.compare, *(self.settings.terms or self.inputs)]
         return [name for name in dict.fromkeys(names) if name and name != self.follow_up]
 
@@ -122,7 +132,9 @@ class Analysis:
 
     @property
     def comparable(self) -> list[str]:
-        """The inputs whose values can be treatment arms."""
+        """The input columns whose values can be treatment arms: those in `dividing`, and all other
+        categories.
+        """
         dividing = self.dividing
         return [n for n in self.inputs if n in dividing or self.columns[n].kind == "category"]
 
@@ -137,7 +149,9 @@ class Analysis:
 
     @property
     def dividing(self) -> list[str]:
-        """The inputs whose values the job lists, so that each can have a curve."""
+        """The input columns that divide the rows into known subgroups, because the job lists their
+        values or numeric levels. Each subgroup can have its own survival curve.
+        """
         return [n for n in self.inputs if self.columns[n].classes or self.columns[n].levels]
 
     @property
@@ -146,6 +160,8 @@ class Analysis:
         outcome = self.columns[self.outcome]
         if outcome.kind == "number":
             return ("linear", "poisson")
+        # A time to an event needs Cox, and two classes need logistic regression. There is no
+        # regression for more classes.
         return ("cox",) if self.time else ("logistic",) if len(outcome.classes) == 2 else ()
 
 
@@ -155,7 +171,7 @@ def check_analysis(job: Job, source: str) -> list[Problem]:
     if job.has_statistics and job.data.columns:
         try:
             analysis = Analysis.of(job)
-            meaning.tasks_for(analysis.columns)
+            job_columns.tasks_for(analysis.columns)
         except (SchemaError, ValueError):  # `check_columns` reports them
             pass
         else:
@@ -184,8 +200,11 @@ def why_too_many_terms(job: Job) -> Message:
 
 
 def _job_mistakes(job: Job) -> Iterator[Mistake]:
+    """Yield the mistakes that can be found without the descriptions of the columns."""
     settings = job.statistics
     evaluates = job.study.evaluation != "none"
+    # Two features need totals: the evaluation of the model over all sites, and statistics, either
+    # built in or computed by a script. The loop checks each feature that the job asks for.
     asked = {"study.evaluation": evaluates, "statistics": job.has_statistics or settings.script}
     for key in filter(asked.get, asked):
         if job.privacy.active:
@@ -194,8 +213,10 @@ def _job_mistakes(job: Job) -> Iterator[Mistake]:
             yield key, "totals need a roster of two or more sites", "name them in study.sites"
     if job.has_statistics and not (job.data.columns or job.data.attached):
         yield "statistics", "need data.columns", "gossipd init --data FILE --statistics drafts them"
+    # `statistics.only` means that the job trains no model.
     if settings.only and not asked["statistics"]:
         yield "statistics.only", "leaves nothing to do", "set table_one, regression or curves"
+    # `statistics.script` means that the owners' script computes totals of its own.
     if settings.script and not job.trains_script:
         yield "statistics.script", "needs the owners' script", 'set model.name = "script"'
     if settings.script and job.has_statistics:
@@ -227,6 +248,9 @@ def _follow_up_mistakes(settings: Statistics, key: str, regression: str) -> Iter
 
 
 def _column_mistakes(analysis: Analysis) -> Iterator[Mistake]:
+    """Yield the mistakes in the settings of [statistics] that name columns. The keys lack the
+    prefix "statistics.". `suggestion` makes a hint from the names that would be valid.
+    """
     settings = analysis.settings
     if (name := settings.outcome) and name not in analysis.predicted:
         yield "outcome", f"{name!r:.80} is not predicted", suggestion(name, analysis.predicted)
@@ -245,6 +269,8 @@ def _column_mistakes(analysis: Analysis) -> Iterator[Mistake]:
             yield key, f"{name!r:.80} is no numeric input", suggestion(name, numbers)
         elif name and name == settings.compare:
             yield key, f"{name!r:.80} is compared", "name another column"
+    # `references` maps a category to its reference value, with which the regression compares the
+    # other values.
     for name, value in settings.references.items():
         values = analysis.listed_values(name) if name in analysis.columns else ()
         if not values:

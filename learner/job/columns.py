@@ -8,6 +8,16 @@ columns that all these tables have, for example:
 
 `gossipd init --data FILE --predict COLUMN` drafts this section. `gossipd.inputs.columns` turns a
 column into inputs of the model. This module does not import torch.
+
+`Column` describes one column for all owners. `OwnTable` has one owner's private settings, which
+translate that owner's table to these columns. A *matching* is such a translation of headings,
+values and units that is stored for one job. A *group* is the rows of one person. `UNSEEN` has the
+kinds of columns that the model does not read, and `SCALED` has the kinds that are standardized:
+numbers and dates.
+
+In the functions of this file, a parameter called `table` is the TOML table `[data.columns]` as a
+dictionary, and not the owner's data. `source` names the file in error messages. In a `setting`,
+`since` is the first protocol version that knows the key.
 """
 
 from __future__ import annotations
@@ -28,10 +38,11 @@ from learner.schema import MAX_PROBLEMS, Problem, SchemaError, declared, parse, 
 
 KINDS = ("number", "date", "yes/no", "category", "text", "picture", "group", "left out")
 YES_OR_NO = ("no", "yes")
-ALL_COLUMNS = "*"  # in `data.missing`
+ALL_COLUMNS = "*"  # as a key of `data.missing`: the codes for missing values apply to all columns
 SPREADSHEET = "spreadsheet days"
 DAY_S = 86_400
-# How programs count dates: the day that is 0, and the count of one day. Stata's days are SAS's.
+# How programs store a date as a number: (the date that is 0, how much the number grows in a day).
+# Stata and SAS both count days from 1960.
 DATE_NUMBERS = {
     SPREADSHEET: (datetime.date(1899, 12, 30), 1),
     "days from 1960": (datetime.date(1960, 1, 1), 1),
@@ -42,10 +53,11 @@ DATE_NUMBERS = {
     "milliseconds from 1960": (datetime.date(1960, 1, 1), 1000 * DAY_S),
     "milliseconds from 1970": (datetime.date(1970, 1, 1), 1000 * DAY_S),
 }
+# A *bucket* is one input of the model, to which a hash assigns words. This is one column's limit.
 MAX_BUCKETS = 65_536
-# Of all columns together. Other inputs are bounded by the size of the job's text.
+# The limit for all columns together. Other inputs are bounded by the size of the job's text.
 MAX_ALL_BUCKETS = 1_000_000
-# The keys that only inputs have, and of which kinds.
+# The keys that a predicted column must not have, each with the kinds of columns that may have it.
 INPUT_KEYS = {
     "log_around": ("number",),
     "levels": ("number",),
@@ -176,25 +188,32 @@ class OwnTable:
     date_numbers: Mapping[str, str] = field(default_factory=dict)  # how numbers count dates
     unmeasured: Sequence[str] = ()  # the job's columns that the owner never measured
     file: str = "gossipd.toml"  # where the owner writes these
-    matching: Mapping[str, Any] = field(default_factory=dict)  # the job's in `data.matchings`
+    # The matching that the owner's setting `data.matchings` has for this job; {} if there is none.
+    matching: Mapping[str, Any] = field(default_factory=dict)
     codebook: str = ""  # the path of REDCap's data dictionary
 
     def has_matching_for(self, headings: Collection[str]) -> bool:
-        """Return whether the `matching` fits a table,
-        which has at least one column that it names."""
+        """Return whether `matching` is meant for a table with these headings. It is if the table
+        has at least one heading that the matching names, or if the matching names no heading.
+        """
         names = self.matching.get("names", {}).values()
         return not names or any(name in headings for name in names)
 
     def classes_by_folder(self, classes: Collection[str]) -> dict[str, str]:
-        """Return which of a job's `classes` of pictures the owner's folders stand for."""
+        """Map the owner's folder names to the job's `classes` of pictures. The result has only the
+        folders that the owner's settings assign to a class.
+        """
         folders = self.for_table(()).values.get(CLASS_FOLDERS, {})
         return {folder: name for name, folder in word_pairs(folders) if name in classes}
 
     def for_table(self, headings: Collection[str]) -> OwnTable:
-        """Put the `matching` in force, unless it is for another table."""
+        """Return the settings for a table with these headings: the owner's general settings, merged
+        with the job's `matching`. A matching that is meant for another table is ignored.
+        """
         matching = self.matching if self.has_matching_for(headings) else {}
         general = {part: getattr(self, part) for part in (*PARTS, "date_numbers")}
         settings: dict[str, Any] = merged(general, matching, parts=general)
+        # For missing values, the matching's codes are added to the general codes.
         settings["missing"] = dict(self.missing)
         for name, codes in matching.get("missing", {}).items():
             settings["missing"][name] = [*self.missing.get(name, ()), *codes]
@@ -202,7 +221,9 @@ class OwnTable:
 
 
 def check_own(own: Mapping[str, Any], source: str) -> list[Problem]:
-    """Every mistake in what a peer's settings say of its table."""
+    """List every mistake in the owner's settings for reading the table. `own` has these settings as
+    they were written in TOML, under the names of the fields of `OwnTable`.
+    """
     problems = [
         Problem(source, f"data.names.{name}", "must be this peer's name of the column, in quotes")
         for name, word in own["names"].items()
@@ -235,6 +256,7 @@ def _is_word_or_list(words: object) -> bool:
 
 
 def _is_cell(value: object) -> bool:
+    """Whether a value can be in a table's cell: a text or a number, but not a bool."""
     return type(value) in (str, int, float)
 
 
@@ -275,8 +297,12 @@ def _column_mistake(name: str, column: Column) -> str:
         return "texts must be printable: no line breaks or control characters"
     if column.kind == "text" and not column.buckets:
         return "a text needs buckets for its words, such as buckets = 1024"
+    # A category is wrong if it has neither values nor buckets. Any other kind is wrong if it has
+    # values.
     if column.values if column.kind != "category" else not (column.values or column.buckets):
         return "a category needs its values, and only a category has them"
+    # Look for duplicates. Unless `exact` is set, values are compared in a normalized form
+    # (`folded`), which ignores capital letters.
     if len(set(column.values if column.exact else map(folded, column.values))) < len(column.values):
         return "two of its values are the same, apart from capital letters; or set exact = true"
     if column.exact and column.kind not in ("category", *UNSEEN):
@@ -289,6 +315,7 @@ def _column_mistake(name: str, column: Column) -> str:
         return f"a column of kind {column.kind} cannot be predicted"
     if column.predict and column.kind == "category" and len(column.values) < 2:
         return "a predicted category needs at least two values: list those of all owners"
+    # `<` tests for a proper subset: at least one value must mean that there was no event.
     if column.events and not (column.predict and set(column.events) < set(column.classes)):
         return "events must be some of the values of a predicted yes/no or category, and not all"
     if not math.isfinite(column.typical):
@@ -302,6 +329,7 @@ def _codebook_mistake(column: Column) -> str:
         return 'labels must be texts, as in {1 = "male"}'
     if not all(map(str.isprintable, (column.description, *column.labels, *column.labels.values()))):
         return "description and labels must be printable: no line breaks or control characters"
+    # Each key of `labels` must be a value that the column can have.
     known = set(column.classes)
     for value in column.labels if column.kind not in UNSEEN else ():
         if not (NUMBER.fullmatch(value) if column.kind == "number" else value in known):
@@ -316,10 +344,13 @@ def _input_mistake(column: Column) -> str:
             return f"a predicted column has no {key}: leave it out"
         if getattr(column, key) and column.kind not in kinds:
             return f"only a column of kind {' or '.join(kinds)} has {key}: leave it out"
+    # The values are divided by the spread, so it must not be tiny. The exception is exactly 0 for a
+    # number or date that is an input, which means that the spread is not known yet.
     if column.spread < 1e-300 and (column.spread or column.predict or column.kind not in SCALED):
         return "spread must be above 0"
     if 0 < column.log_around < 1e-300 or not all(map(math.isfinite, column.levels)):
         return "log_around and levels must be numbers of a usual size"
+    # `shares` maps values of the column to the fraction of the rows that have them.
     known = {"yes"} if column.kind == "yes/no" else set(column.values)
     for value, share in column.shares.items():
         if value not in known:
@@ -332,7 +363,9 @@ def _input_mistake(column: Column) -> str:
 
 
 def later_than(version: int, table: Mapping[str, Any]) -> list[str]:
-    """What a job's `data.columns` use that this protocol version does not have."""
+    """List the features in a job's `data.columns` that peers of this protocol version do not know,
+    as phrases for a message. A feature is a key of `Column`, or a single value of a key.
+    """
     later = []
     for key in sorted(declared(Column), key=lambda key: key.name):
         used = [entry[key.name] for entry in table.values() if key.name in entry]
@@ -354,6 +387,8 @@ def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
     """The tasks that can predict these columns; a job without `data.target` gets the first. Raises
     ValueError if there is none."""
     predicted = [column for _, column in sorted(columns.items()) if column.predict]
+    # Tasks distinguish two more kinds than columns do: "event" is a column that says whether an
+    # event happened, and "amount" is a number that is never negative.
     kinds = [
         "event" if column.events else "amount" if column.never_negative else column.kind
         for column in predicted
@@ -378,6 +413,8 @@ def target_given_by(table: Any) -> dict[str, str]:
 
 def check_columns(data: Any, source: str) -> list[Problem]:
     """Every mistake in the columns of a job's section `data`."""
+    # Large column descriptions travel separately from the job, and `attached` is then their hash.
+    # `data.groups` is a pattern that finds a person's id in the path of a picture.
     if data.attached and not re.fullmatch("[0-9a-f]{64}", data.attached):
         return [Problem(source, "data.attached", "must be a SHA-256 hash; leave it out")]
     if wrong := name_patterns.wrong_with(data.groups):
@@ -387,6 +424,7 @@ def check_columns(data: Any, source: str) -> list[Problem]:
         return [Problem(source, "data.groups", "is for folders of images", hint)]
     if not data.columns:
         return []
+    # Check each column by itself, and then that some task can predict the predicted columns.
     try:
         columns = read(data.columns, source)
     except SchemaError as error:
@@ -399,6 +437,8 @@ def check_columns(data: Any, source: str) -> list[Problem]:
     if data.target not in targets:
         hint = f'leave it out, or write "{targets[0]}"'
         problems.append(Problem(source, "data.target", "does not fit data.columns", hint))
+    # The remaining checks compare columns with each other. A survival task predicts two columns:
+    # one has `events`, and the other is the time. Only the time may refer to further columns.
     has_events = any(column.events for column in columns.values())
     for name, column in columns.items():
         is_time = has_events and column.predict and not column.events

@@ -11,6 +11,13 @@ The settings are:
 
 Each conflict has a reason and a remedy for the user. `source` names the job in these messages. An
 algorithm *from outside* is a user's own class.
+
+`job.traits` has the properties of the job's algorithm (`learner.job.algorithms`), and
+`job.message_fields` lists the vectors and scalars that the algorithm sends in a round
+(`learner.job.fields`). A *code reference* is a name such as `package.module:Class`, which points to
+a user's own code. A *script* is a user's own training program. A *record* is one training example.
+`algorithm.contraction` turns on accelerated averaging, and `job.accelerates` says whether the job's
+algorithm may use it.
 """
 
 from __future__ import annotations
@@ -62,11 +69,16 @@ ONE_WAY = ("exponential", "one-peer-exponential")  # topologies with directed ed
 
 
 def check_weighting(job: Job, source: str) -> list[Problem]:
-    """Report the settings that conflict with `algorithm.weighting`."""
+    """Report the settings that conflict with `algorithm.weighting`.
+
+    The weighting says how much a peer counts in an average: each peer the same ("equal"), by its
+    number of records ("samples"), or by the loss of its model ("quality").
+    """
     algorithm = job.algorithm
     gossip = job.gossip
     robust = job.robust
     equal = 'set algorithm.weighting = "equal"'
+    # Each conflict is (the key of the setting, the reason, the remedy).
     conflicts = []
     if algorithm.weighting == "quality":
         if algorithm.name != "dpsgd":
@@ -74,10 +86,14 @@ def check_weighting(job: Job, source: str) -> list[Problem]:
         if robust.active:
             conflicts.append(("robust.rule", "does not go with weighting by quality", equal))
     elif algorithm.weighting == "samples" and job.traits.pushes:
+        # The algorithm uses push-sum. Of such algorithms, only the built-in sgp takes this
+        # weighting, by putting the numbers of records into its masses.
         if algorithm.name != "sgp":
             reason = "an algorithm that pushes weighs the records itself"
             conflicts.append(("algorithm.weighting", reason, equal))
     elif weighs_records(job):
+        # Here the mixing weights follow the peers' numbers of records. So nothing else may decide
+        # these weights, and every edge must go both ways.
         if algorithm.name == "gossip-learning":
             conflicts.append(("algorithm.weighting", "gossip-learning weighs models by age", equal))
         if gossip.topology in ONE_WAY or any("->" in edge for edge in gossip.edges):
@@ -101,9 +117,13 @@ def check_wire(job: Job, source: str) -> list[Problem]:
         return []
     # With the trait `over_rounds`, a user's own algorithm states that it tolerates inexact models.
     is_tolerant = is_code_reference(algorithm.name) and job.only_averages
+    # `pairs` marks an algorithm in which two peers average with each other, as in AD-PSGD.
     if job.traits.pairs and not is_tolerant:
         reason = f"{algorithm.name} needs exact messages: {ASYNC_DPSGD}"
         conflicts.append((reason, 'set gossip.wire = "fp32"'))
+    # With the encodings topk and sparse, each neighbour keeps a copy of this peer's model, and only
+    # the largest changes of that copy are sent. The message must then be a single model, and it
+    # must arrive in every round.
     if job.gossip.sends_changes and not conflicts:
         is_own_topk = is_tolerant and wire == "topk"
         if (
@@ -132,9 +152,12 @@ def check_fragments(job: Job, source: str) -> list[Problem]:
         return []
     or_unfragmented = "or set gossip.fragments = 1"
     conflicts = []
+    # Each conflict below is (the reason, the remedy). `freezes` means that the job trains only some
+    # of the weights.
     if job.model.freezes:
         reason = "a job that trains few weights sends only these"
         conflicts.append((reason, f'set model.trained = "all", {or_unfragmented}'))
+    # SCAFFOLD sends this field, from which it computes its correction of the gradients.
     if MEAN_GRADIENT in job.message_fields:
         reason = f"{job.algorithm.name} renews the correction of every weight in every round"
         conflicts.append((reason, f'take "dpsgd", {or_unfragmented}'))
@@ -162,6 +185,7 @@ def check_personal(job: Job, source: str) -> list[Problem]:
     if job.trains_script:
         conflicts.append(("a training script says itself what it sends",
                       "leave it out, and write gossipd.attach(model[:-1])"))  # fmt: skip
+    # The model "values" is only a vector of numbers, for experiments with averaging.
     if job.model.name == "values":
         conflicts.append(("the model values has no layers", "leave it out"))
     if reason := why_whole(job.message_fields):
@@ -183,12 +207,17 @@ def check_delay(job: Job, source: str) -> list[Problem]:
     conflicts = []
     if not training.delay:
         return []
+    # `delay` is the number of steps that are taken while the messages travel, so a round must have
+    # more steps than that. This cannot be checked here if a round's length is given in passes over
+    # the data.
     has_other_length = not job.trains_script and (training.local_epochs or training.passes)
     if training.delay >= training.local_steps and not has_other_length:
         most = training.local_steps - 1
         conflicts.append(("must be less than training.local_steps", f"at most {most}"))
     if not job.trains_script and training.mode != "sync":
         conflicts.append(("gains nothing in async mode, where no round waits", "leave it out"))
+    # Steps can continue during an exchange only if the algorithm does nothing but average models
+    # that plain optimizer steps have changed.
     elif not job.trains_script and not averages_steps(job.message_fields):
         needs = "may need" if is_code_reference(name) else "needs"
         reason = f"{name} {needs} the result of an exchange before its next step"
@@ -213,6 +242,8 @@ def check_clock(job: Job, source: str) -> list[Problem]:
         conflicts.append((reason, f"{without}, and set training.local_steps"))
     if training.mode != "sync":
         conflicts.append(("is for sync mode: in async mode, no peer waits anyway", without))
+    # In a round of a fixed duration, the number of steps varies. That suits the algorithms whose
+    # local work is plain optimizer steps (`can_use_script`), and quasi-global momentum.
     if is_code_reference(name):
         conflicts.append(("cannot scale the steps of an algorithm from outside", other))
     elif name != QUASI_GLOBAL and not can_use_script(job.traits):
@@ -252,7 +283,9 @@ def check_scaling(job: Job, source: str) -> list[Problem]:
 
 
 def _is_gradient_tracking(traits: Traits) -> bool:
-    """Whether an algorithm is a gradient tracking method."""
+    """Whether an algorithm is a gradient tracking method. Two families of algorithms keep a sum
+    over all peers constant: gradient tracking, and push-sum (the trait `pushes`).
+    """
     return traits.keeps_sum and not traits.pushes
 
 
@@ -272,6 +305,7 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
     privacy = job.privacy
     problems = []
     if not privacy.active:
+        # Without privacy, the only mistake is a privacy setting that differs from its default.
         default = type(privacy)()
         for key in ("epsilon", "delta", "clip", "settle"):
             if getattr(privacy, key) != getattr(default, key):
@@ -280,6 +314,8 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
                 problems.append(Problem(source, f"privacy.{key}", message, hint))
         return problems
     name = job.algorithm.name
+    # First, clipping must bound the effect of one record. That needs a loss for each record by
+    # itself (`has_own_losses`), which the Cox loss of a survival model does not have.
     if (task := TASKS.get(job.data.target)) is not None and not task.has_own_losses:
         message = (
             f"cannot protect this task ({task.title}): its loss compares the records of a batch"
@@ -296,6 +332,7 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
         message += " not hold for that record"
         hint = "leave it out, with fractions that add up to at most 1; or leave [privacy] out"
         problems.append(Problem(source, "partition.overlap", message, hint))
+    # The algorithm must train on records, and must not accumulate the noise.
     if name == "consensus":
         message = "trains on no records"
         problems.append(Problem(source, "privacy.mechanism", message, "leave [privacy] out"))
@@ -321,6 +358,7 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
     if job.training.patience:
         message = "would tell the others how well the model does on this owner's records"
         problems.append(Problem(source, "training.patience", message, "leave it out"))
+    # `settle` is the number of final rounds in which the peers only average and do not train.
     if privacy.settle and job.training.mode == "async":
         hint = 'set training.mode = "sync", or leave it out'
         message = "in async mode a peer would not wait for the others"
@@ -339,6 +377,9 @@ def weakness(job: Job) -> str:
 
 
 def _lost_accuracy(job: Job) -> str:
+    """Return a warning if the job combines a robust rule with messages that have only a part of the
+    model (fragments or topk). Otherwise return ''.
+    """
     gossip = job.gossip
     form = "fragments" if gossip.fragments > 1 else "topk" if gossip.wire == "topk" else ""
     if not form or not job.robust.active or job.robust.rule == "mean":
@@ -356,14 +397,20 @@ def added_in_13(job: Job) -> list[str]:
     gossip = job.gossip
     is_compressed = job.gossip.wire != "fp32"
     name = job.algorithm.name
-    is_own = job.algorithm.name not in TRAITS
-    is_known = averages_steps(job.message_fields) or (is_own and job.traits.over_rounds)
-    is_plain = is_known and job.algorithm.weighting == "equal"
+    is_from_outside = job.algorithm.name not in TRAITS
+    # Version 12 allowed compression and fragments only with an algorithm that simply averages
+    # models, with equal weights, and without a robust rule.
+    algorithm_fits = averages_steps(job.message_fields) or (
+        is_from_outside and job.traits.over_rounds
+    )
+    fits_with_equal_weights = algorithm_fits and job.algorithm.weighting == "equal"
     if weighs_records(job):
         return [f"algorithm.weighting=samples with {name}"]
     if job.trains_script and job.traits.own_steps:
         return [f"algorithm {job.algorithm.name} with training scripts"]
-    if (is_compressed or gossip.fragments > 1) and not (is_plain and not job.robust.active):
+    if (is_compressed or gossip.fragments > 1) and not (
+        fits_with_equal_weights and not job.robust.active
+    ):
         other = "[robust]" if job.robust.active else f"algorithm {job.algorithm.name}"
         return [f"{'gossip.wire' if is_compressed else 'gossip.fragments'} with {other}"]
     return []
@@ -375,13 +422,13 @@ def refused_in_17(job: Job) -> list[str]:
     """
     gossip = job.gossip
     algorithm = job.algorithm
-    is_own = is_code_reference(algorithm.name)
+    is_from_outside = is_code_reference(algorithm.name)
     is_compressed_wire = gossip.wire not in ("fp32", "auto")
     if weighs_records(job):
         return [f"algorithm.weighting=samples with {algorithm.name}"]
-    if (is_own and gossip.sends_changes) or (job.traits.pairs and is_compressed_wire):
+    if (is_from_outside and gossip.sends_changes) or (job.traits.pairs and is_compressed_wire):
         return [f"gossip.wire with algorithm {algorithm.name}"]
-    is_part = gossip.sends_changes or gossip.fragments > 1 or bool(job.model.personal)
-    if is_part and algorithm.contraction > 0:
+    sends_part_of_model = gossip.sends_changes or gossip.fragments > 1 or bool(job.model.personal)
+    if sends_part_of_model and algorithm.contraction > 0:
         return [f"algorithm.contraction with {algorithm.name}"]
     return []

@@ -4,6 +4,11 @@ A *posted* job is one that has been submitted to the network. A *base* is a pret
 its *pin* is the hashes of its files. A *script* is a user's own training program. In all functions,
 `source` names the job in error messages.
 
+A `Problem` is one mistake: (source, key, what is wrong, hint). A SchemaError carries a list of
+them. The *plan* is the compression and the overlap of training with communication that gossipd
+chooses for a script. An algorithm's *traits* are its properties (`learner.job.algorithms`). *Liars*
+are Byzantine peers.
+
 Rules kept here:
 - a job from the network is checked as strictly as a file;
 - all mistakes are reported at once, each with its key and what would be right.
@@ -92,11 +97,14 @@ def job_from_table(
     `bases_dir`. `shelf` is the name that `bases_dir` had in 0.2.0.
     """
     job = _parsed(table, source, is_posted)
-    written = job.model.base
+    # The job is complete if it has no base, or if the base is pinned already and is not a local
+    # folder.
+    base_name = job.model.base
     pinned = job.model.pinned
-    if not written or (pinned and not is_folder(written)):
+    if not base_name or (pinned and not is_folder(base_name)):
         return job
-    base = base_for(written, pinned, source, bases_dir or shelf)
+    # Otherwise find the base, write its name and pin into the table, and check the table again.
+    base = base_for(base_name, pinned, source, bases_dir or shelf)
     model = {**table["model"], "base": base.name, "pinned": base.as_table()}
     return _parsed({**table, "model": model}, source, is_posted)
 
@@ -113,10 +121,15 @@ def with_pin(table: dict[str, Any], *, source: str) -> dict[str, Any]:
 
 def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     """Fill in the defaults, parse and check a table, and record which keys it leaves to gossipd."""
+    # Step 1: fill in the defaults that depend on other keys. A job with a base has other defaults
+    # for [model].
     if written_base(table):
         table = {**table, "model": {**MODEL_DEFAULTS, **table["model"]}}
+    # `algorithm = "NAME"` is short for a section with only that name.
     if isinstance(name := table.get("algorithm"), str):
         table = {**table, "algorithm": {"name": name}}
+    # For a script's job, note which keys of [algorithm] the user wrote, because gossipd may choose
+    # the others later. None means that nothing is left to choose.
     algorithm_keys = None
     if isinstance(model := table.get("model"), dict) and model.get("name") == "script":
         algorithm = table.get("algorithm", {})
@@ -125,11 +138,15 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
         if isinstance(algorithm, dict) and "mu" not in algorithm:
             table["algorithm"] = {**SCRIPT_DEFAULTS["algorithm"], **algorithm}
             algorithm_keys = None if _is_complete(algorithm) else tuple(algorithm)
+    # A job with columns trains on each owner's own table, and its task follows from the columns.
     if isinstance(data := table.get("data"), dict) and data.get("columns"):
         table = {**table, "data": {"source": OWN, **target_given_by(data["columns"]), **data}}
+    # Step 2: parse and check. `with_defaults` adds the topology that secure aggregation needs.
     written_training = table.get("training", {})
     table = with_defaults(table)
     job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
+    # Step 3: record what the user left open: the algorithm, the plan, and the length of the run.
+    # `length_keys` has the keys about the length that the user did write.
     leaves_name = algorithm_keys is not None and "name" not in algorithm_keys
     length_keys = None
     if job.trains_script and not is_posted:
@@ -154,7 +171,9 @@ def _leaves_plan(table: dict[str, Any]) -> bool:
 
 
 def _is_complete(algorithm: dict[str, Any]) -> bool:
-    """Whether an [algorithm] has all keys that the text of a posted job has."""
+    """Whether an [algorithm] has all keys that the text of a posted job has. Keys that were added
+    in later protocol versions (`since`) may be absent.
+    """
     return all(setting.key in algorithm for setting in declared(Algorithm) if not setting.since)
 
 
@@ -176,10 +195,13 @@ def read_table(path: Path) -> dict[str, Any]:
     """The table of a job file, not yet checked. `gossip.network` may name a network file beside it,
     whose edges then are the job's, `model.name` a file with code, and `model.base` a folder.
     Raises SchemaError, OSError."""
+    # Resolve what is relative to the job's file: `with_code` reads the model's code into the table,
+    # and `located` makes the path of a base's folder absolute.
     table = located(with_code(read_toml(path), beside(path.parent, str(path))), path.parent)
     gossip = table.get("gossip")
     if not isinstance(gossip, dict) or "network" not in gossip:
         return table
+    # Replace the key `network` by a static topology with the edges from that file.
     rest = {key: value for key, value in gossip.items() if key != "network"}
     file = path.parent / str(gossip["network"])
     edges = list(edges_of(read_text(file), source=str(file)))
@@ -203,6 +225,7 @@ def job_from_json(text: str, *, source: str, limit: int = MAX_JOB_BYTES) -> Job:
 
 
 def _check_gossip(gossip: Gossip, source: str) -> list[Problem]:
+    """Check that the topology fits the degree and the listed edges."""
     problems = [Problem(source, "gossip.edges", wrong) for wrong in check_edges(gossip.edges)]
     if gossip.topology == "expander" and gossip.degree % 2:
         hint = f"take {gossip.degree + 1}"
@@ -217,6 +240,9 @@ def _check_gossip(gossip: Gossip, source: str) -> list[Problem]:
 
 
 def _check_robust(job: Job, source: str) -> list[Problem]:
+    """Check that the rule against Byzantine peers fits the algorithm and the topology, and that its
+    aggregators are configured correctly.
+    """
     robust = job.robust
     algorithm = job.algorithm
     problems = []
@@ -235,6 +261,8 @@ def _check_robust(job: Job, source: str) -> list[Problem]:
         problems.append(
             Problem(source, "robust.aggregator_info", "is required for rule byzfl", hint)
         )
+    # Check the aggregators that are written in the format of the ByzFL library. Each entry is (the
+    # key, its value, the aggregators that this key may name).
     parts = []
     if robust.aggregator_info:
         parts.append(("aggregator_info", robust.aggregator_info, AGGREGATORS))
@@ -266,24 +294,30 @@ def problems_of(job: Job) -> list[Problem]:
 
 
 def _check_new(job: Job, source: str) -> list[Problem]:
+    """Run the checks for a job that a user has written and not yet submitted."""
     return _cross_check(job, source) + check_figures(job, source)
 
 
 def _check_posted(job: Job, source: str) -> list[Problem]:
+    """Run the checks for a job that was submitted already, perhaps by an earlier release."""
     return _cross_check(job, source) + check_posted(job.model.base, job.model.pinned, source)
 
 
 def _cross_check(job: Job, source: str) -> list[Problem]:
-    """Run all checks that involve several settings."""
+    """Run all checks that involve several settings. A failed check does not stop the others, so
+    that the user sees all mistakes at once.
+    """
     problems = _check_texts(job, source) + check_study(job.study, source)
     problems += check_intercepts(
         job.model, source, is_private=job.privacy.active, is_robust=job.robust.active
     )
+    # The base. If its pin is invalid, the remaining checks continue without the pin.
     if pin_problems := check_pin(job.model.base, job.model.pinned, source):
         problems += pin_problems
         job = replace(job, model=replace(job.model, pinned={}))  # `job.base` would raise
     elif job.model.base:
         problems += check_use(as_table(job.model), as_table(job.data), source)
+    # The names of the model and of the data source.
     name = job.model.name
     if not (name in MODELS or name.startswith("torchvision:") or is_code_reference(name)):
         hint = f"known: {', '.join(MODELS)}, torchvision:NAME, package.module:factory"
@@ -293,6 +327,7 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
             f"known: {', '.join(SOURCES)}, folder:PATH, npz:PATH, csv:PATH, package.module:factory"
         )
         problems.append(Problem(source, "data.source", wrong, hint))
+    # The optimizer and the mode must suit the algorithm.
     if job.optimizer.nesterov and job.optimizer.momentum == 0:
         problems.append(Problem(source, "optimizer.nesterov", "needs optimizer.momentum > 0"))
     if job.optimizer.name != "sgd" and job.traits.own_steps:
@@ -306,12 +341,15 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
         hint = 'set training.mode = "async"'
         problems.append(Problem(source, "training.mode", "must be async here", hint))
     problems += check_weighting(job, source)
+    # The model "values" is a vector that is only averaged. It and a script are the only models for
+    # which gossipd reads no data.
     if name == "values" and job.algorithm.name != "consensus":
         hint = 'set algorithm = "consensus"'
         problems.append(Problem(source, "model.name", "values cannot be trained", hint))
     if (name in ("values", "script")) != (job.data.source == "none"):
         hint = 'data.source = "none" goes with model.name = "values" or "script", and only these'
         problems.append(Problem(source, "data.source", "does not fit the model", hint))
+    # The checks of single features, most of which are in other modules.
     problems += check_code(job.model.name, job.model.code, job.model.attached, source)
     problems += check_wire(job, source)
     problems += check_fragments(job, source)
@@ -332,6 +370,8 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     problems += check_outside(job, source)
     problems += _check_gossip(job.gossip, source)
     problems += _check_robust(job, source)
+    # Last, the size. The columns and the model's code do not count towards MAX_JOB_BYTES, because
+    # they can be sent separately.
     try:
         data = replace(job.data, columns={})
         model = replace(job.model, code="")

@@ -19,6 +19,11 @@ An experiment file is TOML:
     [grid]                       # one run for every combination
     "gossip.topology" = ["ring", "expander"]
     "optimizer.lr" = [0.01, 0.03]
+
+The main steps are `load` (read the file), `specs` (list the runs), `outcomes` (do the runs) and
+`table` (summarize them). Elsewhere in this file, a variable called `table` is a TOML table, which
+is a dictionary. `setting`, `section` and `found` declare the fields of such a table
+(`learner.schema`); a `found` field is filled in by the program and not by the user.
 """
 
 from __future__ import annotations
@@ -115,17 +120,20 @@ class Spec:
 def load(path: Path) -> Experiment:
     """Read an experiment file. Raises SchemaError with every problem, or OSError."""
     table = read_table(path)
-    name = table.get("job_file")
-    over = table.get("job", {})
-    if isinstance(over, dict) and written_base(over):
-        table = {**table, "job": (over := located(over, path.parent))}
+    job_file = table.get("job_file")
+    overrides = table.get("job", {})
+    # If [job] names a base in a local folder, make that path absolute.
+    if isinstance(overrides, dict) and written_base(overrides):
+        table = {**table, "job": (overrides := located(overrides, path.parent))}
     # The experiment names a job file. The keys of its own [job] override those of that file.
-    if isinstance(name, str) and name and isinstance(over, dict):
-        job_from_file = read_table(path.parent / name)
-        job_from_file = _unpinned(job_from_file) if written_base(over) else job_from_file
-        table = {**table, "job": _merged(job_from_file, over)}
+    if isinstance(job_file, str) and job_file and isinstance(overrides, dict):
+        job_from_file = read_table(path.parent / job_file)
+        job_from_file = _unpinned(job_from_file) if written_base(overrides) else job_from_file
+        table = {**table, "job": _merged(job_from_file, overrides)}
     # `script = "FILE"` is short for a table with that file.
     if isinstance(table.get("script"), str):
+        # Start from the experiment's own settings, and write the point's values and the seed into
+        # them. A key of the grid belongs to the job unless it begins with "liars." or "script.".
         table = {**table, "script": {"file": table["script"]}}
     experiment = parse(Experiment, table, source=str(path), check=_check)
     return replace(experiment, directory=str(path.parent.resolve()))
@@ -144,6 +152,7 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
     runs = []
     # Each base is pinned only once, so that all runs with that base use the same version.
     pins: dict[str, dict[str, Any]] = {}
+    # Measures and loss landscapes are computed from stored models, so they need a snapshot.
     needs_models = experiment.measures or experiment.landscapes
     snapshots = max(experiment.snapshots, 1 if needs_models else 0)
     seed_overrides = [{"seed": seed} for seed in experiment.seeds] or [{}]
@@ -160,12 +169,14 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
         script_settings = parse(ScriptSettings, table["script"], source=where)
         if script_settings.file:
             table["job"] = _merged({"model": {"name": "script"}}, table["job"])
+        # If the grid chooses another base than the job, the job's pin does not apply to it.
         if "model.base" in point and point["model.base"] != written_base(experiment.job):
             table["job"] = _unpinned(table["job"])
         if base_name := written_base(table["job"]):
             if base_name not in pins:
                 pins[base_name] = job_from_table(table["job"], source=where).model.pinned
             table = _with_value(table, "job.model.pinned", pins[base_name], where)
+        # Check the completed settings, and build the run.
         job = job_from_table(table["job"], source=where)
         liars = parse(Liars, table["liars"], source=where)
         script = _script_of(script_settings, experiment, job, liars, where)
@@ -183,6 +194,7 @@ def _script_of(
             hint = 'write script = "train.py" at the top of the experiment'
             raise SchemaError([Problem(source, "script.file", "is missing", hint)])
         return None
+    # `open_keys` are the keys of [algorithm] that the job leaves for gossipd to choose.
     script = Script(
         settings.file, settings.arguments, settings.config, experiment.directory, open_keys(job)
     )
@@ -223,6 +235,8 @@ def outcomes(
     this process, and only then is `on_round` called after each round. Raises LearnerError for a job
     that cannot run.
     """
+    # Runs end in any order. An outcome waits here, under the run's index, until all earlier
+    # outcomes have been yielded.
     ended: dict[int, Outcome] = {}
     runs = [functools.partial(run_spec, spec, threads=threads, device=device) for spec in todo]
     next_number = 0
@@ -301,10 +315,12 @@ def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] =
     Of lines that differ only in the keys `best_of`, only the best line is kept. That is the one
     with the highest accuracy, or with the lowest test loss if there are no accuracies.
     """
+    # Group the runs that differ only in their seeds. JSON makes a hashable key of a point.
     groups: dict[str, list[tuple[Spec, Outcome]]] = {}
     for spec, outcome in results:
         key = json.dumps([spec.point, spec.kind], sort_keys=True)
         groups.setdefault(key, []).append((spec, outcome))
+    # Lines compete with each other if they are equal without the keys in `best_of`.
     best: dict[str, Line] = {}
     for group in groups.values():
         line = _line(group)
@@ -312,6 +328,7 @@ def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] =
         name = json.dumps([shown, line.kind], sort_keys=True)
         if name not in best or _line_score(line) > _line_score(best[name]):
             best[name] = line
+        # A script may report only metrics of its own, by which lines cannot be ranked.
         if best_of and line.metrics and not {"accuracy", "loss"} & line.metrics.keys():
             raise LearnerError(
                 "job",
@@ -332,9 +349,15 @@ def _line_score(line: Line) -> float:
 def _line(group: list[tuple[Spec, Outcome]]) -> Line:
     """Summarize the runs of one point and one kind, which differ only in their seeds."""
     spec = group[0][0]
-    accuracies = [0.0 if o.error else o.accuracy for _, o in group]
-    ended = [o for _, o in group if not o.error and o.rounds]
-    distances = [o.rounds[-1].distance for o in ended if o.rounds[-1].distance is not None]
+    # An outcome with an `error` is a run that diverged.
+    accuracies = [0.0 if outcome.error else outcome.accuracy for _, outcome in group]
+    successful = [outcome for _, outcome in group if not outcome.error and outcome.rounds]
+    distances = [
+        outcome.rounds[-1].distance
+        for outcome in successful
+        if outcome.rounds[-1].distance is not None
+    ]
+    # The arguments are in the order of the fields of `Line`, whose comments define them.
     return Line(
         spec.point,
         spec.kind,
@@ -342,19 +365,22 @@ def _line(group: list[tuple[Spec, Outcome]]) -> Line:
         None
         if len(accuracies) < 2 or math.isnan(sum(accuracies))
         else statistics.stdev(accuracies),
-        min((min(o.rounds[-1].accuracy, default=math.nan) for o in ended), default=0.0),
-        statistics.fmean(o.test_loss for o in ended) if ended else math.nan,
+        min(
+            (min(outcome.rounds[-1].accuracy, default=math.nan) for outcome in successful),
+            default=0.0,
+        ),
+        statistics.fmean(outcome.test_loss for outcome in successful) if successful else math.nan,
         statistics.fmean(distances) if distances else None,
-        max(o.models_sent for _, o in group),
-        statistics.fmean(o.seconds for _, o in group),
-        sum(bool(o.error) for _, o in group),
+        max(outcome.models_sent for _, outcome in group),
+        statistics.fmean(outcome.seconds for _, outcome in group),
+        sum(bool(outcome.error) for _, outcome in group),
         {
-            name: statistics.fmean(o.metrics[name] for o in ended)
-            for name in (ended[0].metrics if ended else ())
-            if all(name in o.metrics for o in ended)
+            name: statistics.fmean(outcome.metrics[name] for outcome in successful)
+            for name in (successful[0].metrics if successful else ())
+            if all(name in outcome.metrics for outcome in successful)
         },
-        next((o.main for o in ended if o.main), ""),
-        next((o.warning for o in ended if o.warning), ""),
+        next((outcome.main for outcome in successful if outcome.main), ""),
+        next((outcome.warning for outcome in successful if outcome.warning), ""),
     )
 
 

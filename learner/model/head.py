@@ -3,6 +3,10 @@
 The order in which a model's code assigns its layers does not show that, so a forward pass is
 traced. The head is the last layer with a weight matrix on each path to the outputs, and the weights
 that follow it, such as a norm or a temperature.
+
+For example, in Linear → ReLU → Linear → LayerNorm, the head is the second Linear and the LayerNorm.
+A job needs the head if it trains only the head, or keeps the head personal
+(`learner.model.trained_part`).
 """
 
 from __future__ import annotations
@@ -32,10 +36,14 @@ class Origin:
 
 
 class _Watch(TorchFunctionMode):
-    """Notes the Origin of every tensor that is computed."""
+    """Notes the Origin of every tensor that is computed. While this mode is active, PyTorch calls
+    `__torch_function__` in place of each tensor operation.
+    """
 
     def __init__(self, model: nn.Module, x: Tensor) -> None:
         super().__init__()
+        # Maps each tensor, by its identity, to its Origin. At first it has the inputs `x` and the
+        # parameters. A parameter with more than one dimension counts as a matrix.
         self.origins: Any = WeakIdKeyDictionary()
         self.origins[x] = Origin(has_inputs=True)
         for name, weight in model.named_parameters():
@@ -44,22 +52,26 @@ class _Watch(TorchFunctionMode):
     def __torch_function__(
         self, func: Callable[..., Any], types: Any, args: Sequence[Any] = (), kwargs: Any = None
     ) -> Any:
+        """Run one operation, and derive the Origin of its results from those of its arguments."""
         result = func(*args, **(kwargs or {}))
-        arguments = [
+        argument_origins = [
             self.origins[tensor] for tensor in _tensors([args, kwargs]) if tensor in self.origins
         ]
         # If this operation applies a weight matrix, the head begins anew here: the weights of
         # earlier layers are forgotten. Any other operation passes on the weights of all its
         # arguments.
-        applied = [source for source in arguments if not source.has_inputs]
+        # An argument that does not depend on the inputs is a weight, or is computed from weights.
+        passed_on = [source for source in argument_origins if not source.has_inputs]
         is_by_element = getattr(func, "__name__", "").strip("_") in BY_ELEMENT
-        if is_by_element or not any(source.has_matrix for source in applied):
-            applied = arguments
+        if is_by_element or not any(source.has_matrix for source in passed_on):
+            passed_on = argument_origins
         origin = Origin(
-            any(source.has_inputs for source in arguments),
-            frozenset().union(*(source.weights for source in applied)),
-            any(source.has_matrix for source in applied),
+            any(source.has_inputs for source in argument_origins),
+            frozenset().union(*(source.weights for source in passed_on)),
+            any(source.has_matrix for source in passed_on),
         )
+        # `tensor[i] = value` returns nothing, and changes its first argument. A parameter always
+        # keeps the Origin that it got at the start.
         for computed in _tensors(args[0] if func is Tensor.__setitem__ else result):
             if not isinstance(computed, nn.Parameter):
                 self.origins[computed] = origin
@@ -67,6 +79,7 @@ class _Watch(TorchFunctionMode):
 
 
 def _tensors(nested: Any) -> Iterator[Tensor]:
+    """Yield all tensors in nested lists, tuples and dictionaries."""
     if isinstance(nested, Tensor):
         yield nested
     elif isinstance(nested, list | tuple | Mapping):

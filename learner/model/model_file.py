@@ -4,6 +4,11 @@ The file is either a state_dict or a checkpoint of gossipd. A model's *layout* l
 its flat *vector*; *kept* buffers are those outside the vector. A *base* is a pretrained encoder,
 and *additions* are LoRA adapters (`learner.model.trained_part`).
 
+A safetensors file has the length of its header (PREFIX_BYTES), the header, and then the values. For
+each tensor, the header has the dtype, the shape, and `data_offsets`: where its bytes begin and end,
+counted from the end of the header. A tensor's *form* is its dtype and shape. The first argument of
+a LearnerError is its kind, and `page=` is a message's wording for the web UI.
+
 Rules kept here:
 - safetensors only, a JSON header and raw numbers: nothing is ever unpickled;
 - the header is compared with the model at hand before a value is read, so that what is read is as
@@ -50,7 +55,7 @@ from learner.model.trained_part import (
 )
 from learner.model.vector import Layout
 
-MAX_LISTED = 100
+MAX_LISTED = 100  # the most tensors that an error message names
 _CODES = {
     torch.float64: "F64", torch.float32: "F32", torch.float16: "F16", torch.bfloat16: "BF16",
     torch.int64: "I64", torch.int32: "I32", torch.int16: "I16", torch.int8: "I8",
@@ -65,6 +70,7 @@ KEPT = "gradients.kept."
 
 # A tensor's dtype, as its code in safetensors, and its shape.
 Form = tuple[object, object]
+# Makes the error for a damaged file, from the path and the reason.
 Damaged = Callable[[Path, str], LearnerError]
 
 
@@ -85,23 +91,29 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
     """
     stored_metadata = checkpoint_metadata(path)
     if stored_metadata is None:
+        # The file is a state_dict. Convert it to the model's real tensors, and flatten these.
         tensors = with_additions(model, _own_state(path, model, layout))
-        kept = {name: tensors.get(name, own) for name, own in layout.kept(model).items()}
+        kept = {name: tensors.get(name, buffer) for name, buffer in layout.kept(model).items()}
         return Found(layout.gather(tensors), kept, trained=1)
-    wanted = {KEPT + name: own for name, own in layout.kept(model).items()}
+    # The file is a checkpoint, which has the vector as one tensor. Read only that and the buffers.
+    wanted = {KEPT + name: buffer for name, buffer in layout.kept(model).items()}
     wanted[VECTOR] = torch.empty(1, layout.dimension)
     tensors = load_checkpoint(path, wanted, layout=layout.digest)
     return Found(tensors[VECTOR][0], kept_in(tensors, model, layout), stored_metadata.trained)
 
 
 def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor]:
-    """Read the model's state_dict (`own_state`) from a file. Files of earlier releases may have the
-    `effective_state` instead, which is converted.
+    """Read the model's state_dict from a file, in the form of `own_state`: with the additions
+    merged into the weights.
+
+    Files of earlier releases may have the `effective_state` instead, in which every parametrized
+    weight (such as with weight_norm) is stored as its computed value. Such a file is converted.
     """
     own = own_state(model)
     effective = effective_state(model)
     if layout.own_names:  # for a training script, only the exchanged tensors are needed
         return load(path, {name: own[name] for name in layout.names}, may_have_more=True)
+    # If the two forms have different names, the names in the file show which form it has.
     if own.keys() != effective.keys() and not has_base_with_adapters(model):
         with _reading(path) as file:
             names = _parse_header(_read_header_bytes(file, path), path).keys()
@@ -128,17 +140,23 @@ def load(
     file, or has values that are not finite), or layout (it belongs to another model).
     """
     with _reading(path) as file:
+        # Step 1: compare the header with the model, before any value is read.
         header = _parse_header(_read_header_bytes(file, path), path)
         start = file.tell()
         header.pop("__metadata__", None)
         forms = {name: _form_in_header(entry) for name, entry in header.items()}
+        # `names` maps each of the model's names to the name that this tensor has in the file.
         names = names_in_file(forms, expected)
         file_forms = {name: forms[there] for name, there in names.items()}
         if not may_have_more:
+            # Add the file's surplus tensors, so that they are reported as mismatches. COUNTER is a
+            # buffer of torch's AveragedModel, and is ignored.
             others = forms.keys() - {*names.values(), COUNTER}
             file_forms |= {name: forms[name] for name in forms if name in others}
         _refuse_mismatches(path, file_forms, expected, any_float=True)
         _refuse_gaps(path, header, os.fstat(file.fileno()).st_size - start)
+        # Step 2: read each tensor in the file's dtype, and convert it to the model's dtype.
+        # `stored` only describes the form; a tensor on the device "meta" has no memory.
         tensors = {}
         for name, like in expected.items():
             stored = torch.empty(like.shape, dtype=_TYPES[str(file_forms[name][0])], device="meta")
@@ -168,6 +186,7 @@ def is_without_privacy(path: Path) -> bool:
     with _reading(path) as file:
         metadata: Any = _parse_header(_read_header_bytes(file, path), path).get("__metadata__")
     try:
+        # A checkpoint and an exported model store their job under different keys.
         if CHECKPOINT in metadata:
             job = json.loads(parse_checkpoint_metadata(metadata).job)
         else:
@@ -182,6 +201,7 @@ def base_in(path: Path) -> Base | None:
     with _reading(path) as file:
         metadata: Any = _parse_header(_read_header_bytes(file, path), path).get("__metadata__")
     try:
+        # An exported model has its description under METADATA, and a checkpoint under MEANING.
         return Base.read(json.loads(metadata.get(METADATA) or metadata[MEANING])["base"])
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         return None
@@ -267,6 +287,7 @@ def _opened(path: Path) -> IO[bytes]:
             "disk", Message(f"{path}: there is no such file", "check the path")
         ) from None
     except OSError as error:
+        # ELOOP is the error with which `open_no_link` refuses a symbolic link.
         if error.errno != errno.ELOOP:
             if os.path.isdir(path):  # Windows cannot open folders
                 raise _not_plain(path) from None
@@ -296,6 +317,7 @@ def _refuse_gaps(path: Path, header: Mapping[str, Any], size: int) -> None:
     places = [entry.get("data_offsets") for entry in header.values()]
     if not all(isinstance(place, list) and [*map(type, place)] == [int, int] for place in places):
         raise _no_safetensors(path, "its header does not fit its tensors")
+    # In the order of their offsets, each tensor must begin where the previous one ends.
     end = 0
     for begin, stop in sorted(places):
         if begin != end or stop < begin:
@@ -328,6 +350,9 @@ def _parse_header(head: bytes, path: Path) -> dict[str, Any]:
 
 
 def _form_in_header(entry: Any) -> Form:
+    """Return the form that a header's entry states. An invalid entry gives a form that fits no
+    tensor.
+    """
     if not isinstance(entry, dict):
         return None, None
     shape = entry.get("shape")
@@ -339,6 +364,7 @@ def _form(tensor: Tensor) -> Form:
 
 
 def _fits(stored: Form, wanted: Form, any_float: bool) -> bool:
+    """Whether two forms are equal. With `any_float`, their floating-point types may differ."""
     is_float = any_float and stored[0] in _FLOATS and wanted[0] in _FLOATS
     return stored == wanted or (is_float and stored[1] == wanted[1])
 
@@ -346,6 +372,9 @@ def _fits(stored: Form, wanted: Form, any_float: bool) -> bool:
 def _refuse_mismatches(
     path: Path, stored: Mapping[str, Form], expected: Mapping[str, Tensor], *, any_float: bool
 ) -> None:
+    """Raise LearnerError (layout) with one list of all tensors that the file lacks, has in
+    addition, or has in another form than `expected`.
+    """
     wanted = {name: _form(tensor) for name, tensor in expected.items()}
     wrong = [f"{name} is missing" for name in wanted if name not in stored]
     wrong += [f"{name!r:.100} is not in this model" for name in stored if name not in wanted]
@@ -380,12 +409,14 @@ def _refuse_values(
     if broken:
         names = ", ".join(broken[:MAX_LISTED])
         raise LearnerError("model", f"{path} holds NaN, infinity or more than float32 in {names}")
-    leaders: dict[tuple[int, torch.Size], str] = {}
+    # Tied tensors of the model have the same address and shape. Compare each one's values in the
+    # file with those under the first name of that tensor.
+    first_names: dict[tuple[int, torch.Size], str] = {}
     for name, tensor in expected.items():
-        leader = leaders.setdefault((tensor.data_ptr(), tensor.shape), name)
-        if not torch.equal(tensors[leader], tensors[name]) and tensor.numel():
+        first = first_names.setdefault((tensor.data_ptr(), tensor.shape), name)
+        if not torch.equal(tensors[first], tensors[name]) and tensor.numel():
             raise LearnerError(
-                "layout", f"{path}: {leader} and {name} are one tensor in the job's model, but two"
+                "layout", f"{path}: {first} and {name} are one tensor in the job's model, but two"
                 " different ones there",
             )  # fmt: skip
 

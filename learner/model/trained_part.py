@@ -10,6 +10,12 @@ This module also converts between three forms of a state_dict:
 - the *own* state, which fits the user's model without additions. Exported files have this form;
 - the *effective* state, with every parametrized weight computed. Earlier releases exported it.
 
+An addition replaces a layer's weight W by W + BA. Its tensors are `a` and `b`, and it has no effect
+while `b` is 0. It is always the last parametrization of its weight. In a state_dict, ORIGINALS is
+the text "parametrizations.weight.". So a layer `fc` with an addition has the tensors
+`fc.parametrizations.weight.original` (W), `fc.parametrizations.weight.0.a` and `….0.b`. A `Body` is
+the module that wraps a base.
+
 Rules kept here:
 - frozen weights stay as the model's code makes them;
 - the head is what `learner.model.head` has found. In runs of earlier releases
@@ -59,12 +65,16 @@ def freeze(
     """
     if trained == "all":
         return
+    # The layers are the modules that directly hold parameters.
     layers = [module for module in model.modules() if any(True for _ in module.parameters(False))]
     head_ids = {id(model.get_parameter(name)) for name in head}
+    # Freeze every parameter outside the head. If `head` is empty, as in runs of earlier releases,
+    # the last layer is the head, and the loop skips it.
     for layer in layers if head else layers[:-1]:
         has_head = any(id(weight) in head_ids for weight in layer.parameters())
-        for own in layer.parameters(recurse=not head):
-            own.requires_grad_(own.requires_grad and id(own) in head_ids)
+        for parameter in layer.parameters(recurse=not head):
+            parameter.requires_grad_(parameter.requires_grad and id(parameter) in head_ids)
+        # Give an addition to each suitable layer outside the head.
         if trained == "adapters" and isinstance(layer, extended) and not has_head:
             layer.requires_grad_(False)  # also freezes the user's own parametrizations
             weight = cast("Tensor", layer.weight)
@@ -87,9 +97,13 @@ def personal_tensors(
     for pattern in wanted:
         chosen = _tensors_matching(pattern, tensors)
         if not chosen and pattern == HEAD:
-            own = {_layer_name(name) for name in head}
+            # Take the head's parameters and all other tensors of their layers. The layer "" is the
+            # model itself, which is never taken whole. If the head is unknown, take the last layer.
+            head_layers = {_layer_name(name) for name in head}
             chosen = {
-                name for name, _ in tensors if name in head or _layer_name(name) in own - {""}
+                name
+                for name, _ in tensors
+                if name in head or _layer_name(name) in head_layers - {""}
             }
             chosen = chosen or _tensors_matching(layers[-1], tensors)
         if not chosen:
@@ -102,13 +116,14 @@ def personal_tensors(
                 ),
             )
         personal |= chosen
-    shared = {id(tensor): name for name, tensor in tensors if name not in personal}
+    # Tied weights are one tensor with two names. It cannot be both personal and sent.
+    sent = {id(tensor): name for name, tensor in tensors if name not in personal}
     for name, tensor in tensors:
-        if name in personal and id(tensor) in shared:
+        if name in personal and id(tensor) in sent:
             raise LearnerError(
                 "model",
                 Message(
-                    f"model.personal: {name} is the same tensor as {shared[id(tensor)]}, which is"
+                    f"model.personal: {name} is the same tensor as {sent[id(tensor)]}, which is"
                     " sent",
                     "name both layers, or neither",
                 ),
@@ -130,6 +145,7 @@ def _tensors_matching(pattern: str, tensors: Sequence[tuple[str, Tensor]]) -> se
     """Return the tensors of the modules whose names match the pattern, including their
     submodules.
     """
+    # For the tensor "a.b.weight", `accumulate` gives the modules "a" and "a.b".
     return {
         name for name, _ in tensors
         if any(fnmatchcase(module, pattern) for module in accumulate(name.split(".")[:-1], _joined))
@@ -189,6 +205,7 @@ def own_state(model: nn.Module) -> dict[str, Tensor]:
     Other parametrizations (weight_norm, spectral_norm) are the user's and stay."""
     state: dict[str, Tensor] = dict(model.state_dict())
     if has_base_with_adapters(model):
+        # The exception for a base: keep the additions, and omit what the base's files have.
         pinned = pinned_weights(model) | still_buffers(model)
         return {name: tensor for name, tensor in state.items() if name not in pinned}
     for place, layer in _parametrized(model):
@@ -204,9 +221,12 @@ def with_additions(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Ten
     """The inverse of `own_state`: return a state_dict with these weights and additions of zero."""
     state = {name: own.get(name, tensor) for name, tensor in model.state_dict().items()}
     if has_base_with_adapters(model):
+        # With a base, `own` has the additions as they are.
         return state
     for place, layer in _parametrized(model):
         if _has_additions(layer):
+            # The addition is the last of the weight's parametrizations. Its effect is in the weight
+            # already, so set its `b` to 0. If it is the only one, W is the weight from `own`.
             steps = layer.parametrizations.weight
             state[f"{place}{ORIGINALS}{len(steps) - 1}.b"] = torch.zeros_like(steps[-1].b)
             if len(steps) == 1:
@@ -228,11 +248,11 @@ def from_effective(model: nn.Module, effective: Mapping[str, Tensor]) -> dict[st
     layers cannot have such weights."""
     state = dict(effective)
     for place, layer in _parametrized(model):
-        own = _originals(layer, state.pop(f"{place}weight"))
-        if own is None:
+        originals = _originals(layer, state.pop(f"{place}weight"))
+        if originals is None:
             kinds = ", ".join(type(step).__name__ for step in layer.parametrizations.weight)
             raise LearnerError("layout", f"{place}weight of the file is none that {kinds} can give")
-        state = _replaced(state, place, own)
+        state = _replaced(state, place, originals)
     return state
 
 
@@ -244,6 +264,7 @@ def _parametrized(model: nn.Module) -> list[tuple[str, Any]]:
 
 
 def _has_additions(layer: Any) -> bool:
+    """Whether the last parametrization of the layer's weight is a LoRA adapter."""
     return isinstance(layer.parametrizations.weight[-1], LowRank)
 
 
@@ -259,12 +280,16 @@ def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
     """The tensors from which a layer without additions computes this weight [out, …], by their
     names in the layer; None if no tensors give it."""
     weight = weight.to(layer.weight)
+    # The prefix of the last parametrization's tensors, which are the addition if there is one.
     additions = f"{ORIGINALS}{len(layer.parametrizations.weight) - 1}."
+    # Work on a copy whose addition is switched off.
     layer = copy.deepcopy(layer).requires_grad_(False).train()
     if has_additions := _has_additions(layer):
         if len(layer.parametrizations.weight) == 1:
             return {"weight": weight}
         layer.parametrizations.weight[-1].b.zero_()
+    # On this assignment, torch inverts the parametrizations (`right_inverse`) and stores the
+    # result. Then check that computing the weight again gives nearly the same values.
     layer.weight = weight
     for _ in range(SETTLING_STEPS):  # spectral_norm estimates the norm anew, a little each time
         reproduced = layer.weight

@@ -6,6 +6,13 @@ and its *meaning*, which describes the inputs and outputs.
 
 A model's *layout* is the names and shapes of its tensors. A *base* is a pretrained encoder. A
 *script* is the owner's own training program.
+
+The *session* executes the daemon's commands in the training process. The *trainer* holds the
+weights as one flat vector, `trainer.x` [1, d], which a checkpoint stores as the tensor "x". The
+vector has the trained parameters, then `layout.fixed` frozen values that end at index
+`layout.trained`, and then the averaged buffers. *Kept* buffers are those outside the vector. The
+*exchange* sends and averages models, and provides the training state for a checkpoint.
+`model.trained` and `metadata.trained` count the rounds that have trained a model, in all runs.
 """
 
 from __future__ import annotations
@@ -76,6 +83,8 @@ class ModelFiles:
         """Replace the model by that of an exported file or a checkpoint."""
         model = self._model
         layout = self._model.layout
+        # Step 1: check the file's metadata. A job with differential privacy must not send a model
+        # that was trained without it, and the file must have the same base as the job.
         if model.job.privacy.active and model_file.is_without_privacy(Path(path)):
             raise LearnerError("job", NOT_PRIVATE)
         other = model_file.base_in(Path(path))
@@ -84,6 +93,7 @@ class ModelFiles:
                 f"{path} was trained on other files of a base ({other}) than this job's ({base})"
             )
             raise LearnerError("layout", Message(reason, "import a model of this job"))
+        # Step 2: read the weights. Peers do not send frozen weights, so these must stay the same.
         module = model.trainer.module()
         imported = model_file.read(Path(path), module, layout)
         fixed = slice(layout.trained - layout.fixed, layout.trained)
@@ -97,10 +107,12 @@ class ModelFiles:
                     " weights)",
                 ),
             )
+        # Step 3: replace the model. After an error, the previous weights and buffers are put back.
         put_back = partial(layout.put_kept, module, layout.kept(module))
         with model.undone_on_error(mixes=False), on_error(put_back):
             layout.put_kept(module, imported.kept)
             evaluation = model.replace(imported.vector)
+        # The current round stays. The file's additional rounds count as those of earlier runs.
         trained = max(model.trained, imported.trained)
         model.earlier_rounds = trained - model.round
         return messages.Imported(path, model.round, trained, *accuracy_and_loss(evaluation))
@@ -113,9 +125,12 @@ class ModelFiles:
         started = time.perf_counter()
         model = self._model
         evaluation = model.evaluate_if_changed() if evaluates else model.evaluation
+        # The columns are left out, because the checkpoint has them in its job.
         meaning = {
             key: value for key, value in self._metadata(evaluation).items() if key != "columns"
         }
+        # Record how the model's head was found: as the last assigned layer, as earlier releases did
+        # (AS_RELEASED), or by tracing the outputs (BY_OUTPUTS).
         if model.job.depends_on_freezing:
             meaning[FREEZING] = AS_RELEASED if model.job.model.freezes_as_released else BY_OUTPUTS
         mark = {AWAITS_FINISH: torch.ones(1)} if model.awaits_finish else {}
@@ -138,6 +153,7 @@ class ModelFiles:
         name of that earlier run, or '' if no earlier run was used.
         """
         digest = self._model.layout.digest
+        # First choice: this run's own checkpoint. Another layout is an error here.
         if (saved := self._newest(self._folder)) is not None and not self._is_outdated(saved):
             if saved.metadata.layout != digest:
                 raise LearnerError(
@@ -152,9 +168,13 @@ class ModelFiles:
             if self._model.job.trains_script and (figures := saved.meaning.get("figures")):
                 self._restored_figures = {(self._model.round, self._model.checksum): figures}
             return ""
+        # Second choice: an earlier run. Each entry has the run's folder, the digest of its layout,
+        # and whether to restore its whole training state or only its weights.
         for folder, layout, continues_training in earlier:
             if layout != digest or (saved := self._newest(Path(folder))) is None:
                 continue
+            # Secure aggregation must not start from a model that only this peer has, because that
+            # could reveal the model.
             if not self._model.exchange.may_start_from(saved.tensors):
                 logger.info("the model in %s is this peer's own, and is not continued", folder)
                 continue
@@ -167,7 +187,9 @@ class ModelFiles:
         return ""
 
     def _drop_foreign_memory(self, saved: checkpoint.Checkpoint) -> None:
-        """Drop the memory of scaffold if a script's run has switched from scaffold to dpsgd."""
+        """Clear the algorithm's state (`memory`) if a script's run continues a run of SCAFFOLD with
+        dpsgd. The restored state then belongs to the other algorithm.
+        """
         job = self._model.job
         if not job.trains_script or job.algorithm.name == SCAFFOLD:
             return
@@ -189,6 +211,7 @@ class ModelFiles:
     def _newest(self, folder: Path) -> checkpoint.Checkpoint | None:
         """The newest intact checkpoint in `folder`; damaged ones are logged."""
         # Read a script's weights directly into the trainer, unless the exchange may refuse them.
+        # An exchange that accepts even an empty state accepts every checkpoint.
         is_taken = folder == self._folder or self._model.exchange.may_start_from({})
         into = {"x": self._model.trainer.x} if self._model.job.trains_script and is_taken else {}
         saved, warnings = checkpoint.load_newest(folder, into)
@@ -213,6 +236,7 @@ class ModelFiles:
         layout = self._model.layout
         module = trainer.module()
         layout.put_kept(module, model_file.kept_in(saved.tensors, module, layout))
+        # The two ranges of the vector before and after the frozen values.
         unfrozen = slice(0, layout.trained - layout.fixed), slice(layout.trained, layout.dimension)
         trainer.put(fragments.take(saved.tensors["x"], unfrozen), unfrozen)
         self._model.earlier_rounds = saved.metadata.trained
@@ -220,9 +244,12 @@ class ModelFiles:
     def _metadata(self, evaluation: Evaluation | None, chosen_on: str = "") -> dict[str, Any]:
         """Build a file's metadata: the model's inputs and outputs, its figures, and its origin."""
         model = self._model
+        # `shown` has the metrics as the owner sees them. For the file, `for_file` below removes
+        # those that rest on too few records.
         shown = model.figures(evaluation, chosen_on)
         meaning = meaning_of(model.job, model.data)
         if model.job.data.task.has_events and not model.job.trains_script:
+            # A survival model needs its baseline hazard to predict probabilities.
             module = model.trainer.module()
             meaning |= baseline_of(module, model.job, model.data, self._least_records)
         figures = for_file(evaluation, shown, self._least_records)
@@ -247,6 +274,8 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     meaning: dict[str, Any] = {"model": {"name": job.model.name, "options": job.model.options}}
     if job.data.source == "none":
         return meaning
+    # With site intercepts, the model has a bias for each site, which is a participant of a study.
+    # `figures_at` names the site whose records gave the metrics.
     if job.model.site_intercepts:
         meaning |= {"site_intercepts": job.model.site_intercepts, "figures_at": data.site}
         if data.site_without_intercept:
@@ -254,6 +283,8 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     elif data.site:
         meaning["figures_at"] = data.site
     if job.model.base:
+        # `pinned` has the hashes of the base's files. From version WHOLE of the preprocessing on,
+        # the key NEEDS_UPGRADE makes old releases refuse the file, which they would misread.
         meaning["base"] = job.model.pinned | (
             {NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {}
         )
@@ -265,11 +296,13 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     }  # fmt: skip
     if event := scoring_of(job, data).event_name:
         meaning["event"] = event
+    # For pictures: how they are decoded and normalized.
     if (look := data.look) is not None:
         images = {"size": look.size, "white": look.white, "colours": look.colours}
         window = {"window": look.window} if look.window else {}
         meaning |= {"images": {**images, **window}, "normal": data.normal}
         meaning |= {"brightness": job.data.image_brightness} if job.data.image_brightness else {}
+    # For a table: the descriptions of its columns, or else only their names.
     if job.data.columns:
         return {**meaning, "columns": job.data.columns}
     if data.inputs:

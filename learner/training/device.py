@@ -1,6 +1,10 @@
 """Chooses the device that trains (the owner's setting `learner.device`), and keeps each peer's
 random states on it.
 
+The *owner* is the person who runs the peer. A `Message` describes a problem, and its `Remedy` says
+what to do. Both have a text for the terminal, and under `page=` a text for the web UI. The first
+argument of a LearnerError is its kind.
+
 Rules kept here:
 - a device is taken only if a small calculation works on it: a driver may be too old, or another
   process may use the GPU exclusively;
@@ -24,6 +28,7 @@ from learner.errors import LearnerError
 
 CPU = torch.device("cpu")
 ACCELERATORS = ("cuda", "xpu", "mps")
+# The advice in all messages about a GPU that does not work.
 CHECK = (
     "check that nvidia-smi shows the GPU, that this PyTorch is built for it, and that the service"
     " or container lets gossipd use it (gossipd manual operations)"
@@ -39,9 +44,11 @@ def choose(name: str) -> torch.device:
         return CPU
     if name == "auto":
         return next((device for device in accelerators() if _works(device)), CPU)
+    # A name without an index, such as "cuda", means the first device of that kind.
     for device in accelerators():
         if str(device) in (name, f"{name}:0") and _works(device):
             return device
+    # The named device is not usable. Raise an error; do not fall back to the CPU.
     working = ", ".join(["cpu", *(str(device) for device in accelerators() if _works(device))])
     remedy = f"If there should be one, {CHECK}"
     if name.partition(":")[0] not in ACCELERATORS:
@@ -62,6 +69,7 @@ def missing_gpu(setting: str, used: torch.device, last: str) -> Message:
     `setting` is `learner.device`, and `used` is the chosen device. `last` is the device on which
     this peer has trained before, or ''.
     """
+    # Only "auto" can fall back to the CPU. This warning keeps that from happening in silence.
     if setting != "auto" or used != CPU:
         return NO_MESSAGE
     if last not in ("", "cpu"):
@@ -87,6 +95,7 @@ def accelerators() -> list[torch.device]:
 
 
 def _works(device: torch.device) -> bool:
+    """Whether a small calculation gives the right result on the device."""
     try:
         return float(torch.ones(2, device=device).sum()) == 2
     except (RuntimeError, AssertionError):  # torch's errors about drivers, memory and missing parts
@@ -96,11 +105,15 @@ def _works(device: torch.device) -> bool:
 class RandomStates:
     """One peer's own states of torch's global random generators, from which dropout draws. There is
     one state for the CPU, and a second state if the peer trains on another device.
+
+    Several peers may train in one process, as in a simulation. With its own states, a peer's random
+    numbers do not depend on what the other peers draw.
     """
 
     def __init__(self, state: Tensor, device: torch.device) -> None:
         """`state`: a random state of the CPU, uint8. The device's first state follows from it."""
         self._device = device
+        # The CPU's state, followed by the device's state unless the device is the CPU.
         self._states: list[Tensor] = []
         self.restore({"random": state})
 
@@ -109,21 +122,25 @@ class RandomStates:
         """Use this peer's states in the global generators during the block, and restore the
         previous states afterwards. The peer's states advance unless there is an exception.
         """
-        outside = self._read()
+        previous_states = self._read()
         self._write(self._states)
         try:
             yield
             self._states = self._read()
         finally:
-            self._write(outside)
+            self._write(previous_states)
 
     def state(self) -> dict[str, Tensor]:
-        """`random` uint8 of the CPU, and `random.cuda` or similar of another device."""
+        """Return copies of the states, for a checkpoint. The key `random` has the CPU's state,
+        uint8. A key such as `random.cuda` has the state of the other device, if there is one.
+        """
         names = ("random", f"random.{self._device.type}")
         return {name: state.clone() for name, state in zip(names, self._states, strict=False)}
 
     def restore(self, state: dict[str, Tensor]) -> None:
-        """Continue from a saved state, also from another kind of device's."""
+        """Continue from a result of `state`. It may have been saved on another kind of device; the
+        state of this device is then derived from the CPU's state.
+        """
         self._states = [state["random"].clone()]
         if self._device != CPU:
             saved = state.get(f"random.{self._device.type}")
@@ -136,6 +153,7 @@ class RandomStates:
         return generator.manual_seed(int.from_bytes(digest, "big")).get_state()
 
     def _read(self) -> list[Tensor]:
+        """Return the current states of torch's global generators, in the order of `_states`."""
         states = [torch.get_rng_state()]
         if self._device != CPU:
             module = torch.get_device_module(self._device)
@@ -143,6 +161,7 @@ class RandomStates:
         return states
 
     def _write(self, states: list[Tensor]) -> None:
+        """Set torch's global generators to `states`, which are in the order of `_states`."""
         torch.set_rng_state(states[0])
         if self._device != CPU:
             module = torch.get_device_module(self._device)

@@ -11,6 +11,11 @@ unbiased metrics of it. *Baseline* here means the baseline hazard of a survival 
 
 The model is evaluated in evaluation mode, without gradients. Afterwards each module has its
 previous mode, so a frozen BatchNorm stays frozen.
+
+*Held-out* records are not trained on; a *sample* is a record. The *task* is the kind of prediction,
+such as classification or survival. An `Objective` computes the task's loss, and a `Scoring`
+computes its metrics. `Predictions` are a model's outputs together with the targets. A *portion* is
+a batch for evaluation. A *script* is a user's own training program.
 """
 
 from __future__ import annotations
@@ -97,7 +102,7 @@ class KeptOutputs:
         self._y = y.cpu()
         self._portions: list[Tensor] = []
         self._is_kept: Tensor | None = None  # see `kept_samples`
-        self._seen = 0
+        self._seen = 0  # the number of samples that were added so far, kept or not
 
     def add(self, outputs: Tensor) -> None:
         """Take the outputs [b, k] of the next b samples."""
@@ -111,7 +116,7 @@ class KeptOutputs:
         self._portions.append(outputs)
 
     def predictions(self) -> Predictions:
-        """Call it after the last outputs were added."""
+        """Return the kept outputs with their targets, after the last outputs were added."""
         y = self._y if self._is_kept is None else self._y[self._is_kept]
         return Predictions(torch.cat(self._portions), y)
 
@@ -128,15 +133,18 @@ def evaluate(
     """Evaluate on x float32 [n, …] and targets y [n] or [n, k], n ≥ 1, `batch_size` samples at a
     time on the model's device. `keeps`: whether the result has `predictions`."""
     if not objective.task.has_own_losses:
+        # The task's loss compares records with each other, as the Cox loss does. So it cannot be
+        # summed batch by batch, and needs the outputs of all samples at once.
         all_predictions = predictions(model, x, y, objective=objective)
         mean = float(objective.losses(all_predictions.outputs, all_predictions.y).double().mean())
         chosen = kept_samples(len(y), all_predictions.width)
         all_predictions = all_predictions if chosen is None else all_predictions.only(chosen)
         return Evaluation(None, mean, len(y), predictions=all_predictions if keeps else None)
+    # The usual case: add up the losses and the correct answers batch by batch.
     batch_size = portion_size(x, batch_size)
     correct_count = 0.0
     loss = 0.0
-    predicts = True
+    has_accuracy = True
     kept = KeptOutputs(y) if keeps else None
     device = next(model.parameters()).device
     with _evaluation_mode(model), torch.no_grad():
@@ -149,14 +157,14 @@ def evaluate(
             loss += float(objective.loss(outputs, targets, reduction="sum"))
             if kept is not None:
                 kept.add(outputs)
-            answers = objective.task.correct(outputs, targets)
-            if answers is None:
-                predicts = False
+            is_correct = objective.task.correct(outputs, targets)
+            if is_correct is None:
+                has_accuracy = False
             else:
-                correct_count += float(answers.sum())
+                correct_count += float(is_correct.sum())
     kept_predictions = None if kept is None else kept.predictions()
     return Evaluation(
-        correct_count / len(y) if predicts else None,
+        correct_count / len(y) if has_accuracy else None,
         loss / len(y),
         len(y),
         predictions=kept_predictions,
@@ -169,6 +177,7 @@ def with_dead_units(
     """If the model does not beat the constant answer, measure its fraction of dead ReLU units on
     the inputs x, and add that to the scores.
     """
+    # With fewer than FEW records, even a good model may not beat the constant answer clearly.
     if evaluation.scores is None or is_ahead(evaluation.scores) or x.shape[0] < FEW:
         return evaluation
     dead = max(evaluation.scores.dead, _dead_share(module(), x))
@@ -186,6 +195,9 @@ def scored(
     """
     if (predicted := evaluation.predictions) is None:
         return evaluation
+    # Find the targets to which the constant answer is fitted, and the mask of the choosing half. If
+    # only some outputs were kept, the mask is reduced to the same samples. The `else` branch is for
+    # a script.
     if len(data.y_test):
         y_train = data.y_train
         is_choosing = data.choosing
@@ -203,6 +215,7 @@ def scored(
             return {}
         return scoring.figures(of.only(chosen)) | {"records": int(chosen.sum())}
 
+    # Score the model and the constant answer, on all records and on the halves.
     figures = scoring.figures(predicted)
     main = scoring.task.main_figure(predicted.width)
     scores = Scores(
@@ -220,6 +233,7 @@ def scored(
             "choosing": _counts(predicted.only(is_choosing), scoring),
             "reporting": _counts(predicted.only(~is_choosing), scoring),
         },
+        # A test statistic for how clearly the model beats the constant answer.
         lead=lead(scoring.task, predicted, constant),
         # Equal outputs for all records suggest a dead network. `with_dead_units` inspects the
         # layers.
@@ -227,6 +241,7 @@ def scored(
             len(predicted) >= FEW and bool((predicted.outputs == predicted.outputs[0]).all())
         ),
     )
+    # Values that the evaluation has already take precedence over those computed here.
     accuracy = figures.pop("accuracy", None)
     loss = figures.pop("loss", None)
     return Evaluation(
@@ -246,9 +261,13 @@ def _dead_share(model: nn.Module, x: Inputs) -> float:
     shares = [0.0]
 
     def look(layer: nn.Module, layer_inputs: object, outputs: Tensor) -> None:
+        """Note the fraction of dead units in one ReLU layer; this is a forward hook."""
+        # Make one row for each unit. The units are the channels of pictures [n, c, h, w], and
+        # otherwise the last dimension.
         units = outputs.movedim(1 if outputs.ndim == 4 else -1, 0).flatten(1)
         shares.append(float((units.amax(1) <= 0).float().mean()))
 
+    # Use one small batch of samples that are spread evenly over the data.
     sample_indices = torch.linspace(
         0, x.shape[0] - 1, min(x.shape[0], portion_size(x, PORTION))
     ).long()
@@ -265,6 +284,7 @@ def _counts(predicted: Predictions, scoring: Scoring) -> tuple[int, ...]:
     """Return the number of groups, followed by the number of groups in each class that occurs. For
     survival data, the second number counts the groups with an event.
     """
+    # Number the groups from 0. Without group ids, each record is its own group.
     groups = torch.arange(len(predicted))
     if predicted.groups is not None:
         groups = torch.unique(predicted.groups, return_inverse=True)[1]
@@ -273,11 +293,14 @@ def _counts(predicted: Predictions, scoring: Scoring) -> tuple[int, ...]:
         return count, len(torch.unique(groups[scoring.task.strata(predicted.y) > 0]))
     if not count or not scoring.task.has_classes:
         return (count,)
+    # `y * count + group` is one number for each pair of class and group. `unique` keeps each pair
+    # once, and `// count` gives its class back.
     of_classes = torch.bincount(torch.unique(predicted.y * count + groups) // count)
     return (count, *of_classes[of_classes > 0].tolist())
 
 
 def _with_groups(predicted: Predictions, data: Dataset) -> Predictions:
+    """Add the group ids of the kept held-out samples to the predictions, if the data have ids."""
     if (groups := data.test_groups) is None:
         return predicted
     kept = kept_samples(len(groups), predicted.width)
@@ -295,6 +318,8 @@ def scoring_of(job: Job, data: Dataset) -> Scoring:
     except ValueError as error:
         raise LearnerError("job", f"data.event: {error}") from None
     by = job.training.best_by
+    # `best_by` is the metric that selects the best model. Refuse a metric that the task has in
+    # general, but not with this number of classes.
     if len(data.y_train) and by in metrics_of(task).keys() - metrics_of(task, data.classes).keys():
         raise LearnerError(
             "job",
@@ -363,6 +388,7 @@ def losses(
 
 @contextmanager
 def _evaluation_mode(model: nn.Module) -> Iterator[None]:
+    """Put the model into evaluation mode, and afterwards give each module its previous mode."""
     modes = [(module, module.training) for module in model.modules()]
     model.eval()
     try:

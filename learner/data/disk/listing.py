@@ -4,6 +4,11 @@
 `learner.data.disk.folders` asks for the pictures of each class folder. The *preparation* is the
 versioned preprocessing of a job: AS_STORED is version 1, and BY_RECORD is version 3.
 
+A *link* is a symbolic link, and a file's *ending* is its extension. `reasons` has the messages that
+say why a file is not used; NO_MESSAGE is false, and means that there is no such reason. In a
+message, `page=` is the wording for the web UI. Elsewhere, a *page* is one of several pictures in a
+file, as in a TIFF.
+
 Rules kept here:
 - which files are used depends on the version, because it decides which files are held out, and that
   must not change for an existing job. Versions 1 and 2 select by file extension, and follow no link
@@ -35,6 +40,7 @@ SYSTEM_FOLDERS = ("__macosx", "@eadir", "$recycle.bin", "system volume informati
 SYSTEM_FILES = ("thumbs.db", "desktop.ini")
 # Formats that cannot have several pages, so they need not be opened here.
 ONE_PAGE = (".jpg", ".jpeg", ".jpe", ".jfif", ".bmp", ".ppm", ".pgm", ".pnm")
+# The default advice. It follows a sentence that names the setting `data.preparation`.
 NEWER_JOB = "submit the job with it"
 
 
@@ -73,29 +79,35 @@ def listed(
     `white` is the pixel value that counts as white, or 0 for the default. `advice` says what to do
     about pictures that only a newer version of the preparation reads.
     """
+    # Versions 1 and 2 choose their pictures here, by the ending alone. For them, the walk below
+    # only counts the other files. From version 3 on, the walk chooses the pictures.
     is_old = preparation < BY_RECORD
     listing = Listing([_by_ending(folder, preparation) if is_old else [] for folder in folders])
-    taken = {file for files in listing.pictures for file in files}
-    used: set[str] = set()
-    beside: list[_Entry] = []
+    chosen_by_ending = {file for files in listing.pictures for file in files}
+    used_real_paths: set[str] = set()
+    outside_or_hidden: list[_Entry] = []
     for entry in _walk(root, folders):
         file = entry.path
-        if file in taken:
-            used.add(entry.real)
+        if file in chosen_by_ending:
+            # An old version uses this file even if the current one would refuse it, for example for
+            # having several pages. Report that it is read only in part.
+            used_real_paths.add(entry.real)
             if not entry.problem and (refusal := _refusal(file, white)):
                 listing.left_out.add(file, refusal, fate=IN_PART)
         elif entry.problem:
             listing.left_out.add(file, entry.problem, what=entry.what)
         elif entry.place is None or entry.is_hidden:
-            beside.append(entry)
+            # Decide after the walk, because a link in a class folder may lead to this file.
+            outside_or_hidden.append(entry)
         elif reason := (_too_new(file, advice) if is_old else _examined(file, white, listing.ids)):
             listing.left_out.add(file, reason)
         else:
-            used.add(entry.real)
+            used_real_paths.add(entry.real)
             listing.pictures[entry.place].append(file)
+    # The folders that directly contain class folders.
     parents = {folder.parent for folder in folders} | {root}
-    for entry in beside:
-        if entry.real not in used:  # otherwise it is used through a link
+    for entry in outside_or_hidden:
+        if entry.real not in used_real_paths:  # otherwise it is used through a link
             listing.left_out.add(entry.path, _why_beside(entry, parents))
     for files in listing.pictures:
         # Compare the parts as strings, because Windows' paths ignore case.
@@ -132,12 +144,14 @@ def _by_ending(folder: Path, preparation: int) -> list[Path]:
 
 def _examined(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
     """Return why a file is not used, or NO_MESSAGE. Adds the ids of a DICOM file to `ids`."""
-    is_named = file.suffix.lower() in formats.SUFFIXES
+    # A file is a picture if it has a picture's ending. A file with an unknown ending is a picture
+    # if its first bytes show a picture format (`form`).
+    has_picture_ending = file.suffix.lower() in formats.SUFFIXES
     try:
         form = formats.format_of(file)
-        if not is_named and (reason := reasons.by_suffix(file)) != reasons.UNKNOWN:
+        if not has_picture_ending and (reason := reasons.by_suffix(file)) != reasons.UNKNOWN:
             return reason
-        if not is_named and not form:
+        if not has_picture_ending and not form:
             return reasons.UNKNOWN
         if form != formats.DICOM:
             return _refusal(file, white, form)
@@ -148,6 +162,7 @@ def _examined(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
     except PictureRefused as refusal:
         return Message.of(refusal)
     except (PictureDamaged, OSError):
+        # A damaged picture stays in the list; the error comes when it is read.
         pass
     return NO_MESSAGE
 
@@ -160,6 +175,7 @@ def _refusal(file: Path, white: float, form: str = "") -> Message:
         with opened(file, white=white):
             return NO_MESSAGE
     except PictureDamaged as error:
+        # PictureRefused is a subclass of PictureDamaged. Only a refused picture is left out.
         return Message.of(error) if isinstance(error, PictureRefused) else NO_MESSAGE
 
 
@@ -174,6 +190,8 @@ def _too_new(file: Path, advice: str) -> Message:
         return reasons.FORBIDDEN
     if not form and suffix not in formats.SUFFIXES:
         return reasons.UNKNOWN
+    # The file is a picture that a newer version would read. If even version 1 knows its ending, it
+    # was skipped because it is behind a link to a folder.
     what = form or ("a linked folder" if suffix in formats.FIRST_SUFFIXES else suffix)
     return Message(
         f"{what} is read only with data.preparation = {BY_RECORD}",
@@ -188,12 +206,19 @@ def _why_beside(entry: _Entry, parents: set[Path]) -> Message:
         return reasons.HIDDEN
     if not is_picture(entry.path):
         return reasons.by_suffix(entry.path)
+    # The picture lies next to the class folders, or else somewhere outside the *parts*, which are
+    # the folders for training and testing.
     return reasons.BESIDE_CLASSES if entry.path.parent in parents else reasons.BESIDE_PARTS
 
 
 def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
-    """Yield all files, and the folders and links that cannot be entered. Links come last."""
+    """Yield all files, and the folders and links that cannot be entered.
+
+    The walk is depth-first. Links are followed only when no other entry waits, so that a picture is
+    found at its real path before it is found through a link.
+    """
     places = {folder: place for place, folder in enumerate(folders)}
+    # Outside the requested folders, a link to a folder is followed only if it is one of these.
     needed = {*folders, *(folder.parent for folder in folders)}
     top = os.path.realpath(root)
     waiting = [_Entry(root, top, places.get(root), FOLDER)]
@@ -202,6 +227,8 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
     known: dict[str, int] = {}
     while waiting or links:
         entry = waiting.pop() if waiting else _followed(links.popleft(), top)
+        # Use each file or folder once. A second path to it is reported as a duplicate, either
+        # within one class or across two classes.
         if entry.place is not None and not entry.is_hidden and not entry.problem:
             if (first := known.get(entry.real)) is not None:
                 duplicate_reason = reasons.TWICE if first == entry.place else reasons.OTHER_CLASS
@@ -211,6 +238,7 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
         if entry.what == FILE or entry.problem:
             yield entry
             continue
+        # The entry is a folder. List it, or report why that is not possible.
         try:
             with os.scandir(entry.path) as inside:
                 children = [
@@ -225,6 +253,7 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
             why = reasons.HIDDEN if entry.is_hidden else why
             yield _Entry(entry.path, entry.real, entry.place, FOLDER, problem=why)
             continue
+        # Queue the folder's links for later, except hidden links and links to unneeded folders.
         for child in children:
             if child.what != LINK:
                 continue
@@ -234,15 +263,20 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
                 yield _Entry(child.path, child.real, None, LINK, problem=reasons.BESIDE_PARTS)
             else:
                 links.append(child)
+        # `waiting` is a stack, so the reversed children are taken in sorted order.
         waiting += [child for child in reversed(children) if child.what != LINK]
 
 
 def _child(parent: _Entry, dir_entry: os.DirEntry[str], places: dict[Path, int]) -> _Entry:
+    """Make the entry for one name in the folder `parent`. The entry inherits the parent's `place`
+    unless it is a requested folder itself, and it is hidden if the parent is.
+    """
     path = parent.path / dir_entry.name
     name = dir_entry.name.lower()
     what = LINK if _is_link(dir_entry) else FOLDER if dir_entry.is_dir() else FILE
     place = parent.place if what == FILE else places.get(path, parent.place)
     is_hidden = parent.is_hidden or name[0] == "." or name in (*SYSTEM_FOLDERS, *SYSTEM_FILES)
+    # Pipes, sockets and devices are not regular files.
     problem = reasons.NO_FILE if what == FILE and not dir_entry.is_file() else NO_MESSAGE
     return _Entry(path, os.path.join(parent.real, dir_entry.name), place, what, is_hidden, problem)
 
@@ -266,11 +300,13 @@ def _followed(link: _Entry, top: str) -> _Entry:
     if not os.path.isdir(real):
         problem = reasons.NO_FILE if os.path.exists(real) else _why_missing(real)
     elif Path(top).is_relative_to(real) or Path(link.real).is_relative_to(real):
+        # The target contains the data folder or the link itself, so the walk would never end.
         problem = reasons.LOOP
     return _Entry(link.path, real, link.place, LINK if problem else FOLDER, problem=problem)
 
 
 def _why_missing(real: str) -> Message:
+    """Say why a link's target cannot be seen: access is forbidden, or the link is broken."""
     try:
         os.stat(real)
     except PermissionError:

@@ -6,6 +6,12 @@ Three hashes describe a record:
 - its *stamp* is quick to compute, and changes whenever the content may have changed;
 - a picture's *mark* is a hash of its pixels, which decides whether it is held out.
 
+The cache (`Store`) maps stamps to keys, and keys to *values*: a record's features followed by its
+mark, as bytes. A *record* is one picture or text. *Held-out* records are used for evaluation only.
+An `Encoding` is the interface through which the readers of data turn pictures and texts into
+features. A `Look` has the job's settings for decoding pictures. In a message, `page=` is the
+wording for the web UI.
+
 Rules kept here:
 - the base is loaded only if a record is new, and is freed afterwards;
 - a picture's key is the SHA-256 of its file. The file is read again only if its path, size or times
@@ -105,13 +111,19 @@ class Frozen:
         self._base = base
         self._load = load
         self._folder = folder
+        # Identifies this data source in the cache, which several sources may share.
         self._source = _digest(self._key_prefix + source.encode(errors="replace"))[:8]
         self._report = report
         self.width = base.width
         self.notes: list[Message | str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
+        """Return the features of the pictures, [n, width], and their marks, uint64 [n]. Raises
+        LearnerError after all pictures were tried, if some are damaged.
+        """
         damaged: dict[Path, PictureDamaged] = {}
+        # Newer versions of the preprocessing decode a JPEG at a reduced size. That gives other
+        # features, so these need other stamps and keys.
         reduced = OF_REDUCED if least_side(look.preparation) else b""
 
         def stamp(index: int) -> bytes:
@@ -121,9 +133,11 @@ class Frozen:
             return self._key_prefix + reduced + _key(files[index], look)
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
+            """Encode a batch of pictures, and return the value to cache for each intact one."""
             marks: dict[int, bytes] = {}
 
             def readable() -> Iterator[Any]:
+                """Yield the intact pictures, and fill in `marks` and `damaged` on the way."""
                 some = [files[index] for index in batch]
                 for index, outcome in zip(batch, marked(some, look, encoder.side), strict=True):
                     if isinstance(outcome, PictureDamaged):
@@ -141,18 +155,24 @@ class Frozen:
         return rows.inputs, marks
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
+        """Return the features of each text. A text's key is also its stamp, and its mark is 0."""
+        # For each batch: how many of its texts are longer than the base's limit of tokens.
         cuts: list[Cut] = []
 
         def key(index: int) -> bytes:
             return _digest(self._key_prefix + texts[index].encode(errors="surrogatepass"))
 
         def batches(indices: list[int]) -> Iterator[list[int]]:
+            """Split the texts into batches of about CHARACTERS_AT_ONCE characters. Each text counts
+            16 characters more than it has, which bounds a batch of very short texts.
+            """
             ends = itertools.accumulate(len(texts[index]) + 16 for index in indices)
             pairs = zip(indices, ends, strict=True)
             for _, batch in itertools.groupby(pairs, lambda pair: pair[1] // CHARACTERS_AT_ONCE):
                 yield [index for index, _ in batch]
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
+            """Encode a batch of texts, and return the value to cache for each."""
             cuts.append(encoder.cut(texts[index] for index in batch))
             parts = [[index] for index in batch] if self._singly else [batch]
             features = [encoder.features(texts[index] for index in part) for part in parts]
@@ -178,6 +198,7 @@ class Frozen:
             feature_folders.keep(self._folder)
         rows = Rows(kind.count, self.width, self._folder)
         marks = numpy.zeros(kind.count, numpy.uint64)
+        # The base is loaded at the first call, if any, and is freed when this method returns.
         load = functools.cache(self._load)
         costs = numpy.ones(kind.count, numpy.int64) if costs is None else costs
 
@@ -220,6 +241,7 @@ class Frozen:
         """Call `put` with every record's value: first the cached values, and then the others, which
         are computed and cached. Raises Damaged.
         """
+        # First pass: take the values of the records whose stamps are known. This reads no file.
         store.begin()
         new = []
         for index in range(kind.count):
@@ -227,6 +249,8 @@ class Frozen:
                 new.append(index)
             else:
                 put(index, value)
+        # Second pass: the other records, in batches. The remaining seconds are estimated from the
+        # seconds per unit of cost so far.
         done = kind.count - len(new)
         cost_left = int(costs[new].sum())
         cost_done = 0
@@ -236,22 +260,24 @@ class Frozen:
             self._report(done, kind.count, cost_left * worked_s / cost_done if cost_done else None)
             began = time.monotonic()
             cost = int(costs[batch].sum())
-            known = {index: (kind.stamp(index), kind.key(index)) for index in batch}
-            unknown = []
-            for index, (stamp, key) in known.items():
+            stamps_and_keys = {index: (kind.stamp(index), kind.key(index)) for index in batch}
+            # A record with a new stamp may still have known content, such as a renamed file.
+            to_encode = []
+            for index, (stamp, key) in stamps_and_keys.items():
                 if (value := store.get(key)) is None:
-                    unknown.append(index)
+                    to_encode.append(index)
                 else:
                     put(index, value)
                     store.use(stamp, key)
-            if unknown:
+            # Only these records need the base.
+            if to_encode:
                 load_began = time.monotonic()
                 encoder = load()
                 # Do not count the loading of the base in the estimate of the remaining time.
                 began += time.monotonic() - load_began
-                for index, value in kind.values(encoder, unknown).items():
+                for index, value in kind.values(encoder, to_encode).items():
                     put(index, value)
-                    stamp, key = known[index]
+                    stamp, key = stamps_and_keys[index]
                     # Cache it only if the file has not changed meanwhile.
                     if kind.stamp(index) == stamp or kind.key(index) == key:
                         store.use(stamp, key, value)
@@ -290,6 +316,7 @@ class Unseen:
     notes = ()
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
+        """Return one zero as each picture's features, and the marks, uint64 [n]."""
         marks = []
         for file, outcome in zip(files, marked(files, look), strict=True):
             if isinstance(outcome, PictureDamaged):
@@ -303,6 +330,9 @@ class Unseen:
 
 
 def _pictures_at_once(indices: list[int]) -> Iterator[list[int]]:
+    """Split the indices into batches. Their size is the smallest multiple of PICTURES_AT_ONCE that
+    gives each thread a picture.
+    """
     count = PICTURES_AT_ONCE * math.ceil(torch.get_num_threads() / PICTURES_AT_ONCE)
     return (indices[at : at + count] for at in range(0, len(indices), count))
 
@@ -315,6 +345,8 @@ def _stamp(file: Path, look: Look) -> bytes:
         ctime_ns = changed_ns(file, status)
     except OSError:  # reported when the picture is read
         return _digest(bytes(file))
+    # A file that has just changed gets the current time into its stamp. That stamp never matches
+    # again, so the file's content is hashed the next time.
     is_new = abs(time.time() - ctime_ns / 1e9) < SETTLED_S
     times = status.st_mtime_ns, ctime_ns, (time.time_ns() if is_new else 0)
     return _digest(
@@ -323,6 +355,9 @@ def _stamp(file: Path, look: Look) -> bytes:
 
 
 def _key(file: Path, look: Look) -> bytes:
+    """Return a digest of the file's content, and of the settings that map its pixel values to
+    brightness (`white` and `window`). For an unreadable file, the path replaces the content.
+    """
     try:
         with file.open("rb") as opened:
             content = hashlib.file_digest(opened, "sha256").digest()
@@ -337,14 +372,20 @@ def marked(
     files: Sequence[Path], look: Look, side: int = 0
 ) -> Iterator[tuple[Any, bytes] | PictureDamaged]:
     """Decode each picture for a base whose input is `side` pixels wide, and compute its mark."""
-    usual = least_side(look.preparation)
+    default_side = least_side(look.preparation)
     for file, picture in zip(files, look.each_seen(files, side), strict=True):
         if isinstance(picture, PictureDamaged):
             yield picture
             continue
-        may_be_smaller = 0 < usual < side and min(picture.size) >= 2 * usual
-        (small,) = look.each_seen([file]) if may_be_smaller else [picture]
-        yield small if isinstance(small, PictureDamaged) else (picture, mark_of(small))
+        # The mark must not depend on the base. If this base needs larger pictures than the default,
+        # and the default decoding might shrink this picture, decode it again in the default way.
+        may_be_smaller = 0 < default_side < side and min(picture.size) >= 2 * default_side
+        (at_default_side,) = look.each_seen([file]) if may_be_smaller else [picture]
+        yield (
+            at_default_side
+            if isinstance(at_default_side, PictureDamaged)
+            else (picture, mark_of(at_default_side))
+        )
 
 
 def mark_of(picture: Any) -> bytes:
