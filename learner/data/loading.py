@@ -8,6 +8,11 @@ set. A record's *side* is training, held out or unused. `Past` and `History` are
 
 This module needs the readers of all kinds of files, so `dataset` imports it only when there are
 data.
+
+*Held-out* samples are used for evaluation only. `Raw` is what the source gives. `Records` are
+hashes by which samples are recognized in a later reading, so that each stays on its side. `own` has
+the owner's settings for a table, and `encoding` applies a pretrained encoder. A *private* job has
+differential privacy.
 """
 
 from __future__ import annotations
@@ -72,6 +77,8 @@ def read_and_split(
                 " package.module:factory",
             ),
         )
+    # Step 1: read. `by_record` says that the split goes by the records' hashes or groups, and not
+    # by their positions. Built-in data never change, so they need no stored split.
     preparation = data.preparation or UNNAMED
     has_groups = bool(data.groups or group_column(data.columns))
     by_record = (preparation >= BY_RECORD or has_groups) and source not in BUILT_IN
@@ -79,6 +86,7 @@ def read_and_split(
     # Hashing the records takes time, so do it only if the split needs the hashes.
     identify = by_record or past is not None
     raw = sources.read(source, data, data_dir, seed, own, identify=identify, encoding=encoding)
+    # Step 2: check the samples, and convert them to tensors or readers.
     if is_private and preparation >= AS_SEEN:
         arrays.refuse_deciding_image(raw.x, source)
     # The training samples decide this for the test samples too, which may all be dark.
@@ -89,6 +97,8 @@ def read_and_split(
     parts = [prepared(raw.x, raw.y, source)]
     if raw.x_test is not None and raw.y_test is not None:
         parts.append(prepared(raw.x_test, raw.y_test, f"{source} (test samples)"))
+    # Step 3: split. `is_own` is true for this peer's own data, and false for a data set that all
+    # peers have and divide among them.
     records, notes = _records(raw, parts, source, preparation, identify=identify)
     wanted = _wanted(raw, parts, data, seed, by_record=by_record)
     is_own = past is not None and not past.is_shared
@@ -96,6 +106,8 @@ def read_and_split(
     dataset = _dataset(parts, outcome.history.sides, source, data, data.classes or raw.names, seed)
     # Peers of earlier releases know no groups, and must find the same parts of a shared data set.
     keeps_groups = by_record or is_own
+    # Step 4: describe the result. `depends` says whether another version of the preparation would
+    # give other inputs.
     depends = raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
     dataset = replace(
         _with_split(dataset, outcome, raw, data.task),
@@ -123,10 +135,13 @@ def _records(
     notes = []
     sources_and_parts = zip((raw.x, raw.x_test), parts, raw.groups, strict=False)
     for place, (x, (_, y), ids) in enumerate(sources_and_parts):
+        # Take the source's own hashes if it has any, and otherwise hash the inputs.
         records = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
         if records.targets is None:
             records = replace(records, targets=digests.of_rows(y.numpy()))
         name = "groups of the test samples" if place else "groups"
+        # `ids` are the group ids that the source gives. Invalid ones are an error from version
+        # BY_RECORD on, and only a note in earlier versions.
         if ids is not None and not identify:
             notes.append(f"{name} count only with data.preparation = {BY_RECORD}")
         elif ids is not None:
@@ -144,8 +159,10 @@ def _wanted(
     raw: sources.Raw, parts: Sequence[Part], data: job.Data, seed: int, *, by_record: bool
 ) -> Wanted:
     """Describe the split that the job and the source ask for."""
+    # The split is stratified, for example by class.
     strata = torch.cat([data.task.strata(y) for _, y in parts]).numpy()
     x, y = parts[0]
+    # A source that fixes its own held-out fraction also gets a fixed seed.
     holdout, seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
     is_test = numpy.arange(len(strata)) >= len(y) if len(parts) > 1 else None
     most = math.inf if isinstance(x, Tensor) else HELD_OUT_ON_DISK
@@ -159,6 +176,8 @@ def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs,
         places = torch.from_numpy(numpy.flatnonzero(chosen))
         return part if chosen.all() else (select(part[0], places), part[1][places])
 
+    # `sides` covers the main samples and then the test samples. Without a test set, both slices are
+    # the whole array.
     training = sides[: len(parts[0][1])]
     tests = sides[-len(parts[-1][1]) :]
     return *only(parts[0], training == TRAINING), *only(parts[-1], tests == HELD_OUT)
@@ -167,6 +186,7 @@ def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs,
 def _with_split(dataset: Dataset, outcome: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
     """Add to the data set what follows from the split: groups, fingerprint, missing values."""
     sides = outcome.history.sides
+    # A *unit* is what the split keeps together: a group, or a single record.
     units = outcome.units
     is_training = sides == TRAINING
     is_held_out = sides == HELD_OUT
@@ -179,10 +199,12 @@ def _with_split(dataset: Dataset, outcome: Split, raw: sources.Raw, task: tasks.
         dataset,
         train_groups=train_groups,
         test_groups=test_groups,
+        # The half of the held-out samples on which the best model is chosen.
         choosing=choosing(dataset.y_test, torch.from_numpy(ids), task),
         held_out_by=outcome.history.held_out_by,
         fingerprint=outcome.history.shown_fingerprint,
         changed=outcome.changed,
+        # For each column of a table: its empty cells in (training rows, held-out rows).
         missing={
             name: (int(is_training[rows].sum()), int(is_held_out[rows].sum()))
             for name, rows in raw.empty.items()
@@ -199,6 +221,9 @@ def _dataset(
     names: tuple[str, ...],
     seed: int,
 ) -> Dataset:
+    """Build the data set from the samples on each side. `names` are the names of the classes. Only
+    the training samples are augmented. Raises LearnerError (data).
+    """
     x, y, x_test, y_test = _sides(parts, sides)
     if x.shape[1:] != x_test.shape[1:]:
         raise LearnerError(

@@ -3,6 +3,11 @@
 They cover the *partition* (how a data set that all peers have is divided among them), the metrics
 (*figures*), and the settings for a user's own training script or other code. Each check returns a
 list of problems; `source` names the job in their messages. No torch.
+
+A *part* is one peer's share of the partition. The *task* (`data.target`) is the kind of prediction,
+such as classification or survival. A *code reference* is a name such as `package.module:name`. An
+algorithm's *traits* are its properties (`learner.job.algorithms`). A `Problem` is (source, key,
+what is wrong, hint).
 """
 
 from __future__ import annotations
@@ -28,7 +33,9 @@ WITHOUT_CLASSES = ("iid", "contiguous", "quantity", "none")
 
 
 def gives_classes(source: str) -> bool:
-    """Whether a data source always has classes, so that no other `data.target` is possible."""
+    """Whether a data source always has classes, so that no other `data.target` is possible. In this
+    function, `source` is the setting `data.source`.
+    """
     return not is_code_reference(source) and source.partition(":")[0] not in ("npz", "csv")
 
 
@@ -41,6 +48,7 @@ def check_data(job: Job, source: str) -> list[Problem]:
         message = f'needs classes, which data.target = "{job.data.target}" has not'
         hint = f"take one of {', '.join(WITHOUT_CLASSES)}"
         return [Problem(source, "partition.kind", message, hint)]
+    # A task without `has_own_losses` has no loss for a single record, like the Cox loss.
     is_single = job.training.batch_size == 1 and not job.trains_script
     if task is not None and not task.has_own_losses and is_single:
         message = f"{task.loss_name} compares the records of a batch, so one is too few"
@@ -65,6 +73,8 @@ def check_figures(job: Job, source: str) -> list[Problem]:
         return []
     problems = []
     classes = _classes(job) if task.has_classes else ()
+    # `data.event` is only for classification. A survival task (`has_events`) names its event in the
+    # columns.
     if job.data.event and task.has_events:
         hint = 'in data.columns, give the column of the event events = ["…"]'
         problems.append(Problem(source, "data.event", "is for two classes", hint))
@@ -77,6 +87,7 @@ def check_figures(job: Job, source: str) -> list[Problem]:
             problems.append(Problem(source, "data.event", str(error)))
     if job.trains_script:  # a script's evaluation may return any metric
         return problems
+    # A leading minus, as in "-name", says that smaller values of the metric are better.
     by = job.training.best_by
     name = job.training.best_by.removeprefix("-")
     known = dict.fromkeys(["loss", task.main_metric, *metrics_of(task, len(classes))])
@@ -109,6 +120,7 @@ def check_partition(partition: Partition, source: str) -> list[Problem]:
     if partition.kind == "none":
         return []
     problems = []
+    # Each of these keys belongs to one kind of partition.
     for key, kind in (
         ("classes", "classes"), ("drop_rest", "classes"), ("ratios", "ratios"),
         ("fractions", "ratios"), ("overlap", "ratios"),
@@ -139,6 +151,9 @@ def _check_per_part(partition: Partition, key: str, source: str) -> list[Problem
 
 
 def _check_ratios(partition: Partition, source: str) -> list[Problem]:
+    """Check a partition of the kind "ratios". `ratios` has one row for each part, with the relative
+    frequency of each class. `fractions` has each part's fraction of all samples.
+    """
     problems = _check_per_part(partition, "ratios", source)
     width = len(partition.ratios[0]) if partition.ratios else 0
     for index, row in enumerate(partition.ratios):
@@ -167,6 +182,8 @@ def check_script(job: Job, source: str) -> list[Problem]:
     training = job.training
     name = job.algorithm.name
     problems = []
+    # A script takes the steps with its own optimizer. So the algorithm must only average, or be
+    # quasi-global momentum, which can use the momentum of the script's optimizer.
     if name == QUASI_GLOBAL:
         if job.gossip.fragments > 1 or training.delay:
             key = "gossip.fragments" if job.gossip.fragments > 1 else "training.delay"

@@ -4,6 +4,10 @@ With secure aggregation, the members add up their model updates in a *masked sum
 sees another member's update. The *smallest group* (`training.min_peers`) is the fewest members
 whose updates may be in one sum. A *site* is one member with its data.
 
+In a masked sum, each member adds random numbers (*masks*) to its update, and the masks of all
+members cancel. The *wire format* (`gossip.wire`) is how the numbers are encoded. A *script* is a
+user's own training program. `source` names the job in messages.
+
 Rules kept here:
 - gossipd fills in the settings that a job leaves out: the graph when the job is read, and the wire
   format and `training.min_peers` when it is submitted;
@@ -32,6 +36,7 @@ MAX_MEMBERS = 16
 # Sampling without replacement leaves (1 − fraction) of the variance of independent draws. The exact
 # value is a guess.
 MAX_RECORDS = 0.8
+# The wire formats that a masked sum supports.
 WIRES = ("fp32", "bf16", "auto")
 KEY = "privacy.secure_aggregation"
 
@@ -55,6 +60,8 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
     algorithm = job.algorithm
     gossip = job.gossip
     training = job.training
+    # Each conflict is (the key of the setting, the reason, the remedy). First, nothing may need a
+    # single member's model, because the members get only the sum.
     conflicts: list[tuple[str, str, str]] = []
     if not averages_updates(job.message_fields):
         reason = f"{algorithm.name} needs more than the mean of all models"
@@ -68,6 +75,7 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
     if job.robust.active:
         reason = "a robust rule compares the members' own models, which no member gets"
         conflicts.append(("robust.rule", reason, "leave [robust] out"))
+    # All members must add up the same values at the same time.
     if gossip.topology != "complete":
         reason = "each member exchanges masked slices with every other one"
         conflicts.append(("gossip.topology", reason, 'set gossip.topology = "complete"'))
@@ -85,12 +93,14 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
     if training.delay:
         reason = "the steps of a round begin with the sum of the round before"
         conflicts.append(("training.delay", reason, "leave it out"))
+    # Repeated rounds must not reveal an update.
     if not training.shuffle and not job.trains_script:
         reason = "the same batches would give the same update twice, and two sums would reveal it"
         conflicts.append(("training.shuffle", reason, "leave it out"))
     if job.privacy.settle:
         reason = "all members have the same model after every round, so there is nothing to settle"
         conflicts.append(("privacy.settle", reason, "leave it out"))
+    # `min_peers = 1` means that the job leaves the smallest group to `for_members`.
     if 1 < training.min_peers < MIN_MEMBERS:
         reason = "of two members, each could subtract its own update from the sum"
         conflicts.append(("training.min_peers", reason, f"leave it out, or take {MIN_MEMBERS}"))
@@ -111,12 +121,16 @@ def whole_rounds(job: Job, members: int) -> str:
     member, would reveal that member's update.
     """
     training = job.training
+    # With differential privacy there is noise. Of a script, the job does not show the records.
     if job.privacy.active or job.trains_script:
         return ""
     if training.local_epochs:
         return "training.local_epochs"
+    # `passes` is the number of passes over the records in the whole run.
     if training.passes >= training.rounds:
         return "training.passes"
+    # Compare the records that all members draw in one round with `training.rows`, the job's number
+    # of records (0 if unknown). With `round_s`, the number of steps is not known.
     drawn = members * training.local_steps * training.batch_size
     return "training.batch_size" if 0 < training.rows <= drawn and not training.round_s else ""
 
@@ -142,6 +156,7 @@ def check_members(job: Job, members: int, source: str) -> list[Problem]:
         message = f"is for at most {MAX_MEMBERS} members, and {members} would train this job"
         hint = 'leave it out; privacy.mechanism = "records" protects any number'
         return [Problem(source, KEY, message, hint)]
+    # If each round uses all records, every sum must have all members.
     if job.peers_needed < members and (key := whole_rounds(job, members)):
         message = (
             f"with {key}, each round covers all records of a site, so the sums with and without a"

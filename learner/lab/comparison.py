@@ -8,6 +8,10 @@ real peers would choose for that speed. The module runs as a program:
 Standard input has a `Request` as JSON. Each line of standard output is a JSON object with one key:
 `progress`, `result` for a way and a seed, or `error` (`learner.protocol.comparison`).
 
+The *laboratory* is the simulation in `learner.lab`. An owner's *part* is its share of the data.
+*Overlap* is the training steps that are taken while messages travel. A *probe* is a short run that
+only measures. Names that end in `_s` are seconds.
+
 Rules kept here:
 - for each seed, all ways have the same first weights, the same parts and the same steps;
 - a way that diverges, or that this script cannot have, does not stop the others.
@@ -58,10 +62,11 @@ class _Comparison:
         self._job = job
         self._script = Script(request.file, request.arguments, request.config)
         self._on_progress = on_progress
+        # The initial weights of the first way, from which all later ways start. None before that.
         self._first_weights: Tensor | None = None
         # After the first way: with the number of rounds that the script chose.
         self._planned_job = job
-        self._step_s = 0.0
+        self._step_s = 0.0  # the duration of one training step, as measured in the first way
 
     def result_of(self, way: str) -> Result:
         """Run a way. Raises LearnerError."""
@@ -71,6 +76,7 @@ class _Comparison:
         try:
             outcome = self._run(way, job)
         except CannotPool as error:
+            # The script's data cannot be pooled. Only this way fails.
             return Result(way, job.seed, failure=str(error))
         if not outcome.metrics and not outcome.error:
             raise LearnerError("script", "\n".join([NO_METRICS, *outcome.notes]))
@@ -93,6 +99,7 @@ class _Comparison:
             plan=asdict(plan) if plan.is_fixed else {},
             step_s=self._step_s,
             estimated_s=self._estimated_s(way, outcome),
+            # The learning curve: (steps so far, metrics) for each evaluation.
             curve=[
                 (min(figures.round * training.local_steps, max(outcome.steps)), figures.metrics)
                 for figures in outcome.rounds
@@ -101,6 +108,9 @@ class _Comparison:
         )
 
     def _run(self, way: str, job: Job, *, is_probe: bool = False) -> ScriptOutcome:
+        """Run the script in one way, and report the progress as a fraction of the rounds. The
+        progress is None while that fraction is unknown, and during a probe.
+        """
         rounds = 0
 
         def on_begin(decided: Job) -> None:
@@ -135,8 +145,10 @@ class _Comparison:
         """
         job = self._job
         owners = job.partition.parts
+        # No plan is made if the job fixes its own exchange, cannot have a plan, or has one owner.
         if not (job.leaves_plan or job.plan.auto) or not may_have_plan(job) or owners == 1:
             return job
+        # Probe twice: `whole` sends uncompressed messages, and `compressed` sends compressed ones.
         training = self._planned_job.training
         short = replace(
             job,
@@ -149,6 +161,9 @@ class _Comparison:
         compressed_job = replace(short, plan=PlanSettings(bits=ENOUGH_BITS))
         compressed = self._run("gossipd", compressed_job, is_probe=True)
 
+        # Describe the model and one owner to the planner. All owners are taken to be equal. An
+        # owner's uplink is divided among those to whom it sends: all others if the owners keep one
+        # joint model, and otherwise its neighbours.
         is_joint = has_joint_model(job, owners)
         sent_messages = whole.bytes_sent / whole.message_bytes
         neighbours = max(1.0, sent_messages / whole.rounds[-1].round)
@@ -179,6 +194,9 @@ class _Comparison:
         exchanges_s = outcome.bytes_sent / self._bytes_per_s
         if way != "gossipd":
             return steps_s + exchanges_s
+        # For gossipd, add its own work in each round, and subtract the time for which training
+        # overlaps with an exchange. There is one exchange in `plan.rounds` rounds, and the last
+        # exchange has no steps to overlap with.
         job = outcome.job
         rounds = max(outcome.steps) / job.training.local_steps
         exchanges_s += rounds * outcome.work_s
@@ -188,6 +206,9 @@ class _Comparison:
 
 
 def _as_fixed(plan: Plan) -> PlanSettings:
+    """Convert the planner's result to a job's section [plan]. The owners are equal, so the first
+    owner's bits apply to all.
+    """
     bits = plan.bits[0] if plan.bits else 0.0
     return PlanSettings(bits=bits, rounds=plan.rounds, overlap=plan.overlap)
 
@@ -207,6 +228,7 @@ def compare(request: Request, on_progress: Callable[[Progress], None]) -> Iterat
 
 def main() -> int:
     """Answer the request on standard input. Returns the exit code."""
+    # Keep the real standard output for the JSON lines, and send all other output to stderr.
     answers = os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="utf-8")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # the job's own code may print
 

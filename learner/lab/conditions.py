@@ -4,6 +4,9 @@
 (*churn*), and groups are *cut* off from the others, at scheduled rounds. Lost messages and late
 peers are drawn at random from the seed. A *line* is a peer's connection. A `Round` has the weights
 by which the peers average their models in one round.
+
+In this file, `count` is the number of peers, and *weights* are mixing weights, not a model's
+parameters. Each method `_impossible_…` yields a text for each mistake in the settings.
 """
 
 from __future__ import annotations
@@ -99,6 +102,7 @@ class Conditions:
                 yield f"cuts: there is no peer {min(unknown)}: peers go from 0 to {count - 1}"
 
     def _impossible_churn(self, count: int) -> Iterator[str]:
+        """Check the form of `joins`, `leaves` and `absent`. Stops at the first mistake."""
         events: list[Event] = [("joins", event) for event in self.joins]
         events += [("leaves", event) for event in self.leaves]
         if any(len(event) != 2 or event[0] < 1 for _, event in events):
@@ -114,6 +118,9 @@ class Conditions:
         yield from self._impossible_order(events, count)
 
     def _impossible_order(self, events: list[Event], count: int) -> Iterator[str]:
+        """Replay the joins and leaves in order. Only an absent peer can join, only a present peer
+        can leave, and at least one peer must always be present.
+        """
         present = set(range(count)) - set(self.absent)
         if not present:
             yield "absent: at least one peer must be present at the start"
@@ -125,7 +132,7 @@ class Conditions:
                 state = "already present" if word == "joins" else "not present"
                 yield f"{word}: peer {peer} is {state} in round {at}{hint}"
                 return
-            present ^= {peer}
+            present ^= {peer}  # adds the peer if it joins, and removes it if it leaves
             if not present:
                 yield f"leaves: no peer is left in round {at}"
                 return
@@ -157,6 +164,7 @@ class Faults:
     def sides(self, round: int) -> list[list[int]]:
         """Divide the present peers into the groups that can reach each other in a round."""
         cuts = [apart for first, last, *apart in self._conditions.cuts if first <= round <= last]
+        # Two peers can reach each other if they are on the same side of every current cut.
         by_side: dict[tuple[bool, ...], list[int]] = {}
         for peer in self.present:
             by_side.setdefault(tuple(peer in apart for apart in cuts), []).append(peer)
@@ -172,23 +180,28 @@ class Faults:
 
     def without_failed(self, weights: Round, *, push: bool, round: int = 1) -> Round:
         """Return a round's weights without the exchanges that fail. `push` is true for push-sum."""
-        chosen = self._conditions
+        conditions = self._conditions
+        # The failed transfers, as (receiver, sender). A transfer crosses a cut if exactly one of
+        # its two peers is among those that are cut off (`apart`).
         missing: set[tuple[int, int]] = set()
-        for first, last, *apart in chosen.cuts:
+        for first, last, *apart in conditions.cuts:
             if first <= round <= last:
                 missing |= {pair for pair in _pairs(weights) if len({*apart} & {*pair}) == 1}
+        # A late peer neither sends nor receives.
         if late := self.late():
             missing |= {pair for pair in _pairs(weights) if not late.isdisjoint(pair)}
-        if chosen.loss:
-            ways = sorted({(min(pair), max(pair)) for pair in _pairs(weights)})
-            lost = self._toss(chosen.loss, len(ways)).tolist()
-            for (first_peer, second_peer), fails in zip(ways, lost, strict=True):
+        # One draw for each pair of neighbours: both directions fail together.
+        if conditions.loss:
+            links = sorted({(min(pair), max(pair)) for pair in _pairs(weights)})
+            lost = self._toss(conditions.loss, len(links)).tolist()
+            for (first_peer, second_peer), fails in zip(links, lost, strict=True):
                 if fails:
                     missing |= {(first_peer, second_peer), (second_peer, first_peer)}
-        if chosen.one_way_loss:
-            ways = sorted(_pairs(weights))
-            lost = self._toss(chosen.one_way_loss, len(ways)).tolist()
-            missing |= {way for way, fails in zip(ways, lost, strict=True) if fails}
+        # One draw for each direction.
+        if conditions.one_way_loss:
+            links = sorted(_pairs(weights))
+            lost = self._toss(conditions.one_way_loss, len(links)).tolist()
+            missing |= {link for link, fails in zip(links, lost, strict=True) if fails}
         return weights.without(missing, push=push)
 
     def _toss(self, chance: float, count: int) -> torch.Tensor:

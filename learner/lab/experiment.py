@@ -132,8 +132,6 @@ def load(path: Path) -> Experiment:
         table = {**table, "job": _merged(job_from_file, overrides)}
     # `script = "FILE"` is short for a table with that file.
     if isinstance(table.get("script"), str):
-        # Start from the experiment's own settings, and write the point's values and the seed into
-        # them. A key of the grid belongs to the job unless it begins with "liars." or "script.".
         table = {**table, "script": {"file": table["script"]}}
     experiment = parse(Experiment, table, source=str(path), check=_check)
     return replace(experiment, directory=str(path.parent.resolve()))
@@ -158,6 +156,8 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
     seed_overrides = [{"seed": seed} for seed in experiment.seeds] or [{}]
     for point, kind, seed_override in itertools.product(points, experiment.kinds, seed_overrides):
         where = f"{source} at {point}" if point else source
+        # Start from the experiment's own settings, and write the point's values and the seed into
+        # them. A key of the grid belongs to the job unless it begins with "liars." or "script.".
         table = {
             "job": experiment.job,
             "liars": as_table(experiment.liars),

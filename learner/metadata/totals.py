@@ -7,6 +7,11 @@ or by treatment *arm*. The *threshold* is the fewest records on which a shared n
 
 The study package computes the totals. These texts are in the core, because an owner reads them
 before approving a job (docs/totals.md). No numpy.
+
+The function `revealed` assembles these texts from the constants below. `job.study.expected` has the
+sites that are expected to take part, and only the sites of a *closed* study get its results.
+*Held-out* records are not trained on. A *script* is the owner's own program. *Secure aggregation*
+masks the model updates during training; it is separate from the masks of totals.
 """
 
 from __future__ import annotations
@@ -18,6 +23,7 @@ from learner.job.settings import Job
 # value could be a free-text remark about those patients.
 MIN_IN_NAMED_ARM = 3
 
+# The texts for the owner. A name that begins with OF_ says of which statistic the text speaks.
 MASKED = "Your part of each total is masked. All other sites together could work it out."
 PLAIN = "With two sites, totals are NOT MASKED: the other site learns your part of each."
 DIFFERENCES = "Two studies that differ by a site or a few records reveal that difference."
@@ -83,9 +89,11 @@ def revealed(job: Job) -> list[str]:
         return []
     sentences = [PLAIN if has_plain_totals(job) else MASKED]
     sentences += revealed_by_statistics(job)
+    # `compare` names the column whose values are the treatment arms.
     if job.statistics.compare:
         sentences.append(OF_ARMS.format(column=job.statistics.compare, count=MIN_IN_NAMED_ARM))
     sentences += revealed_by_evaluation(job)
+    # `attached` is set if the descriptions of the columns travel separately from the job.
     if has_answer(job) and (job.data.columns or job.data.attached):
         sentences.append(SITE_NOTES)
     if job.statistics.script:
@@ -101,6 +109,7 @@ def revealed_by_statistics(job: Job) -> list[str]:
     asked = job.statistics
     sentences = [IN_GENERAL]
     is_masked = len(job.study.expected) > 2
+    # A study that is not closed may have sites of an older release.
     if not job.study.closed:
         consequence = "only the masks protect you" if is_masked else "your site then stops instead"
         sentences.append(BESIDE_OLD_SITES.format(consequence=consequence))
@@ -120,6 +129,7 @@ def revealed_by_statistics(job: Job) -> list[str]:
             sentences.append(OF_SITE_EFFECTS)
     if asked.curves:
         step = f" in steps of {asked.time_step:g}" if asked.time_step else ""
+        # Without the columns, it is not known whether exact times are allowed, so mention them.
         if step and (not job.data.columns or Analysis.of(job).allows_exact_times):
             step += " (exactly, if the threshold is 1)"
         column = asked.curves_by or asked.compare
@@ -133,6 +143,7 @@ def revealed_by_evaluation(job: Job) -> list[str]:
     """Say what the totals of the model's evaluation show to the other sites."""
     if job.study.evaluation == "none":
         return []
+    # The evaluation uses either the held-out records, or cross-validation on all records.
     is_held_out = job.study.evaluation == "held-out"
     sites = len(job.study.expected)
     records = "held-out records" if is_held_out else "records, also the held-out ones"
@@ -150,7 +161,9 @@ def revealed_by_evaluation(job: Job) -> list[str]:
             text += " Their intercepts show this site's base rate in each fold."
         lines.append(text)
     is_secure = job.privacy.secure_aggregation
+    # Cross-validation also leaves out each site in turn, unless the job forbids that.
     if not is_held_out and not why_none_left_out(job, sites):
+        # By the number of sites: why masks hide nothing when one site is left out.
         unmasked = {
             2: " With two sites, it is the other site's own model.",
             3: " With three sites, its sum has two contributors, so each sees the other's model.",

@@ -8,6 +8,10 @@ ways:
 - a pool's segment is *lent*: the other process reads it, and keeps it mapped for the next loan;
 - any other part is copied to a new segment, which is *given* to the other process for good.
 
+An example of a loan: the first frame with segment 7 says FIRST_LENT and brings its descriptor. The
+receiver maps and reads the segment, and a later frame of the receiver has 7 in `returned`. The next
+loan of that segment says only LENT. In the code, a part's *place* is the way in which it travels.
+
 Rules kept here:
 - a lent segment stays out of its pool until the borrower's last view of it is gone. The borrower
   reports that in its next frame. So no process overwrites what the other process still reads;
@@ -83,6 +87,8 @@ class Loans:
                 segment = segment_of(part)
                 if place in (GIVEN, FIRST_LENT) and len(descriptors) == MAX_DESCRIPTORS:
                     place = IN_FRAME
+                # First, the parts that are no loans. A segment that is not for lending is given as
+                # it is, without a copy. For these parts, the notes have the size.
                 if place == IN_FRAME:
                     in_frame.append(part)
                 elif segment is not None and not segment.is_lent:
@@ -93,6 +99,8 @@ class Loans:
                 if segment is None or place in (IN_FRAME, GIVEN):
                     places.append((place, part.nbytes))
                     continue
+                # Then the loans, for which the notes have the segment's number. The view in `_lent`
+                # keeps the segment out of its pool until the borrower returns it.
                 if place == FIRST_LENT:
                     assert segment.descriptor is not None
                     descriptors.append(os.dup(segment.descriptor))
@@ -103,6 +111,7 @@ class Loans:
         except BaseException:
             close_all(descriptors)
             raise
+        # Also report the borrowed segments that were released, and the own ones that were closed.
         returned = [self._returned.popleft() for _ in range(len(self._returned))]
         closed = [number for number, segment in self._known.items() if segment.descriptor is None]
         for number in closed:
@@ -117,16 +126,19 @@ class Loans:
         Raises ValueError if the notes are invalid, OSError if memory cannot be mapped.
         """
         parts = []
-        unused = iter(descriptors)
+        next_descriptors = iter(descriptors)
         try:
+            # `number` is a size for IN_FRAME and GIVEN, and otherwise a segment's number. The
+            # descriptors are in the order of the parts that need one.
             for place, number in notes.parts:
                 if place == IN_FRAME:
                     parts.append(in_frame[:number])
                     in_frame = in_frame[number:]
                 else:
-                    parts.append(self._shared_part(place, number, unused))
+                    parts.append(self._shared_part(place, number, next_descriptors))
                 if place in (IN_FRAME, GIVEN) and len(parts[-1]) != number:
                     raise ValueError(f"a part of {len(parts[-1])} bytes instead of {number}")
+            # Each return ends one loan. Without its last view, a segment goes back to its pool.
             for number in notes.returned:
                 self._lent[number].pop()
                 if not self._lent[number]:
@@ -149,6 +161,8 @@ class Loans:
             return IN_FRAME
         if (segment := segment_of(part)) is None or not segment.is_lent:
             return GIVEN
+        # A segment without a descriptor is borrowed, or closed. If it was borrowed through this
+        # channel, the receiver has it already.
         if segment.descriptor is None:
             return SHOWN if self._mapped.get(segment.number) is segment else GIVEN
         if segment.number in self._known:
@@ -166,4 +180,5 @@ class Loans:
                 raise ValueError(f"more than {MAX_MAPPED} segments are lent")
             self._mapped[number] = Segment(mmap.mmap(next(descriptors), 0), None, number)
         returned = self._returned  # capturing `self` would keep all other segments alive
+        # When the last view of this loan is gone, the callback notes it for the next frame.
         return lease(self._mapped[number], lambda segment: returned.append(segment.number))

@@ -4,6 +4,10 @@ A *script* is the owner's own training program. Scripts can end and restart duri
 describes its model in a *hello*. The *layout* is the names and shapes of the tensors. *Properties*
 are further values that must be equal at all peers, such as the class names.
 
+A *run* is one training of a job. The *learner* is gossipd's process that averages the weights; it
+shares their memory (`SharedModel`) with the script. *Frozen* weights are not trained or sent, so
+only their hashes are compared. *Secure aggregation* hides each member's update in a sum.
+
 Rules kept here:
 - the first script of a run decides the layout and the properties. They are in the checkpoints, so
   that a restarted peer can give its model to other peers before its script is back;
@@ -78,11 +82,12 @@ class RunModel:
         """The hashes of its frozen weights (`gossipd.script.frozen`)."""
         self.optimizer: dict[str, str] = {}
         """The settings of its optimizers."""
-        self.has_weights = False
+        self.has_weights = False  # whether the shared memory has been filled with weights
         self.is_joint = job.privacy.secure_aggregation
         self.growth: Growth | None = None
         """Set until the script has written its weights to the new memory."""
         self._job = job
+        # None until a layout is known.
         self._shared = self._new_memory(layout) if layout is not None else None
 
     @property
@@ -99,6 +104,8 @@ class RunModel:
         has_other_layout = self._shared is not None and layout != self._shared.layout
         if self.is_joint:
             self._refuse_trained_weights(hello, layout, grows=has_other_layout and hello.has_grown)
+        # While the run has no weights, the script decides the layout. Later, another layout is
+        # accepted only as growth; `grow` then completes the switch.
         if self._shared is None or (has_other_layout and not self.has_weights):
             self._shared = self._new_memory(layout)
         elif has_other_layout and hello.has_grown:
@@ -124,6 +131,8 @@ class RunModel:
         """
         properties = _all_properties(hello)
         hashes = hello.frozen_hashes
+        # `meaning` hashes each property by itself, so that a property that only one side has is no
+        # difference. `digest` hashes the required properties together (`learner.protocol.tensors`).
         frozen_weights_match = frozen.agree(
             frozen.digest(hashes), frozen.digest(self.frozen_hashes)
         )
@@ -163,11 +172,14 @@ class RunModel:
     def _refuse_trained_weights(self, hello: Hello, layout: Layout, *, grows: bool) -> None:
         """Raises LearnerError (script) if the joint model would get weights that were trained
         here."""
+        # `has_stepped` says whether the script has trained already. Old scripts do not report it.
         if hello.has_stepped is None:
             raise LearnerError("script", TOO_OLD)
         if not self.has_weights and hello.has_stepped:
             raise LearnerError("script", HAS_TRAINED)
         if self.has_weights and grows:
+            # The entries after the parameters are buffers, such as BatchNorm's statistics. New ones
+            # may have seen the owner's records even without a training step.
             new_buffers = set(layout.entries[layout.parameters :]) - set(self.memory.layout.entries)
             if new_buffers or not hello.are_new_layers_untrained:
                 raise LearnerError("script", NEW_LAYERS_TRAINED)
@@ -200,6 +212,9 @@ class RunModel:
             self._shared.close()
 
     def _new_memory(self, layout: Layout) -> SharedModel:
+        """Create the shared memory for a layout. It needs more room if SCAFFOLD corrects the
+        gradients, or if the script may go on training during an exchange (a delay or a plan).
+        """
         corrects = self._job.algorithm.name == SCAFFOLD
         has_delay = self._job.training.delay > 0 or may_have_plan(self._job)
         return SharedModel(layout, has_delay=has_delay, corrects=corrects)
@@ -212,4 +227,5 @@ def _all_properties(hello: Hello) -> Properties:
 
 
 def _tensor(data: bytes) -> Tensor:
+    """Wrap bytes in a uint8 tensor, because a checkpoint stores tensors."""
     return torch.frombuffer(bytearray(data), dtype=torch.uint8)

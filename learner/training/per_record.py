@@ -10,6 +10,11 @@
 
 A *slope* is the gradient of the loss with respect to a layer's output. Only the forward pass has
 the job's precision: in bfloat16, rounding the sum would let a record count for more than `clip`.
+
+A *record* is one training example. `clip` is the largest norm that one record's gradient may have.
+An `Objective` computes the losses, and `objective.computing` sets the precision. In shapes, b
+counts the records, i a layer's inputs, o its outputs, n the models and d their weights. `Bends` and
+`Beside` are layers of gossipd's network for tables.
 """
 
 from __future__ import annotations
@@ -46,6 +51,7 @@ def is_sequence(model: nn.Module) -> bool:
     layers = list(model.modules())
     return (
         isinstance(model, nn.Sequential)
+        # No layer may be used twice, because only one input is noted for each layer.
         and len(layers) == len(list(model.named_modules(remove_duplicate=False)))
         and all(type(layer) in BY_RECORD and not has_hooks(layer) for layer in layers)
         and all(map(_is_plain, _trained_layers(model).values()))
@@ -62,6 +68,7 @@ def _trained_layers(model: nn.Module) -> dict[str, nn.Module]:
 
 
 def _is_plain(layer: nn.Module) -> bool:
+    """Whether `_columns` can express this layer's gradient, and all its weights are trained."""
     if not all(weight.requires_grad for weight in layer.parameters()):
         return False  # a frozen weight gets no noise, so it must not get a gradient either
     if isinstance(layer, nn.Conv2d):
@@ -73,6 +80,8 @@ def of_sequence(
     model: nn.Module, objective: Objective, x: Tensor, y: Tensor, clip: float
 ) -> tuple[dict[str, Tensor], Tensor]:
     """As `of_module`, for an `is_sequence` model."""
+    # Step 1: one forward pass notes each trained layer's (input, output) in `seen`. One backward
+    # pass then gives the slopes of all records.
     layers = _trained_layers(model)
     seen: dict[str, tuple[Tensor, Tensor]] = {}
 
@@ -96,6 +105,8 @@ def of_sequence(
         name: _columns(layers[name], inputs, slope.float())
         for (name, (inputs, _)), slope in zip(seen.items(), slopes, strict=True)
     }
+    # Step 2: the squared norm of each record's gradient, over all layers. a is a layer's input, and
+    # z its slope. With one position, the norm follows without computing the gradient.
     squares = torch.zeros(len(x), device=x.device)
     record_gradients = {}
     for name, (a, z) in parts.items():
@@ -106,6 +117,7 @@ def of_sequence(
             squares += record_gradients[name].square().sum((1, 2))
         if layers[name].bias is not None:
             squares += z.sum(2).square().sum(1)
+    # Step 3: add up the records' gradients, each scaled by its factor.
     factors = _clip_factors(squares, clip)
     sums = {}
     for name, (a, z) in parts.items():
@@ -153,6 +165,8 @@ def of_module(
             outputs = functional_call(model, weights, (record[None],))
         return objective.losses(outputs, target[None])[0]
 
+    # vmap computes the gradients of many records at once, each with its own dropout. The records
+    # are taken in portions, so that their gradients fit into MAX_VALUES.
     per_record = vmap(grad_and_value(loss), in_dims=(None, 0, 0), randomness="different")
     portion = max(1, MAX_VALUES // sum(weight.numel() for weight in trained.values()))
     sums = {name: torch.zeros_like(weight) for name, weight in trained.items()}
@@ -213,6 +227,8 @@ def of_linear_layers(
     """
     slopes = torch.autograd.grad(loss, [z for _, z in layers.values()])
     parts = layout.stacked(sums)
+    # The squared norm of each record's gradient, [n, b]. A bias is like a weight for an input that
+    # is always 1, so it adds 1 to ‖a‖².
     squares = torch.zeros(sums.shape[0], slopes[0].shape[1], device=sums.device)
     for (name, (a, _)), slope in zip(layers.items(), slopes, strict=True):
         has_bias = f"{name}.bias" in parts

@@ -4,6 +4,9 @@ and evaluation.
 Such pictures form a *group*. A group's id comes from a DICOM header, or from the path by a pattern
 in `data.groups`, such as "{group}/*" (`learner.job.name_patterns`). This module can also guess such
 a pattern. No id appears in a note for the owner.
+
+The *owner* is the person who runs the peer. *Held-out figures* are the metrics on the pictures that
+are not trained on. In a message, `page=` is the wording for the web UI.
 """
 
 from __future__ import annotations
@@ -19,6 +22,8 @@ from learner.job.name_patterns import GROUP, ids_in
 from learner.schema import toml_value
 
 SEPARATORS = "_-. "
+# The patterns to guess, in this order: the id is a subfolder, the start of the file's name, or a
+# part of the name between two separators.
 PATTERNS = (
     f"{GROUP}/*",
     *(f"{GROUP}{mark}*" for mark in SEPARATORS),
@@ -58,11 +63,13 @@ def proposal(classes: Sequence[Sequence[PurePath]]) -> Proposal | None:
     `classes` has for each class the paths below its folder. Ids must repeat within a class, because
     each class may number its files from 1. An id in a file's name must have a digit.
     """
-    first = [paths[: TRIED // len(classes) + 2] for paths in classes]
+    sample = [paths[: TRIED // len(classes) + 2] for paths in classes]
     for pattern in PATTERNS:
-        ids = [group_id for _, group_id in _ids(first, pattern)]
-        if len(ids) < MOSTLY * sum(map(len, first)) or len(set(ids)) == len(ids):
+        # A quick test on the sample: most pictures must have an id, and some id must repeat.
+        ids = [group_id for _, group_id in _ids(sample, pattern)]
+        if len(ids) < MOSTLY * sum(map(len, sample)) or len(set(ids)) == len(ids):
             continue
+        # The full test on all pictures, with (class, id) for each picture that has an id.
         labelled_ids = _ids(classes, pattern)
         count = len({group_id for _, group_id in labelled_ids})
         is_repeated = len(set(labelled_ids)) <= REPEATED * len(labelled_ids)
@@ -94,11 +101,14 @@ def groups_of(
     the patterns are preferred.
     """
     pattern_ids = ids_in(paths, patterns) if patterns else [""] * len(paths)
+    # Each of the three lists has one id for each picture, or ''. DICOM calls an examination a
+    # "study".
     patients = telling([header.patient if header else "" for header in headers])
     examinations = telling([header.study if header else "" for header in headers])
     is_repeated = len(set(patients) - {""}) < sum(map(bool, patients))
     first, second = (patients, pattern_ids) if is_repeated else (pattern_ids, patients)
     ids = [a or b or c for a, b, c in zip(first, second, examinations, strict=True)]
+    # Warn about the DICOM files for which no patient is known.
     known = zip(headers, patients, pattern_ids, strict=True)
     notes = []
     if unknown := sum(
@@ -111,6 +121,7 @@ def groups_of(
             " for each"
         )
         notes.append(Message(f"{text}, or set data.groups", page=text))
+    # Warn about the other pictures that the patterns do not match.
     without = sum(
         not group_id and header is None for group_id, header in zip(ids, headers, strict=True)
     )

@@ -5,6 +5,11 @@ an event, and patient ids (*groups*). `matching.fit` calls these functions.
 problems and notes in a `Fit`. `name` is a column's name in the job, and `here` is its heading in
 the table; `pairs` maps the first to the second. `own` has the owner's settings for reading the
 table. A message's `page=` wording is for the browser page.
+
+A *problem* prevents training, and a *note* is a warning. A *question* is a doubt that only the
+owner can settle, and a *stop* is a serious loss of data. The *account* counts the data that are
+left out or changed. For a time to an event, `censored_at` names a column with the times of rows
+without the event, and `since` names a column with the dates on which follow-up starts.
 """
 
 from __future__ import annotations
@@ -48,6 +53,7 @@ def read_column(
     """Convert one column into `fitted`, and note what is wrong with it. This removes the column
     from `table`.
     """
+    # Step 1: prepare the cells. `words` are the owner's own words for the job's values.
     words = all_words(own.values.get(name, {}))
     conversion = Conversion(table, name, here, column, own)
     original, note = for_column(conversion.before_labels(table.columns.pop(here)), column, words)
@@ -57,20 +63,25 @@ def read_column(
     if column.kind == "picture":
         cells, finding, are_many = picture_paths.located(table, original)
         _report(fitted, name, finding, are_many)
+    # Step 2: convert the cells to numbers, and count what is lost in that.
     empty = missing(cells)
     fitted.values[name] = values = conversion.values(cells, empty)
     losses.count_cells(fitted.account, name, column, original, values)
     if column.predict and (column.events or not events.time_and_event(fitted.columns)):
         fitted.stops += losses.unread_class(name, column, original, values)
+    # Ask the owner about cells of a numeric column that seem to be amounts, but were not read.
     is_measured = column.kind == "number" and column.spread and not conversion.problems
     if is_measured and (amounts := unread_amounts(original, values)):
         fitted.questions.append(Problem(name, amount_question(name, amounts), reasons.UNCLEAR))
+    # Step 3: keep the texts that are needed later: those of columns that the model reads as
+    # written, and a category's values that the job does not list.
     if column.kind in rules.WRITTEN:
         fitted.texts[name] = cells.as_texts
     if column.kind == "category":  # "none" may be one of its values
         if ((values < 0) | (values >= len(column.values))).any():
             fitted.unlisted[name] = in_jobs_words(cells, conversion.further_values())
         empty = numpy.isnan(values)
+    # Step 4: report missing values, and values that the job forbids.
     if count := int(empty.sum()):
         fitted.missing[name] = count
     if empty.all() and column.predict:
@@ -108,6 +119,7 @@ def read_time(
     name, event = events.time_and_event(fitted.columns) or ("", "")
     column = fitted.columns[name]
     lacking: dict[Message, Mask] = {}
+    # First check that the further columns from which the time is computed can be used.
     for other in filter(None, (column.censored_at, column.since)):
         if question := table.unclear.get(pairs.get(other, "")):
             fitted.problems.append(
@@ -121,6 +133,8 @@ def read_time(
                 Problem(name, problem.with_column().prefixed("needs "), problem.code)
             )
             return {}
+    # Compute each row's time from these columns, and put the result in place of the time's cells.
+    # If the event could not be read, that has been reported already.
     if column.censored_at or column.since:
         if event not in fitted.values:
             return {}
@@ -134,6 +148,7 @@ def read_time(
             fitted.problems.append(Problem(name, why.prefixed("every row has "), reasons.EMPTY))
             return {}
         table.columns[pairs[name]] = Cells(times)
+    # From here on, the time is an ordinary column of numbers, but must not be negative.
     read_column(fitted, table, name, column, pairs[name], own)
     lacking[Message("a negative time")] = fitted.values[name] < 0
     fitted.values[name], finding, are_many = events.without_negative(fitted.values[name], table)
@@ -153,6 +168,7 @@ def _without_real_days(own: OwnTable, name: str) -> OwnTable:
     """Remove the owner's confirmations that a suspicious date is real. They no longer apply once
     the column's dates have become durations.
     """
+    # The owner confirms a date by mapping it to itself.
     words = {
         value: word
         for value, word in own.values.get(name, {}).items()
@@ -175,12 +191,15 @@ def read_group(fitted: Fit, table: Table, pairs: Mapping[str, str], own: OwnTabl
     if name in own.names:
         fitted.problems.append(absence_problem(name, own.names[name], table, pairs))
         return
+    # There are no ids. Look for a column that may have them: first by its heading, and then among
+    # the unused columns by their values.
     predicted = {pairs.get(name) for name, column in fitted.columns.items() if column.predict}
     likely = groups.repeating(table, table.columns.keys() - predicted, by_name=True)[:1]
     if not likely:
         used = {pairs.get(n) for n, column in fitted.columns.items() if column.kind != "left out"}
         unused = [heading for heading in table.columns if heading not in used]
         likely = [ids.column for ids in unnamed_ids(table, unused)[:1]]
+    # The job has a group column, but the table lacks it. In the other branch, the job has none.
     if name:
         other = likely[0].name if likely else "…"
         finding = (

@@ -5,6 +5,11 @@ peer from training, and a *note* only informs the owner. The *account* lists all
 out or changed. A stored *matching* maps the owner's headings, words and units to the job's. `own`
 has the owner's settings for reading the table. A message's `page=` wording is for the browser page.
 
+A *question* is a doubt about a column that only the owner can settle. A *stop* is a loss of data so
+serious that the peer should not train. A *group* is the rows of one person. A survival job predicts
+two columns: an *event*, and the *time* until it. In `fit`, `name` is a column's name in the job,
+and `here` is its heading in the table.
+
 Rules kept here:
 - columns and values match by name, whatever their order and case; an owner's own words for them
   stay with the owner;
@@ -81,6 +86,8 @@ def fit(
     """
     own = own or OwnTable()
     fitted = Fit(columns)
+    # Step 1: find each of the job's columns in the table. `names` has the table's headings. It
+    # stays complete, while `table.columns` loses each column that has been read.
     own = with_job_names(_with_matching(fitted, table, own), columns, table.columns)
     fitted.problems += label_lists.split_for_job(table, columns, own, fitted.account)
     names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
@@ -92,6 +99,8 @@ def fit(
         read_group(fitted, table, pairs, own)
     for message in unknown_columns(table.columns, own):
         fitted.note("", suffixed(message, " here"))
+    # Step 2: prepare the cells. The owner may declare a column as never measured if it is an input,
+    # or an event column that a table may lack (`uncensored`).
     optional = {n for n, column in wanted.items() if column.uncensored or not column.predict}
     if unknown := [n for n in own.unmeasured if n not in optional]:
         message = Message(
@@ -103,18 +112,23 @@ def fit(
         fitted.note(name, message)
     table.columns = as_meant(table.columns, own)
     losses.count_reading(fitted.account, table)
+    # `time` names the column with the time to an event, or is ''. That time may be computed from up
+    # to three columns, whose cells `times` keeps. `lacking` gets the rows without a time.
     time = (events.time_and_event(columns) or ("",))[0]
     sources = (time, columns[time].censored_at, columns[time].since) if time else ()
     times = {name: table.columns[pairs[name]] for name in sources if pairs.get(name) in names}
     lacking: dict[Message, Mask] = {}
-    # The time comes last, because the event decides from which column each row's time is taken.
+    # Step 3: read each column that the model uses, or report why it cannot be read. The time comes
+    # last, because the event decides from which column each row's time is taken.
     for name, column in sorted(wanted.items(), key=lambda item: item[0] == time):
         here = pairs.get(name, "")
         if name in own.unmeasured and not column.predict:
             treat_as_missing(fitted, table, name, UNMEASURED)
         elif here not in names and not column.spread and name not in own.names:
+            # With a spread of 0, the model does not see the values, so the column may be absent.
             treat_as_missing(fitted, table, name, ABSENT)
         elif here not in names and column.uncensored and name not in own.names:
+            # In a table without this event column, every row has the event.
             fitted.values[name] = numpy.full(
                 len(table), column.classes.index(column.events[0]), float
             )
@@ -133,6 +147,7 @@ def fit(
                 problem = replace(problem, message=problem.message.with_remedies(remedy))
             fitted.problems.append(problem)
         elif here not in table.columns:
+            # Another of the job's columns has taken these cells already.
             fitted.problems.append(
                 Problem(name, Message(f"{here!r} is used twice"), reasons.UNCLEAR)
             )
@@ -142,6 +157,7 @@ def fit(
             lacking = read_time(fitted, table, times, pairs, own)
         else:
             read_column(fitted, table, name, column, here, own)
+    # Step 4: check the table as a whole, and complete the account.
     inputs = [name for name, column in wanted.items() if not column.predict]
     if is_split and inputs and all(fitted.missing.get(name) == len(table) for name in inputs):
         text = Message("has no values here, nor has any other input")
@@ -164,6 +180,8 @@ def _with_matching(fitted: Fit, table: Table, own: OwnTable) -> OwnTable:
     if not own.has_matching_for(table.columns):
         headings = list(own.matching["names"].values())
         fitted.note("", f"your matching is not used: there is no {named(headings)}")
+    # The columns that have changed since the matching was stored. Each is a problem, unless its
+    # heading now has the job's own unit. Its stored values and factors are dropped in both cases.
     differences = outdated(table, own, table.codebook)
     for name, difference in differences.items():
         column = fitted.columns.get(name)
@@ -183,6 +201,8 @@ def _report_losses(fitted: Fit, rows: int, *, is_strict: bool) -> None:
     notes.
     """
     stops = [(stop.column, stop.for_partner) for stop in fitted.stops]
+    # `emptied` names the inputs whose values are all in dropped rows. That is a stop only if no
+    # other input has values.
     has_input = any(
         not fitted.columns[name].predict
         and name not in fitted.emptied

@@ -6,6 +6,10 @@ name, with or without its extension, if exactly one picture up to DEPTH folders 
 that name.
 
 A table that was uploaded through the browser page can name only files of the same upload.
+
+To *draft* a job is to propose its columns from the table of an *owner*, the person who runs the
+peer. `Cells` are the cells of one column. A *mask* is a segmentation mask, which must not be an
+input. In a message, `page=` is the wording for the web UI.
 """
 
 from __future__ import annotations
@@ -55,32 +59,40 @@ class Finder:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._upload = upload_with(folder)
+        self._upload = upload_with(folder)  # the upload's folder; None if it is no upload
 
     def path(self, cell: str) -> str:
         """The absolute path of the file that a cell names, or ''."""
         written = cell.strip().replace("\\", "/")
         if not _has_value(written) or "\0" in written:
             return ""
+        # The path is relative to the table's folder. If it begins with that folder's own name, it
+        # may also be relative to the parent folder.
         places = [self._folder / os.path.expanduser(written)]
         if written.startswith(f"{self._folder.name}/"):
             places.append(self._folder.parent / written)
         if self._upload is not None:
-            whole = (Path(os.path.normpath(place)) for place in places)
-            places = [place for place in whole if _is_inside(place, self._upload)]
+            # An uploaded table must not reach files outside its upload, for example with "..".
+            normalized = (Path(os.path.normpath(place)) for place in places)
+            places = [place for place in normalized if _is_inside(place, self._upload)]
         for place in places:
             if os.path.isfile(place):
                 return str(place)
+        # It is no path of a file, so try it as a name. Systems encode accents differently, and NFC
+        # makes them equal.
         return self._by_name.get(unicodedata.normalize("NFC", written), "")
 
     @functools.cached_property
     def _by_name(self) -> dict[str, str]:
         """The pictures' paths, keyed by each ending part of the path, with and without the
         extension. The value is '' if several pictures have that key.
+
+        For example, "a/b.png" has the keys "a/b.png", "a/b", "b.png" and "b".
         """
         paths: dict[str, str] = {}
         for folder, inner, files in os.walk(self._folder, followlinks=True):
             parts = Path(folder).relative_to(self._folder).parts
+            # This keeps os.walk out of hidden folders, and out of those below DEPTH.
             inner[:] = [name for name in inner if name[0] != "." and len(parts) < DEPTH]
             for file in (file for file in files if file.lower().endswith(SUFFIXES)):
                 for start in range(len(parts) + 1):
@@ -105,6 +117,7 @@ def located(table: Table, cells: Cells) -> tuple[Cells, Message, bool]:
         f" name ({table.places(lost)})",
         WHERE,
     )
+    # They are too many if less than the fraction MOSTLY of the named files is found.
     return paths, message, bool(lost.sum() > (1 - MOSTLY) * is_named.sum())
 
 
@@ -121,6 +134,7 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     heading_suggests_files = OF_FILES.search(name) is not None
     if cells.numbers is not None and (is_predicted or not heading_suggests_files):
         return None
+    # Decide by a sample of the column's distinct texts.
     texts = cells.texts or cells.written.texts
     sampled_texts = [
         text.strip() for text in texts[:: len(texts) // SAMPLED + 1] if _has_value(text)
@@ -128,6 +142,8 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     are_classes = is_predicted and len(texts) <= len(cells) / MIN_ROWS_PER_CLASS
     if not sampled_texts or are_classes:
         return None
+    # Most cells may name files of a type that only a user's own script can read (FOR_SCRIPTS). Such
+    # a column is left out. E-mail addresses only look like file names.
     why, count = Counter(by_suffix(Path(text)) for text in sampled_texts).most_common(1)[0]
     if (
         why in FOR_SCRIPTS
@@ -135,28 +151,37 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
         and not any("@" in text for text in sampled_texts)
     ):
         return Column("left out"), why
+    # The cells may name pictures if most of them have a picture's extension. They may also if the
+    # heading suggests files or ids, and the cells are mostly distinct.
     have_endings = 2 * sum(text.lower().endswith(SUFFIXES) for text in sampled_texts) > len(
         sampled_texts
     )
     may_be_names = (heading_suggests_files or OF_IDS.search(name)) and 2 * len(texts) > len(cells)
     if not have_endings and (is_predicted or not may_be_names):
         return None
+    # Pictures that are to be predicted are probably masks.
     if is_predicted:
         return Column("left out"), masks.MASKS.prefixed("it names pictures, such as the ")
+    # Look for the files. If they are missing, tell the owner only if the column clearly names
+    # files.
     paths, _, are_many_lost = located(table, cells)
     files = files_in(paths)
     if are_many_lost or not any(map(is_picture, files[:SAMPLED])):
         return (Column("left out"), NOT_FOUND) if have_endings or len(files) > SAMPLED else None
+    # The pictures are masks if both their names and their pixels suggest it.
     if masks.NAME.search(f"{name} {sampled_texts[0]}") and masks.are_flat(files):
         return Column("left out"), masks.MASKS
+    # `flag` adds an input that says that the picture is missing, if some rows have none.
     return Column("picture", flag="" in paths.counts), Message(
         "files, found from the table's folder"
     )
 
 
 def _is_inside(path: Path, folder: Path) -> bool:
+    """Whether the path is below the folder, and has only valid file names from there on."""
     return path.is_relative_to(folder) and all(map(is_name, path.relative_to(folder).parts))
 
 
 def _has_value(text: str) -> bool:
+    """Whether a cell's text is neither a missing value nor the word "none"."""
     return not is_missing(text) and text.lower() != NONE

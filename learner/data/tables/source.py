@@ -5,6 +5,11 @@ table with them. Otherwise `of_numbers` takes the table's numbers as they are.
 
 `own` has the owner's settings for reading the table. The *preparation* is the version of the
 preprocessing that the job uses. A message's `page=` wording is for the browser page.
+
+The *owner* is the person who runs the peer. A `Fit` is the result of matching a table with the
+job's columns; its *problems* prevent training, and its *notes* are warnings. A stored *matching*
+translates the owner's headings and codes to the job's, and its *notation* says how numbers and
+dates are written. In this file, `source` is the path of the table.
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ from learner.data.tables.files.reading import Table, missing, read
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.samples import Samples, samples
 from learner.errors import LearnerError
-from learner.job import columns as meaning
+from learner.job import columns as job_columns
 from learner.job.columns import OwnTable
 from learner.job.reasons import UNREADABLE, joined, reason
 from learner.job.settings import Data
@@ -69,11 +74,12 @@ def by_columns(
     job's settings for reading, and `encoding` applies its pretrained encoder. Raises LearnerError
     (data).
     """
-    wanted = meaning.read(columns)
+    wanted = job_columns.read(columns)
     table = opened(source, own, preparation=data.preparation if data else NEWEST)
     fitted = fit(table, wanted, own, is_strict=data is not None and data.preparation >= WHOLE)
     if fitted.problems:
         raise does_not_fit(source, fitted.problems, own)
+    # `of_cells` turns the cells of texts and pictures into features. Pictures are encoded first.
     of_cells: CellEncoding | None = encoding
     if picture_inputs.columns_of(fitted):
         if encoding is None or data is None:
@@ -100,6 +106,7 @@ def does_not_fit(source: str, problems: Sequence[Problem], own: OwnTable) -> Lea
     message = chained(messages).prefixed(
         f"{source} does not fit the job. ", page=f"{source} does not fit the study. "
     )
+    # Other peers get only a code and the column's name, and nothing from the cells.
     for_members = joined(reason(problem.code, problem.column) for problem in problems)
     return LearnerError("data", _with_place(message, own), for_members)
 
@@ -113,6 +120,7 @@ def _with_place(message: Message, own: OwnTable) -> Message:
 
 
 def _notes(table: Table, fitted: Fit) -> tuple[Message, ...]:
+    """Return the notes from reading the table, and those from matching its columns."""
     return (*map(Message, table.notes), *(note.with_column() for note in fitted.notes))
 
 
@@ -124,6 +132,8 @@ def opened(
     """
     with _errors_of(source, own):
         if notation := own.matching.get("notation"):
+            # Only the headings show whether the matching is for this table, so read the table
+            # first. If it is for another table, read again without its notation.
             as_accepted = replace(own, **notation)
             table = read(source, as_accepted, preparation=preparation, in_parts=in_parts)
             if own.has_matching_for(table.columns):
@@ -141,6 +151,7 @@ def parts_of(table: Table, source: str, own: OwnTable) -> Iterator[Table]:
 
 @contextmanager
 def _errors_of(source: str, own: OwnTable) -> Iterator[None]:
+    """Turn the errors of reading a table into LearnerError (data)."""
     try:
         yield
     except FileNotFoundError:
@@ -149,6 +160,8 @@ def _errors_of(source: str, own: OwnTable) -> Iterator[None]:
     except OSError as error:
         raise LearnerError("data", f"{source}: {error.strerror or error}", UNREADABLE) from error
     except Unclear as error:
+        # `Unclear` means that the file cannot be interpreted. Its extension may show that it is no
+        # table, but a type of file that needs the owner's own script.
         if (what := by_suffix(Path(source))) in FOR_SCRIPTS:
             raise LearnerError(
                 "data", what.prefixed(f"{source}: such files are "), UNREADABLE
@@ -168,18 +181,23 @@ def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
     wanted = data.options.get("target", "")
     names = [wanted] if isinstance(wanted, str) else list(wanted)
     is_version_1 = data.preparation == AS_STORED
+    # `_as_written` is the reader of version 1 (AS_STORED), and `_interpreted` is the later one.
     table = _as_written(source, names) if is_version_1 else None
     try:
         table = table or _interpreted(source, names, data, own)
     except LearnerError:
         if is_version_1 or (table := _as_written(source, names)) is None:
             raise
+    # If classes are given only by their numbers, check that these numbers look like classes.
     if not data.task.has_classes or data.classes or table.classes or is_version_1:
         return table
     return replace(table, notes=table.notes + _on_class_numbers(source, names[0], table.y))
 
 
 def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
+    """Read a file that has only plain numbers, with the columns `names` as targets. Return None if
+    the file is not of that kind.
+    """
     if (numbers := plain_numbers.read(source, names)) is None:
         return None
     y = numbers.y[:, 0] if len(names) == 1 else numbers.y
@@ -188,7 +206,11 @@ def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
 
 
 def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -> TableSamples:
+    """Read a table in any supported format, with the columns `names` as targets. All inputs must be
+    numbers, and no cell may be empty. Raises LearnerError (data).
+    """
     table = opened(source, own, preparation=data.preparation)
+    # The targets must be a proper subset of the columns, so that an input remains.
     if not names or not set(names) < table.columns.keys():
         wrong = next((name for name in names if name and name not in table.columns), "")
         hint = f"{wrong!r} is no column ({suggestion(wrong, table.columns)})" if wrong else (
@@ -213,6 +235,7 @@ def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -
     x = numpy.stack([_numbers(source, table, name) for name in inputs], 1)
     classes: tuple[str, ...] = ()
     y = table.columns[names[0]]
+    # A single target with texts has the names of classes. Number them in sorted order.
     if len(names) == 1 and data.task.has_classes and y.numbers is None:
         if missing(y).any():
             raise _empty_cells_error(source, table, names[0])
@@ -231,6 +254,7 @@ def _compared(inputs: Sequence[str]) -> tuple[str, ...]:
 
 
 def _numbers(source: str, table: Table, name: str) -> Any:
+    """Return a column's numbers. Raises LearnerError (data) if it has empty cells or texts."""
     cells = table.columns[name]
     if missing(cells).any():
         raise _empty_cells_error(source, table, name)

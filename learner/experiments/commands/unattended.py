@@ -5,6 +5,10 @@ run. After the runs come the *measures*, which are statistics of each peer's mod
 *landscapes*. Everything goes into the *store*, a results folder. A run's *key* is a hash of its
 settings and data.
 
+The command `gossipd lab run` calls this module. `Results` is the store. A run's `Outcome` has its
+results, and a `Snapshot` has all peers' models in one round. A `Line` is a row of the summary
+table, for one *point* (combination of values) of the grid. A run's *kind* is gossip or a baseline.
+
 Rules kept here:
 - a run is stored as soon as it has ended, and is not computed again (`store.reuse`);
 - then the measures and landscapes that are missing are computed from the stored models.
@@ -48,8 +52,8 @@ class Options:
     workers: int = 0  # runs at a time; 0 for one on each core
     threads: int = 1  # torch's threads in each run
     device: str = "auto"
-    engine: Engine = "local"
-    data_dir: str = ""
+    engine: Engine = "local"  # what executes the runs (`learner.lab.queue`)
+    data_dir: str = ""  # the folder with data sets; '' for the default one
     is_quiet: bool = False  # whether to hide the progress bar
     has_files: bool = False  # whether to also write Parquet files and the plot
     plot: str = "plot.png"  # the plot's file name
@@ -60,7 +64,7 @@ class Plan:
     """An experiment as it was read. Later changes of its file have no effect."""
 
     file: Path
-    text: str
+    text: str  # the content of the file
     experiment: Experiment
     todo: list[Spec]  # all runs of the experiment
 
@@ -84,6 +88,7 @@ class Summary:
     def as_dict(self) -> dict[str, Any]:
         """For JSON; NaN becomes null."""
         rows = [
+            # Only NaN differs from itself.
             {key: None if value != value else value for key, value in asdict(line).items()}
             for line in self.lines
         ]
@@ -106,10 +111,12 @@ def run_plan(plan: Plan, options: Options) -> Summary:
     experiment = plan.experiment
     todo = plan.todo
     results = Results(options.folder)
+    # Store the command and the file's text, so that a report can say how to repeat the experiment.
     results.describe(experiment.name, _command(plan.file, options), plan.text)
     keyed_outcomes = _run_all(experiment, todo, results, options)
     done = [(spec, outcome) for spec, (_, outcome) in zip(todo, keyed_outcomes, strict=True)]
     lines = table(done, best_of=experiment.best_of)
+    # Measures and landscapes need the models, so they work on the runs as the store has them.
     stored = {run.key: run for run in results.runs()}
     runs = [stored[key] for key, _ in keyed_outcomes]
     if experiment.measures:
@@ -117,6 +124,7 @@ def run_plan(plan: Plan, options: Options) -> Summary:
     _draw_all(experiment, runs, results, options)
     if options.has_files:
         write_parquet(results)
+        # Plot only the runs that are in the table, from which `best_of` may have removed some.
         best = [(line.point, line.kind) for line in lines]
         drawn = [(spec, outcome) for spec, outcome in done if (spec.point, spec.kind) in best]
         plot(options.folder / options.plot, experiment.name, drawn)
@@ -125,6 +133,7 @@ def run_plan(plan: Plan, options: Options) -> Summary:
 
 
 def _command(file: Path, options: Options) -> str:
+    """Return the command line that repeats the experiment."""
     folder = ["--data-dir", options.data_dir] if options.data_dir else []
     return shell.join(["gossipd", "lab", "run", str(file), *folder])
 
@@ -135,19 +144,21 @@ def _run_all(
     """Compute the runs that are not stored yet. Return the key and the outcome of every run, in
     order and without models.
     """
+    # `stored` has, for each run in `todo`, the key under which it is stored, or None.
     keys = Keys(options.threads)
     stored, unusable = find_stored(results, todo, keys)
     for reason, count in unusable.items():
         print(f"stored runs that are computed again: {count}, because {reason}", file=sys.stderr)
-    by_place = {
-        place: (key, outcome)
-        for place, key in enumerate(stored)
+    # The finished runs, by their index in `todo`. `missing` has (index, key) for the others.
+    by_index = {
+        index: (key, outcome)
+        for index, key in enumerate(stored)
         if key and not options.again and (outcome := results.outcome(key))
     }
-    missing = [(at, keys.of(spec)) for at, spec in enumerate(todo) if at not in by_place]
+    missing = [(at, keys.of(spec)) for at, spec in enumerate(todo) if at not in by_index]
     tasks = [
-        partial(run_spec, todo[place], threads=options.threads, device=options.device)
-        for place, _ in missing
+        partial(run_spec, todo[index], threads=options.threads, device=options.device)
+        for index, _ in missing
     ]
     # For a single run whose rounds are known in advance, the progress bar counts rounds. Otherwise
     # this stays 0, and the bar counts runs.
@@ -161,18 +172,20 @@ def _run_all(
             engine=options.engine,
             on_round=(lambda number: bar.update()) if rounds else None,
         )
+        # Store each run as soon as it ends, so that an interruption does not lose it.
         for task, outcome in ended:
-            place, key = missing[task]
-            results.add(experiment.name, todo[place], outcome, key)
+            index, key = missing[task]
+            results.add(experiment.name, todo[index], outcome, key)
             # A repeated run that an earlier release stored under another key.
-            if stored[place] not in (None, key):
-                results.delete([run for run in results.runs() if run.key == stored[place]])
+            if stored[index] not in (None, key):
+                results.delete([run for run in results.runs() if run.key == stored[index]])
+            # The models are in the store now. Free their memory.
             outcome.models = None
             outcome.snapshots = []
-            by_place[place] = key, outcome
+            by_index[index] = key, outcome
             if not rounds:
                 bar.update()
-    return [by_place[place] for place in range(len(todo))]
+    return [by_index[index] for index in range(len(todo))]
 
 
 def measure_run(run: StoredRun, shot: Snapshot, threads: int) -> dict[str, list[float]]:
@@ -185,6 +198,7 @@ def _measure_all(
     experiment: Experiment, runs: Sequence[StoredRun], results: Results, options: Options
 ) -> None:
     """Compute the peers' measures for each wanted round that has none yet."""
+    # The slice [-1:] takes only the last stored round, and [0:] takes all.
     first = -1 if experiment.measured == "last" else 0
     todo = [
         (run, round)
@@ -208,12 +222,15 @@ def _measure_all(
 def _draw_all(
     experiment: Experiment, runs: Sequence[StoredRun], results: Results, options: Options
 ) -> None:
-    first = min((run.spec.job.seed for run in runs), default=0)
+    """Compute the requested landscapes for the runs with the lowest seed. A centralized run has
+    only one model, so it gets only the landscape along random directions.
+    """
+    first_seed = min((run.spec.job.seed for run in runs), default=0)
     wanted = [
         (run, kind)
         for run in runs
         for kind in experiment.landscapes
-        if run.spec.job.seed == first
+        if run.spec.job.seed == first_seed
         and not run.error
         and (kind == "random" or run.spec.kind != "centralized")
     ]
@@ -243,6 +260,7 @@ class Bar:
 
 
 def _tqdm(total: int, unit: str) -> Any:
+    """Return a tqdm bar, or None if tqdm is not installed."""
     try:
         from tqdm import tqdm
     except ImportError:
@@ -270,6 +288,7 @@ def shown(lines: list[Line]) -> str:
         ]
         for line in lines
     ]
+    # Each warning begins with the first cells of its row: the varied settings and the kind.
     warnings = [
         f"{' '.join(filter(None, row[: len(keys) + 1]))}: {line.warning}"
         for line, row in zip(lines, rows, strict=True)

@@ -8,6 +8,11 @@ There are three kinds of plane:
 
 A `Snapshot` has all peers' models in one round. Every evaluated point is stored (as part of a
 *surface*), so an interrupted computation continues, and drawing again costs nothing.
+
+In a snapshot, `start` has the models before the round, `local` has them after the local steps, and
+`mixed` has them after the averaging; each is float32 [peers, d]. The *evaluator* computes the loss
+of any weights. A `Point` is a pair of grid indices, and its `Values` are (loss, accuracy).
+`Results` is the store of runs.
 """
 
 from __future__ import annotations
@@ -69,7 +74,9 @@ def compute(
     with open_evaluator(stored) as evaluator:
         chosen = evaluator.samples(on, samples)
         plane, variance = _plane(snapshots, kind, evaluator)
+        # Buffers, such as BatchNorm's variances, are limited to the range that real models have.
         plane = replace(plane, buffer_range=_buffer_range(snapshots, evaluator.layout.trained))
+        # The description with which `read` can rebuild the landscape without the models.
         about = {
             "kind": kind, "on": on, "size": size, "samples": samples, "low": plane.low,
             "high": plane.high, "marks": plane.marks, "variance": variance,
@@ -110,19 +117,21 @@ def _explore(
     """
 
     def evaluate(points: list[Point]) -> Mapping[Point, Values]:
+        """Evaluate the models at these grid points in batches, and store each batch."""
         evaluated: dict[Point, Values] = {}
         for start in range(0, len(points), AT_ONCE):
             batch = points[start : start + AT_ONCE]
+            # Convert grid indices to coordinates in the plane, [points, 2].
             where = torch.tensor([[_at(plane, k, n, size) for k, n in enumerate(p)] for p in batch])
-            seen = evaluator.evaluate(plane.at(where), samples)
+            evaluations = evaluator.evaluate(plane.at(where), samples)
             nan = float("nan")
             values = [
                 (nan if e.loss is None else e.loss, nan if e.accuracy is None else e.accuracy)
-                for e in seen
+                for e in evaluations
             ]
-            now = dict(zip(batch, values, strict=True))
-            store(now)
-            evaluated |= now
+            of_batch = dict(zip(batch, values, strict=True))
+            store(of_batch)
+            evaluated |= of_batch
         return evaluated
 
     return explore(size, evaluate, known)
@@ -145,6 +154,9 @@ def _landscape(
     points: Mapping[Point, Values],
     variance: float | None,
 ) -> Landscape:
+    """Build a landscape on a grid of `size` × `size` points between the corners `low` and `high`.
+    Grid points that are not in `points` are interpolated.
+    """
     steps = [k / (size - 1) for k in range(size)]
     a, b = ([low[k] + step * (high[k] - low[k]) for step in steps] for k in (0, 1))
     return Landscape(name, a, b, filled(size, points), marks, variance, len(points))
@@ -160,6 +172,9 @@ def _at(plane: Plane, axis: int, number: int, size: int) -> float:
 def _plane(
     shots: list[Snapshot], kind: str, evaluator: ModelLosses[Any]
 ) -> tuple[Plane, float | None]:
+    """Return the plane of this kind, and for "paths" also the fraction of the models' variance that
+    lies in it (otherwise None). Raises LearnerError (job).
+    """
     last = shots[-1]
     average = last.mixed.mean(0)
     if kind == "random":
@@ -191,7 +206,7 @@ def _buffer_range(shots: list[Snapshot], trained: int) -> Tensor:
 
 
 def _furthest(models: Tensor) -> tuple[int, int]:
-    """The two models with the largest distance."""
+    """Return the indices of the two models with the largest distance, the smaller first."""
     distances = torch.cdist(models, models)
     place = int(distances.argmax())
     first, second = divmod(place, len(models))

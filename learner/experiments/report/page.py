@@ -4,6 +4,11 @@ files and no internet.
 An *experiment* is a grid of runs. The page has the table of results, the learning curves, the split
 of the data, the loss *barriers* between the peers' models, the loss landscapes, what the *measures*
 (statistics of each client's model) predict, and the commands that repeat the experiment.
+
+A *client* is a simulated peer. A barrier is how much the loss rises on the straight line between
+two models. `Results` is the store of runs. A run's `Spec` has its settings, and its `Outcome` has
+its results. Runs with the same `label` differ only in their seeds. The measures of one round are a
+dictionary from a measure's name to a list of values, usually one for each peer.
 """
 
 from __future__ import annotations
@@ -26,9 +31,10 @@ from learner.experiments.store.results import Results, StoredRun
 from learner.lab.experiment import Spec, table
 from learner.lab.run import Outcome
 
+# The size of a chart in pixels.
 WIDTH = 900
 HEIGHT = 380
-LEVELS = 24
+LEVELS = 24  # the number of contour levels in a landscape
 COLOURS = (
     "#1f77b4", "#ff7f0e", "#2ca02c", "#d62728", "#9467bd", "#8c564b", "#e377c2", "#7f7f7f",
     "#bcbd22", "#17becf",
@@ -68,6 +74,7 @@ def write(path: Path, results: Results, experiments: Sequence[str], command: str
 
 
 def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]:
+    """Return the bokeh elements of one experiment, in their order on the page."""
     from bokeh.models.widgets import Div
 
     outcomes = [(run, results.outcome(run.key)) for run in runs if run.key]
@@ -75,6 +82,8 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
     parts = [_heading(name, 1), Div(text=_results_table(done), width=WIDTH)]
     if any(outcome.rounds for _, outcome in done):
         parts.append(_curves(done))
+    # `by_round` has each measured run with its measures by round, and `last` has only its last
+    # measured round.
     by_round = [(run, measures) for run in runs if (measures := results.measures(run.run))]
     last = [(run, list(measures.values())[-1]) for run, measures in by_round]
     parts += _split(runs[0])
@@ -83,9 +92,11 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
         parts += _associations([measures for _, measures in last])
         parts += _over_rounds(by_round)
     for run in runs:
-        for surface, (place, about) in results.surfaces(run.run).items():
+        # Each stored landscape (a *surface*) has a name, an id in the store, and a description.
+        for surface_name, (surface_id, about) in results.surfaces(run.run).items():
             label = f"{run.spec.label or run.spec.kind}, seed {run.spec.job.seed}"
-            parts.append(_landscape(label, drawing.read(results, place, surface, about)))
+            parts.append(_landscape(label, drawing.read(results, surface_id, surface_name, about)))
+    # `run.code` names the software versions that computed the run.
     code = ", ".join(dict.fromkeys(run.code for run in runs))
     return [*parts, Div(text=_repeat(code, *results.description(name)), width=WIDTH)]
 
@@ -120,6 +131,9 @@ def _rows(rows: Sequence[Sequence[str]]) -> str:
 
 
 def _results_table(done: list[tuple[Spec, Outcome]]) -> str:
+    """Return the HTML table of results, with one row for each point of the grid and each kind of
+    run (gossip or a baseline).
+    """
     lines = table(done)
     keys = list(dict.fromkeys(key for line in lines for key in line.point))
     head = [*keys, "kind", "accuracy, %", "± over seeds", "worst peer, %", "test loss"]
@@ -141,32 +155,36 @@ def _curves(done: list[tuple[Spec, Outcome]]) -> Any:
     """Accuracy over the rounds: the mean over peers, with a band over the seeds."""
     from bokeh.plotting import figure
 
-    drawn = figure(width=WIDTH, height=HEIGHT, title="Accuracy on held-out data, %",
+    chart = figure(width=WIDTH, height=HEIGHT, title="Accuracy on held-out data, %",
                    x_axis_label="round", tools="pan,wheel_zoom,box_zoom,reset,hover")  # fmt: skip
     by_label: dict[str, list[Outcome]] = {}
     for spec, outcome in done:
         by_label.setdefault(spec.label or spec.kind, []).append(outcome)
-    for place, (label, outcomes) in enumerate(by_label.items()):
-        values: dict[int, list[float]] = {}
+    for index, (label, outcomes) in enumerate(by_label.items()):
+        # For each round: the mean accuracy of the peers, once for each seed.
+        by_round: dict[int, list[float]] = {}
         for outcome in outcomes:
             for figures in outcome.rounds:
                 if figures.accuracy:
                     mean = 100 * statistics.fmean(figures.accuracy)
-                    values.setdefault(figures.round, []).append(mean)
-        rounds = sorted(values)
-        colour = COLOURS[place % len(COLOURS)]
-        low, high = ([end(values[n]) for n in rounds] for end in (min, max))
-        drawn.varea(rounds, low, high, color=colour, alpha=0.15, legend_label=label)
-        means = [statistics.fmean(values[n]) for n in rounds]
-        drawn.line(rounds, means, color=colour, line_width=2, legend_label=label)
-    drawn.legend.click_policy = "hide"
-    drawn.legend.label_text_font_size = "8pt"
-    drawn.add_layout(drawn.legend[0], "right")
-    return drawn
+                    by_round.setdefault(figures.round, []).append(mean)
+        rounds = sorted(by_round)
+        colour = COLOURS[index % len(COLOURS)]
+        # The band reaches from the worst seed to the best, and the line is the mean of the seeds.
+        low, high = ([end(by_round[n]) for n in rounds] for end in (min, max))
+        chart.varea(rounds, low, high, color=colour, alpha=0.15, legend_label=label)
+        means = [statistics.fmean(by_round[n]) for n in rounds]
+        chart.line(rounds, means, color=colour, line_width=2, legend_label=label)
+    chart.legend.click_policy = "hide"
+    chart.legend.label_text_font_size = "8pt"
+    chart.add_layout(chart.legend[0], "right")
+    return chart
 
 
 def _split(run: StoredRun) -> list[Any]:
-    """How many samples of each class each peer has."""
+    """Return a heat map of how many samples of each class each peer has, or [] if the job does not
+    divide a data set with classes.
+    """
     from bokeh.plotting import figure
     from bokeh.transform import linear_cmap
 
@@ -176,16 +194,17 @@ def _split(run: StoredRun) -> list[Any]:
     loaded = data.load_job(job, "", run.spec.data_dir)
     counts = partition.report(loaded, job.partition, job.seed).as_dict()["counts"]
     cells = [(peer, label, n) for peer, row in enumerate(counts) for label, n in enumerate(row)]
+    # Bokeh wants one list for each column, so transpose the cells.
     source = dict(
         zip(("peer", "label", "samples"), map(list, zip(*cells, strict=True)), strict=True)
     )
     title = f"Samples of each class at each peer (run {run.run})"
-    drawn = figure(width=WIDTH, height=260, title=title,
+    chart = figure(width=WIDTH, height=260, title=title,
                    x_axis_label="class", y_axis_label="peer", tools="hover,save",
                    tooltips="peer @peer, class @label: @samples")  # fmt: skip
     colours = linear_cmap("samples", "Viridis256", max(source["samples"]), 0)
-    drawn.rect("label", "peer", 1, 1, source=source, fill_color=colours, line_color="white")
-    return [drawn]
+    chart.rect("label", "peer", 1, 1, source=source, fill_color=colours, line_color="white")
+    return [chart]
 
 
 def _barriers(measured: list[tuple[StoredRun, dict[str, list[float]]]]) -> list[Any]:
@@ -219,14 +238,17 @@ def _over_rounds(
         return []
     rows = [["", "measure", *(f"round {round}" for round in rounds)]]
     for label in dict.fromkeys(run.spec.label or run.spec.kind for run, _ in measured):
-        some = [of_run for run, of_run in measured if (run.spec.label or run.spec.kind) == label]
+        runs_of_label = [
+            of_run for run, of_run in measured if (run.spec.label or run.spec.kind) == label
+        ]
         for name in CHANGING:
+            # For each round: the finite values of this measure, from all peers and seeds.
             values = [
                 [
-                    v
-                    for of_run in some
-                    for v in of_run.get(round, {}).get(name, [])
-                    if math.isfinite(v)
+                    value
+                    for of_run in runs_of_label
+                    for value in of_run.get(round, {}).get(name, [])
+                    if math.isfinite(value)
                 ]
                 for round in rounds
             ]
@@ -259,6 +281,7 @@ def _associations(measured: list[dict[str, list[float]]]) -> list[Any]:
 
 
 def _association(association: Association) -> list[str]:
+    """Return the table's row for the correlation of one measure with one target."""
     interval = f"{association.low:+.2f} to {association.high:+.2f}"
     return [
         association.measure,
@@ -277,20 +300,21 @@ def _landscape(label: str, landscape: drawing.Landscape) -> Any:
     from bokeh.plotting import figure
 
     losses = np.log10(np.maximum(np.array(landscape.losses), 1e-6))
-    drawn = figure(width=WIDTH, height=520, title=f"{label}: {landscape.name}", match_aspect=True,
+    chart = figure(width=WIDTH, height=520, title=f"{label}: {landscape.name}", match_aspect=True,
                    tools="pan,wheel_zoom,box_zoom,reset,save")  # fmt: skip
     levels = np.linspace(losses.min(), losses.max() + 1e-9, LEVELS)
-    surface = drawn.contour(
+    surface = chart.contour(
         landscape.a, landscape.b, losses, levels, fill_color=Viridis256[::-1], line_color="white",
         line_width=0.3,
     )  # fmt: skip
     bar = surface.construct_color_bar(title="log10 of the loss in nats")
-    drawn.add_layout(bar, "left")
-    for place, (name, places) in enumerate(landscape.marks.items()):
-        colour = "black" if name == drawing.AVERAGE else COLOURS[place % len(COLOURS)]
-        a, b = map(list, zip(*places, strict=True))
-        drawn.line(a, b, color=colour, legend_label=name)
-        drawn.scatter(a[-1:], b[-1:], color=colour, size=8, legend_label=name)
-    drawn.add_layout(drawn.legend[0], "right")
-    drawn.legend.click_policy = "hide"
-    return drawn
+    chart.add_layout(bar, "left")
+    # A *mark* is a named model's path in the plane. Draw the path, with a dot at its end.
+    for index, (name, points) in enumerate(landscape.marks.items()):
+        colour = "black" if name == drawing.AVERAGE else COLOURS[index % len(COLOURS)]
+        a, b = map(list, zip(*points, strict=True))
+        chart.line(a, b, color=colour, legend_label=name)
+        chart.scatter(a[-1:], b[-1:], color=colour, size=8, legend_label=name)
+    chart.add_layout(chart.legend[0], "right")
+    chart.legend.click_policy = "hide"
+    return chart
