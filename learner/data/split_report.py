@@ -3,6 +3,9 @@ table, JSON or a chart.
 
 Parts are numbered as for the option `--part`: 1/5 is the first of five. matplotlib is imported only
 to draw.
+
+A *partition* divides one data set into parts, one for each peer. A *label* is the number of a
+class. Parts *overlap* if a sample may be in several of them.
 """
 
 from __future__ import annotations
@@ -58,11 +61,13 @@ class SplitReport:
         whole = torch.bincount(labels, minlength=max(classes, len(class_names)))
         rows = [torch.bincount(labels[part], minlength=len(whole)) for part in parts]
         counts = torch.stack(rows).numpy()
+        # For each sample: the number of parts that have it.
         parts_with_sample = torch.cat([torch.unique(part) for part in parts]).bincount(
             minlength=len(labels)
         )
         unused = torch.bincount(labels[parts_with_sample == 0], minlength=len(whole)).numpy()
         shared = int((parts_with_sample > 1).sum())
+        # `counts` includes every copy of a sample, and `parts_with_sample` only one for each part.
         repeats = int(counts.sum()) - int(parts_with_sample.sum())
         return cls(counts, unused, class_names, title, shared, repeats, whole.numpy())
 
@@ -144,6 +149,7 @@ class SplitReport:
             raise LearnerError("disk", f"cannot write {path}: {error}") from None
 
     def _summary(self) -> list[str]:
+        """Return the lines above the table or chart: the totals, and how much the parts differ."""
         sizes = self.sizes
         class_count = (self.counts > 0).sum(1)
         samples = int(self.whole.sum())
@@ -160,6 +166,7 @@ class SplitReport:
         return lines
 
     def _full_rows(self) -> Iterator[list[str]]:
+        """Yield the rows of a table with one column for each class, beginning with the heading."""
         yield ["part", "samples", *map(self._name, range(self.counts.shape[1]))]
         for index, row in enumerate(self.counts):
             yield [self._part(index), *_cells(row)]
@@ -168,6 +175,7 @@ class SplitReport:
         yield ["all", *_cells(self.whole)]
 
     def _short_rows(self) -> Iterator[list[str]]:
+        """Yield the rows of a table for many classes, with only each part's largest class."""
         yield ["part", "samples", "classes", "largest class", "its share"]
         unused = [("unused", self.unused_by_class)] if self.unused else []
         for name, row in [*((self._part(i), row) for i, row in enumerate(self.counts)), *unused]:
@@ -181,6 +189,7 @@ class SplitReport:
         return f"{index + 1}/{len(self.counts)}"
 
     def _name(self, label: int, width: int = COLUMN_WIDTH) -> str:
+        """Return a class's name, or else its number, shortened to `width` characters."""
         name = self.class_names[label] if self.class_names else str(label)
         return name if len(name) <= width else f"{name[: width - 1]}…"
 
@@ -190,12 +199,15 @@ class SplitReport:
 
         classes = self.counts.shape[1]
         colours = colormaps["tab10" if classes <= 10 else "tab20"]
+        # One row of `columns` for each bar: the parts, and last the unused samples if there are
+        # any.
         columns = numpy.vstack([self.counts, self.unused_by_class[None]])
         columns = columns if self.unused else columns[:-1]
         places = numpy.arange(len(columns)) + 1
         bottom = numpy.zeros(len(columns), numpy.int64)
         edge = {"edgecolor": "white", "linewidth": 0.6 if len(columns) <= 40 else 0.15}
         stacks = []
+        # Draw one class at a time, on top of the classes before it.
         for label in range(classes):
             heights = columns[:, label]
             bars = axes.bar(places, heights, 0.86, bottom, color=colours(label), **edge)
@@ -226,6 +238,7 @@ class SplitReport:
         axes.set_ylabel("class")
 
     def _label(self, axes: Any) -> None:
+        """Add the title and the labels of the x axis, with about 25 ticks at most."""
         parts = len(self.counts)
         step = next(step for step in (1, 2, 5, 10, 20, 50, 10**9) if parts / step <= 25)
         ticks = list(range(step, parts + 1, step))
@@ -243,10 +256,12 @@ class SplitReport:
 
 
 def _cells(row: Counts) -> list[str]:
+    """Return a row's cells: its total, and then each class's count, with a dot for 0."""
     return [str(int(row.sum())), *(str(count) if count else "·" for count in row.tolist())]
 
 
 def _span(values: Counts) -> str:
+    """Return the range of the values as a text, such as '3 … 7'."""
     low = int(values.min())
     high = int(values.max())
     return str(low) if low == high else f"{low} … {high}"

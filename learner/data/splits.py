@@ -31,12 +31,14 @@ def classes(labels: Tensor, partition: job.Partition, seed: int) -> list[Tensor]
     """Give each part the classes that `partition.classes` lists for it. A class that is listed for
     several parts is split evenly among them, at random.
     """
+    # `by_class` has the indices of each class's samples, in a random order.
     by_class = samples_by_class(labels, seed)
     parts_of_class: defaultdict[int, list[int]] = defaultdict(list)
     for part, text in enumerate(partition.classes):
         for label in class_numbers(text):
             parts_of_class[label].append(part)
     _check_classes(parts_of_class, [len(members) for members in by_class], partition)
+    # Each part is a list of pieces. The empty piece lets `torch.cat` work for any part.
     parts = [[torch.empty(0, dtype=torch.int64)] for _ in range(partition.parts)]
     for label, sharers in sorted(parts_of_class.items()):
         for part, piece in zip(sharers, by_class[label].tensor_split(len(sharers)), strict=True):
@@ -53,6 +55,7 @@ def ratios(labels: Tensor, partition: job.Partition, seed: int) -> list[Tensor]:
     if partition.overlap:
         counts = allocate_overlapping(sizes, partition.ratios, partition.fractions)
         return _draw_overlapping(by_class, counts, numpy_generator(seed, "overlap"))
+    # `counts` says how many samples of each class each part gets, [parts, classes].
     counts = allocate(sizes, partition.ratios, partition.fractions)
     return split_groups(by_class, counts.T)
 
@@ -65,6 +68,7 @@ def _draw_overlapping(
     """
     parts = []
     for row in counts.tolist():
+        # `resize` cuts the shuffled indices to `count`, or repeats them cyclically if it is larger.
         pieces = [
             numpy.resize(rng.permutation(members.numpy()), count)
             for members, count in zip(by_class, row, strict=True)
@@ -76,6 +80,9 @@ def _draw_overlapping(
 def _check_classes(
     parts_of_class: dict[int, list[int]], sizes: list[int], partition: job.Partition
 ) -> None:
+    """Raise LearnerError (data) if the job lists a class that has no samples, or omits a class
+    without setting `drop_rest`. `sizes` has the number of samples of each class.
+    """
     present = [label for label, size in enumerate(sizes) if size]
     unknown = sorted(set(parts_of_class) - set(present))
     if unknown:

@@ -7,6 +7,12 @@ passes them to the learner.
 
 A field has its own codec (`learner.exchange.codecs`), or else the job's `gossip.wire`. Successive
 fields with the same codec are encoded together, so one block of int8 can span two fields.
+
+A *codec* encodes values as fp32, bf16 or int8. A *section* is a run of fields with the same codec.
+For example, with `wire = "int8"`, a model with BatchNorm has an int8 section for the weights, and
+an fp32 section for the statistics. A `Vector` is a tensor, or an object that gives its values piece
+by piece; a `Chain` joins several vectors. A payload is one buffer, or a tuple of buffers. The
+*daemon* does the networking, and the *learner* is the process that trains.
 """
 
 from __future__ import annotations
@@ -33,15 +39,19 @@ class WireFormat:
         """`wire` is "fp32", "bf16" or "int8"."""
         self._values = part.values
         self._seed = seed
+        # Each section's codec, and its range in the message.
         self._sections: list[tuple[Codec, slice]] = []
         for field, span in part.spans():
             codec = CODECS[field.codec or wire]
             start = span.start
+            # Extend the previous section if it has the same codec.
             if self._sections and self._sections[-1][0] is codec:
                 start = self._sections.pop()[1].start
             self._sections.append((codec, slice(start, span.stop)))
+        # The number of bytes of each section.
         self._sizes = [codec.size_bytes(span.stop - span.start) for codec, span in self._sections]
-        self.size_bytes = sum(self._sizes)
+        self.size_bytes = sum(self._sizes)  # of one encoded message
+        # Whether encoding rounds no value.
         self.is_exact = all(codec is CODECS["fp32"] for codec, _ in self._sections)
 
     @classmethod
@@ -83,11 +93,12 @@ class WireFormat:
         return stacked(self.messages(payload, count), self._values)
 
     def _message(self, data: Buffer) -> Vector:
-        links = []
+        """Return one encoded message as a vector, which is decoded as it is read."""
+        pieces = []
         for (codec, span), section in zip(self._sections, split(data, self._sizes), strict=True):
             count = span.stop - span.start
-            links.append((count, codec.decode(memoryview(section), count)))
-        return links[0][1] if len(links) == 1 else Chain(links)
+            pieces.append((count, codec.decode(memoryview(section), count)))
+        return pieces[0][1] if len(pieces) == 1 else Chain(pieces)
 
 
 def split(payload: Received, sizes: Sequence[int]) -> list[Buffer]:
@@ -95,6 +106,7 @@ def split(payload: Received, sizes: Sequence[int]) -> list[Buffer]:
     length is wrong.
     """
     parts = payload if isinstance(payload, tuple) else (payload,)
+    # A single buffer is cut into views. Several buffers must have exactly these sizes already.
     if len(parts) == 1 and len(parts[0]) == sum(sizes):
         view = memoryview(parts[0])
         ends = list(accumulate(sizes))

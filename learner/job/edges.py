@@ -46,6 +46,7 @@ def parse_edge(text: str) -> Edge:
     """The edge that `text` describes. Raises ValueError with the right form."""
     words = text.split()
     one_way = len(words) > 1 and words[1] == "->"
+    # Without the arrow, the words are [one peer, the other peer] and perhaps the weight.
     if one_way:
         del words[1]
     if len(words) not in (2, 3):
@@ -71,9 +72,9 @@ def peer_names(texts: Sequence[str], count: int) -> tuple[str, ...]:
     """
     edges = [parse_edge(text) for text in texts]
     named = dict.fromkeys(name for edge in edges for name in (edge.one, edge.other))
-    for usual in ([f"peer{i}" for i in range(count)], [str(i) for i in range(count)]):
-        if named.keys() <= set(usual):
-            return tuple(usual)
+    for default_names in ([f"peer{i}" for i in range(count)], [str(i) for i in range(count)]):
+        if named.keys() <= set(default_names):
+            return tuple(default_names)
     return tuple(named)
 
 
@@ -86,6 +87,8 @@ def check_edges(texts: tuple[str, ...]) -> list[str]:
             edges.append(parse_edge(text))
         except ValueError as error:
             problems.append(str(error))
+    # Build the rows of the mixing matrix: rows[receiver][sender] is the weight that the receiver
+    # gives to the sender's model.
     rows: defaultdict[str, dict[str, float | None]] = defaultdict(dict)
     for edge in edges:
         for receiver, sender in edge.transfers:
@@ -94,6 +97,7 @@ def check_edges(texts: tuple[str, ...]) -> list[str]:
             rows[receiver][sender] = edge.weight
     if len({edge.weight is None for edge in edges}) > 1:
         problems.append("some edges have a weight and some have none; give one to all or to none")
+    # What remains to 1 is the peer's own weight, which must not be negative.
     for receiver, row in rows.items():
         total = math.fsum(weight for weight in row.values() if weight is not None)
         if total > 1 + SUM_TOLERANCE:
@@ -114,6 +118,7 @@ def edges_of(text: str, *, source: str) -> tuple[str, ...]:
         raise _problem(source, limit, "for so many peers take a built-in gossip.topology")
     try:
         network = json.loads(text)
+        # The content may be wrapped in a key "network".
         network = network.get("network", network)
         rows = {_id(node): _neighbours(node) for node in network["nodes"]}
     except (ValueError, RecursionError) as error:
@@ -127,6 +132,8 @@ def edges_of(text: str, *, source: str) -> tuple[str, ...]:
     edges = []
     for receiver, row in rows.items():
         for sender, weight in row.items():
+            # -1.0 is no valid weight, and stands for a missing reverse direction. An undirected
+            # edge is met twice, and is written only when the receiver's name sorts first.
             if rows[sender].get(receiver, -1.0) != weight:
                 edges.append(f"{sender} -> {receiver} {weight!r}")
             elif receiver < sender:
@@ -135,10 +142,12 @@ def edges_of(text: str, *, source: str) -> tuple[str, ...]:
 
 
 def _neighbours(node: dict[str, Any]) -> dict[str, float]:
+    """Return the weight that a node gives to each of its neighbours, by the neighbour's id."""
     return {_id(neighbour): float(neighbour["weight"]) for neighbour in node["neighbors"]}
 
 
 def _id(entry: dict[str, Any]) -> str:
+    """Return a node's id. Raises TypeError unless it is a non-empty text without white space."""
     name = entry["id"]
     if not isinstance(name, str) or not name or name.split() != [name]:
         raise TypeError

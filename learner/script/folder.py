@@ -7,6 +7,10 @@ folder. `assemble` later combines it with a file of exported weights.
 
 A run has one archive for each *layout* (the names and shapes of the exchanged tensors), because the
 run's best model may date from before more layers were unfrozen.
+
+The *learner* is gossipd's process that averages the weights, and the *daemon* is the process that
+starts it. The *owner* runs the peer. A *run* is one training of a job; in this file, `run` is the
+path of its folder, and `folder` is the export.
 """
 
 from __future__ import annotations
@@ -60,6 +64,7 @@ def assemble(file: Path, run: Path, folder: Path) -> list[str]:
         try:
             with zipfile.ZipFile(path) as archive:
                 return _write(archive, file, folder)
+        # Try the next older archive. If none fits, the error of the newest one is raised.
         except _OtherLayout as error:
             problems.append(LearnerError("layout", str(error)))
         except OSError as error:
@@ -78,6 +83,7 @@ class _OtherLayout(Exception):
 
 def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
     """Write the folder from one archive. Raises _OtherLayout if the archive does not fit `file`."""
+    # Step 1: read the recipe, and check the names and sizes of all files before writing any.
     if archive.getinfo(RECIPE).file_size > MAX_BYTES:
         raise ValueError("its list of tensors is too long")
     recipe = json.loads(archive.read(RECIPE))
@@ -87,6 +93,9 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
     members = [member for member in archive.infolist() if member.filename.startswith(FILES)]
     sizes = [(member.filename.removeprefix(FILES), member.file_size) for member in members]
     check_files([(recipe["weights"], 0), *sizes])
+    # Step 2: write the file of weights. The recipe maps the library's name of each tensor to (its
+    # name in the exported file, dtype, shape). A tensor that the exported file lacks, or has in
+    # another shape, is taken from the archive.
     with safetensors.safe_open(file, framework="pt") as exported:
         metadata = json.loads((exported.metadata() or {}).get(METADATA, "{}"))
         exported_names = set(exported.keys())
@@ -99,6 +108,7 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
                 tensor = _frozen_tensor(archive, source, dtype, shape)
             tensors[name] = tensor.to(dtype)
         checkpoint.export_tensors(folder / recipe["weights"], tensors, metadata)
+    # Step 3: copy the library's configuration files. A *member* is a file in the zip archive.
     for member, (name, _) in zip(members, sizes, strict=True):
         with archive.open(member) as stream, (folder / name).open("xb") as copy:
             shutil.copyfileobj(stream, copy)

@@ -8,6 +8,10 @@ is a missing value.
 `labels_of` serves `gossipd init`, which drafts a job from a table. `split_for_job` reads a table
 for an existing job. The *account* lists what is left out or changed. A message's `page=` wording is
 for the browser page.
+
+The *owner* is the person who runs the peer, and `own` has the owner's settings for the table.
+`name` is a column's name, and in `split_for_job`, `here` is its heading in the owner's table.
+`Cells` are the cells of a column; their `counts` map each distinct text to its number of rows.
 """
 
 from __future__ import annotations
@@ -31,6 +35,7 @@ from learner.job.own_words import word_pairs
 from learner.schema import toml_value
 
 SEPARATOR = re.compile(r"[|;]")
+# The labels that mean that nothing was found.
 NOTHING = re.compile(r"no[ _-]?findings?|normal|healthy|negative")
 EMPTY_LISTS = ("", NONE, "nil", "-")
 # A label must have this many rows on average. With fewer, the column is free text, which must not
@@ -47,6 +52,7 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
     if not any(map(SEPARATOR.search, cells.texts)):
         return []
     counts = _counts(cells)
+    # Labels are compared without case. Each keeps its most frequent spelling.
     labels = {label.casefold(): label for label, _ in reversed(counts.most_common())}
     # In a real list, some label occurs in different cells. In a class such as "ill; sent home", no
     # part does.
@@ -54,6 +60,7 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
     if not do_combine or not 2 <= len(labels) <= len(cells) / ROWS_A_LABEL:
         return []
     names = sorted((labels | {label.casefold(): label for label in others}).values())
+    # Each label becomes a column, so it must not have the name of another column.
     if taken := matched(names, table.columns.keys() - {name}):
         clash = Message(
             f"each cell is one class, because {named([*taken])} is a label in it, and a column",
@@ -61,6 +68,8 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
         )
         account.add(Lost.RETYPED, clash, name=name)
         return []
+    # Leave out the labels that only one row has, unless other owners have them. If fewer than two
+    # labels would remain, the column is not treated as a list.
     rows = Counter(map(str.casefold, counts.elements()))
     if single := [label for label in names if rows[label.casefold()] == 1 and label not in others]:
         if len(names) - len(single) < 2:
@@ -104,6 +113,8 @@ def split_for_job(
         if here not in table.columns:
             continue
         labels = [label for label, column in columns.items() if column.listed_in == name]
+        # `words` maps each of the job's labels to the owner's word for it, by default the same.
+        # `others` are the labels in the table that the job does not know.
         words = {label: label for label in labels}
         words |= {
             label: word for label, word in word_pairs(own.values.get(name, {})) if label in words
@@ -145,7 +156,10 @@ def _split(table: Table, name: str, words: Mapping[str, str], account: Account) 
     """
     cells = table.columns[name].as_texts
     lists = {text: {label.casefold() for label in _labels(text)} for text in cells.texts}
+    # `known` has the cell texts whose labels are known: lists, and words for an empty list. All
+    # other texts become missing values.
     known = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
+    # An empty cell is missing too if no cell has a list, or if a label says "nothing found".
     if known == {""} or any(NOTHING.fullmatch(label.casefold()) for label in words):
         known.discard("")
     elif count := cells.counts.get("", 0):
@@ -159,6 +173,7 @@ def _split(table: Table, name: str, words: Mapping[str, str], account: Account) 
 
 
 def _labels(text: str) -> list[str]:
+    """Split a cell's text into its labels, without the words for missing or empty values."""
     parts = [part for part in map(one_line, SEPARATOR.split(text)) if bare(part) not in CERTAIN]
     return [part for part in parts if not is_missing(part) and part.lower() not in EMPTY_LISTS]
 

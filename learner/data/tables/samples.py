@@ -3,6 +3,10 @@ against the job.
 
 A `Fit` collects the table's converted columns, and what is wrong with them. A *base* is a
 pretrained encoder for texts or pictures, and an `encoding` applies it.
+
+A *digest* is a hash by which a row is recognized later, so that it stays in training or held out. A
+*group* is the rows of one person. `rules` is the module that defines how a column becomes inputs.
+In a message, `page=` is the wording for the web UI.
 """
 
 from __future__ import annotations
@@ -43,6 +47,7 @@ def samples(fitted: Fit, encoding: CellEncoding | None = None) -> Samples:
     removes the values from `fitted`. Raises ValueError if no row is left.
     """
     targets = [name for name, column in fitted.columns.items() if column.predict]
+    # A row is usable if it has a value in every predicted column. Missing values are NaN.
     usable: Mask = numpy.ones(len(fitted.values[targets[0]]), numpy.bool_)
     for name in targets:
         usable &= ~numpy.isnan(fitted.values[name])
@@ -53,6 +58,7 @@ def samples(fitted: Fit, encoding: CellEncoding | None = None) -> Samples:
         are = "are" if dropped_count > 1 else "is"
         fitted.note("", f"{some} without {named(targets)} {are} left out")
     rows = slice(None) if not dropped_count else usable
+    # Take what is needed from the values now, because `_targets` and `inputs` remove them.
     input_values = {name: values for name, values in fitted.values.items() if name not in targets}
     records = records_of(fitted).only(rows)
     empty = {
@@ -71,6 +77,7 @@ def records_of(fitted: Fit) -> Records:
         digests.of_columns(input_values),
         digests.of_columns({name: fitted.values[name] for name in targets}),
     )
+    # In a table with pictures, a row is identified by the hash of its pixels instead.
     if fitted.keys is not None:
         records = replace(records, keys=fitted.keys, has_halves=False)
     if fitted.group is not None:
@@ -83,10 +90,11 @@ def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> A
     """Build the model's inputs for the `usable` rows, float32 [n, inputs]. This removes the values
     from `fitted`. Raises LearnerError (data).
     """
-    tables: rules.Columns = {name: as_rule(column) for name, column in fitted.columns.items()}
+    # Find the number of inputs, and check that x, with 4 bytes for each value, fits into memory.
+    column_rules: rules.Columns = {name: as_rule(column) for name, column in fitted.columns.items()}
     if encoding is not None:
-        tables = rules.with_features(tables, encoding.width)
-    width = rules.width(tables)
+        column_rules = rules.with_features(column_rules, encoding.width)
+    width = rules.width(column_rules)
     if lack := beyond_memory(4 * width * int(usable.sum())):
         raise LearnerError(
             "data",
@@ -103,15 +111,17 @@ def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> A
     # Store x in column-major order, because it is filled column by column. Strided writes into a
     # large table take much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
+    # Each column of the table fills the inputs x[:, begin:end]. The columns that the base reads
+    # (`by_base`) are collected in `encoded`, and get their features at the end.
     begin = 0
     are_all = bool(usable.all())
     encoded = []
-    by_base = [] if encoding is None else rules.base_columns(tables)
-    for name in rules.read_columns(tables):
+    by_base = [] if encoding is None else rules.base_columns(column_rules)
+    for name in rules.read_columns(column_rules):
         column = fitted.columns[name]
         values = fitted.values.pop(name)
         values = values if are_all else values[usable]
-        end = begin + rules.inputs_of(tables[name])
+        end = begin + rules.inputs_of(column_rules[name])
         texts = fitted.texts.pop(name).only(usable) if column.kind in rules.WRITTEN else None
         write_inputs(x[:, begin:end], column, values, None if name in by_base else texts)
         if texts is not None and name in by_base:
@@ -126,6 +136,7 @@ def _targets(fitted: Fit, names: list[str], usable: Mask) -> Any:
     """Build the targets: class numbers, standardized numbers, labels of 0 or 1, or (time,
     event).
     """
+    # A survival task: each target is (the time, whether the event happened).
     if pair := events.time_and_event(fitted.columns):
         time, state = (fitted.values.pop(name)[usable] for name in pair)
         happened = events.happened(fitted.columns[pair[1]], state)
@@ -139,8 +150,10 @@ def _targets(fitted: Fit, names: list[str], usable: Mask) -> Any:
         if column.kind == "yes/no":
             y[:, place] = y[:, place] > 0
         elif column.never_negative:
+            # Scale without centring, so that the target stays non-negative.
             y[:, place] /= column.spread
         elif column.kind == "number":
             y[:, place] = (y[:, place] - column.typical) / column.spread
+    # A single yes/no or category gives class numbers. Everything else is float32 [n, k].
     is_class = len(names) == 1 and columns[0].kind != "number"
     return y[:, 0].astype(numpy.int64) if is_class else y.astype(numpy.float32)

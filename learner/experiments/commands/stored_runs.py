@@ -4,6 +4,10 @@ The *laboratory* simulates all peers of a job on one machine. A *run* is one suc
 *experiment* is a grid of runs. `Results` is the folder that stores them. *Figures* are metrics.
 *Measures* are further statistics of each peer's model, such as its sharpness. The *constant answer*
 is a baseline that ignores the inputs.
+
+In a `StoredRun`, the field `run` is the run's number, `key` is the hash of its settings and data,
+`spec` has its settings, and `code` names the software versions that computed it. An `Outcome` has a
+run's results. A *script* is a user's own training program.
 """
 
 from __future__ import annotations
@@ -37,6 +41,7 @@ def open_results(arguments: argparse.Namespace) -> Results:
 
 
 def _named_runs(arguments: argparse.Namespace, results: Results) -> list[StoredRun]:
+    """Return the runs that the command line names. A run that is named twice is listed once."""
     runs = [run for name in arguments.runs for run in results.find(name)]
     return list({run.run: run for run in runs}.values())
 
@@ -63,6 +68,7 @@ def list_runs(arguments: argparse.Namespace) -> int:
 
 
 def _moment(unix_s: float) -> str:
+    """Format a Unix time as the local date and time."""
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(unix_s))
 
 
@@ -71,6 +77,7 @@ def show(arguments: argparse.Namespace) -> int:
     results = open_results(arguments)
     for run in _named_runs(arguments, results):
         outcome = results.outcome(run.key) if run.key else None
+        # First the settings, then the results of the last round, and then the measures.
         print(f"run {run.run} of {run.experiment}: {run.spec.label or run.spec.kind}")
         print(f"computed by {run.code or 'an earlier version'} in {run.seconds:.1f} s")
         print(f"job: {run.spec.job.to_json()}")
@@ -109,6 +116,9 @@ def _show_metrics(outcome: Outcome) -> None:
 
 
 def _show_measures(round: int, measures: dict[str, list[float]]) -> None:
+    """Print the measures of one round."""
+    # A measure with a value for each peer is a row of the table. A measure with a single value gets
+    # its own line below.
     rows = [[name, *map(number, values)] for name, values in measures.items() if len(values) > 1]
     if rows:
         peers = [f"peer {k}" for k in range(max(len(row) for row in rows) - 1)]
@@ -122,6 +132,7 @@ def compare(arguments: argparse.Namespace) -> int:
     """`gossipd lab compare`: the settings that differ, and the figures."""
     runs = _named_runs(arguments, open_results(arguments))
     settings = [_flat_settings(run.spec) for run in runs]
+    # The table has a column for each run, and a row for each setting whose values differ.
     names = list(dict.fromkeys(name for of_run in settings for name in of_run))
     different = [name for name in names if len({str(of_run.get(name)) for of_run in settings}) > 1]
     rows = [[name, *(str(of_run.get(name, "")) for of_run in settings)] for name in different]
@@ -132,6 +143,7 @@ def compare(arguments: argparse.Namespace) -> int:
 
 
 def _flat_settings(spec: Spec) -> dict[str, Any]:
+    """Return a run's settings by their dotted keys, such as "optimizer.lr"."""
     script = {} if spec.script is None else {"script": asdict(spec.script)}
     return flat({"kind": spec.kind, **json.loads(spec.job.to_json()), **script})
 
@@ -158,6 +170,7 @@ def landscape(arguments: argparse.Namespace) -> int:
     from learner.experiments.report.contours import draw
 
     results = open_results(arguments)
+    # If the name fits several runs, take the last one.
     run = results.find(arguments.run)[-1]
     began = time.perf_counter()
     computed = drawing.compute(

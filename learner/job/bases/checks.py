@@ -4,6 +4,10 @@ possible without the base's files.
 The *pin* (`model.pinned`) has the base's name and the hashes of its files. The *head* is the small
 network that is trained on the base's features. In all functions, `source` names the job in error
 messages, and `written` is the value of `model.base`.
+
+The *hub* is the Hugging Face Hub. `model.trained` says what is trained: only the head, also
+*adapters* (LoRA) in the base, or all weights. `data.preparation` is the version of the
+preprocessing, and WHOLE is version 4. A *script* is a user's own training program.
 """
 
 from __future__ import annotations
@@ -61,9 +65,11 @@ def check_use(model: dict[str, Any], data: dict[str, Any], source: str) -> list[
         hint = 'remove it, or set model.trained = "adapters"'
         message = "cannot change pictures whose features are computed only once"
         problems.append(Problem(source, "data.augment", message, hint))
+    # The hub gives a gated model only to users who have accepted its terms.
     if model["pinned"].get("gated") and model["trained"] == "all":
         message = "would send all weights of a gated base to other members"
         problems.append(Problem(source, "model.trained", message, 'write "adapters" or "head"'))
+    # The base reads either pictures or texts, and a table must have a column of that kind.
     kind = model["pinned"].get("kind")
     base = model["pinned"].get("name")
     columns = [column for column in data["columns"].values() if isinstance(column, dict)]
@@ -74,6 +80,7 @@ def check_use(model: dict[str, Any], data: dict[str, Any], source: str) -> list[
         hint = 'take a base for texts, or give the column with their paths kind = "picture"'
         message = f"{base} reads pictures, but the job is for a table"
         problems.append(Problem(source, "model.base", message, hint))
+    # With `attached`, the columns travel separately from the job, and cannot be seen here.
     elif kind == TEXTS and not (has_text or data["attached"]):
         hint = 'give a column kind = "text" in data.columns; gossipd init --data FILE drafts them'
         message = f"{base} reads texts, but the job has no column of text"
@@ -86,6 +93,7 @@ def check_pictures(model: Any, data: Any, source: str) -> list[Problem]:
     `model` and `data` are sections of a job.
     """
     problems = []
+    # The settings that are two numbers: (the value, what it must be, an example).
     pairs = {
         "data.image_window": (data.image_window, "a centre and a width above 0", "[40, 400]"),
         "data.image_brightness": (
@@ -97,6 +105,7 @@ def check_pictures(model: Any, data: Any, source: str) -> list[Problem]:
     for key, (pair, what, example) in pairs.items():
         if pair and not (len(pair) == 2 and all(map(math.isfinite, pair)) and pair[1] > 0):
             problems.append(Problem(source, key, f"must be {what}", f"such as {example}"))
+    # A table's column of pictures needs a recent preparation, and a frozen base for pictures.
     columns = [column for column in data.columns.values() if isinstance(column, dict)]
     has_column = any(column.get("kind") == "picture" for column in columns)
     if (has_column or data.image_brightness) and data.preparation < WHOLE:

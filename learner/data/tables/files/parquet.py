@@ -7,6 +7,10 @@ so a column of ids needs more memory.
 Columns of lists and structures are left out. A duration becomes a number of days, whatever its
 stored unit. `Packed` is the file, which may be compressed. `Unclear` is the error for a file that
 cannot be read, with a message for its owner.
+
+`Contents` is a table as it was read, and `Cells` is one of its columns. A column of texts is stored
+as its distinct texts and, for each row, an index (*place*) into them; pyarrow calls that a
+*dictionary*. A *nested* field has lists or structures, and all other fields are *plain*.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ from learner.data.tables.files.cells import EXACT, Cells, Contents, of_numbers, 
 from learner.data.tables.files.notation import LossNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
 
-START = b"PAR1"
+START = b"PAR1"  # the first bytes of a Parquet file
 BUFFER_BYTES = 1 << 16  # for each column; without a buffer, pyarrow loads a whole row group
 TICKS_PER_DAY = {"s": 86400.0, "ms": 86400e3, "us": 86400e6, "ns": 86400e9}
 Fields = list[tuple[str, Any]]  # the name and type of each column
@@ -59,6 +63,8 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
     """
     from pyarrow import ArrowException, parquet, py_buffer
 
+    # `whole` is the file's bytes or its path. The sizes are checked in two steps: the footer before
+    # pyarrow parses it, and then the metadata before any row is read.
     whole = packed.whole()
     with io.BytesIO(whole) if isinstance(whole, bytes) else whole.open("rb") as raw:
         sizes.check_parquet_footer(raw)
@@ -67,6 +73,7 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
         with parquet.ParquetFile(path) as file:
             metadata = file.metadata
             schema = file.schema_arrow
+        # pandas stores an unnamed index under such a name. It is no column of the table.
         fields = [(f.name, f.type) for f in schema if not f.name.startswith("__index_level_")]
         sizes.check_parquet(
             metadata, [*plain_fields(fields).values()], packed.size_bytes, is_whole=is_whole
@@ -100,6 +107,8 @@ def _sample(packed: Packed) -> Contents | None:
     with opened(packed, is_whole=False) as (file, fields):
         rows = file.metadata.num_rows
         names = [*plain_fields(fields)]
+        # `count` is the number of parts. The sample has every `count`-th row, so it is about as
+        # long as one part.
         if not names or (count := math.ceil(rows / sizes.part_rows(len(names)))) < 2:
             return None
         if any("binary" in str(kind) for kind in plain_fields(fields).values()):
@@ -113,6 +122,7 @@ def _sample(packed: Packed) -> Contents | None:
     if text_parts.are_ambiguous(texts.values(), decimal="."):
         return None
     shared = {name: text_parts.few_of(some) for name, some in texts.items()}
+    # `lines` converts row indices of the sample to the file's row numbers, which start at 1.
     contents.lines = lambda some: [row * count + 1 for row in some]
     contents.parts = partial(_parts, packed, length, shared)
     return contents
@@ -124,6 +134,7 @@ def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Ite
     """
 
     def part(begin: int, table: Any) -> Contents:
+        """Convert the part that begins at the row `begin` of the file."""
         contents = of_table(_compact(table), fields)
         contents.columns = [
             None if cells is None else text_parts.also_listing(cells, shared.get(name, ()))
@@ -143,6 +154,7 @@ def _tables(file: Any, names: list[str], length: int) -> Iterator[Any]:
     """All rows, in tables of this length. pyarrow's batches may also end with a row group."""
     from pyarrow import Table
 
+    # Collect batches until they have `length` rows. The rest begins the next table.
     held = []
     rows = 0
     for batch in file.iter_batches(length, columns=names, use_threads=False):
@@ -162,6 +174,7 @@ def _compact(table: Any) -> Any:
     from pyarrow import DictionaryArray, chunked_array, types
 
     def own(chunk: Any) -> Any:
+        """Give a chunk a dictionary with only the texts that it uses."""
         used = chunk.indices.dictionary_encode()
         return DictionaryArray.from_arrays(used.indices, chunk.dictionary.take(used.dictionary))
 
@@ -173,6 +186,7 @@ def _compact(table: Any) -> Any:
 
 
 def plain_fields(fields: Fields) -> dict[str, Any]:
+    """Return the types of the fields that are not nested, by name."""
     from pyarrow import types
 
     return {name: kind for name, kind in fields if not types.is_nested(kind)}
@@ -202,6 +216,7 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
             contents.notes.append(left_out)
             continue
         try:
+            # `columns` is in reverse order, so `pop` gives the column of this field.
             cells = _cells(columns.pop())
         except pyarrow.ArrowException:
             no_text = LossNote(f"{name}: its bytes are not all UTF-8 text: left out", name)
@@ -210,6 +225,8 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
         if pyarrow.types.is_duration(kind):
             contents.durations.add(tidy(name))
             contents.notes.append(f"{name}: its durations are read as days")
+        # Numbers and dates need no interpretation. They go into `typed` under the column's index,
+        # and `columns` has None there.
         is_typed = cells.numbers is not None or pyarrow.types.is_temporal(kind)
         if is_typed:
             contents.typed[len(contents.names)] = cells
@@ -234,6 +251,7 @@ def _cells(column: Any) -> Cells:
         if types.is_integer(kind):
             return of_numbers(numbers, lambda: _texts(column))
         # 7.10 of a decimal, and 0.669 of a float32, are not what their float64 would print.
+        # From EXACT on, float64 loses digits, so such numbers are treated as codes.
         is_long = types.is_decimal(kind) and bool((abs(numbers) >= EXACT).any())
         return Cells(numbers, are_codes=is_long, read_again=lambda: _texts(column))
     if types.is_temporal(kind) and not types.is_time(kind):
@@ -242,6 +260,7 @@ def _cells(column: Any) -> Cells:
 
 
 def _texts(column: Any) -> Cells:
+    """Convert a pyarrow column to texts. A null becomes the empty text."""
     import pyarrow
     from pyarrow import types
 
@@ -252,6 +271,7 @@ def _texts(column: Any) -> Cells:
     values = chunk.dictionary
     if types.is_binary(values.type) or types.is_large_binary(values.type):
         values = values.cast(pyarrow.string())
+    # Index 0 is the empty text. Nulls get the index -1, and then all indices move up by one.
     texts = ["", *(tidy(str(text)) for text in values.to_pylist())]
     places = numpy.nan_to_num(text_files.numbers_of(chunk.indices), nan=-1).astype(numpy.int64)
     return of_places(texts, places + 1)

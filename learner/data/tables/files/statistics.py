@@ -4,6 +4,11 @@ pyreadstat reads the file in a child process with limited memory (`limited`). Th
 module as a script. `Packed` is the file, which may be compressed. `Unclear` is the error for a file
 that cannot be read, with a message for its owner.
 
+`Contents` is a table as it was read, and `Cells` is one column. A column of texts is stored as its
+distinct texts and, for each row, an index (*place*) into them. The *codebook* has each column's
+description and value labels. `form` is a key of FORMATS, and `shown_as` is a column's display
+format. In a message, `page=` is the wording for the web UI.
+
 Rules kept here:
 - what a file declares as missing (999, .a) is missing;
 - a number with a date format becomes that date, whichever day its program counts from;
@@ -89,6 +94,7 @@ def read(packed: Packed, form: str) -> Contents:
             )
         )
     try:
+        # This runs `_read` in the child process, and returns its result.
         columns, notes = limited.answer_of(__name__, packed.whole(), packed.allowed_bytes, form)
     except MemoryError:
         raise Unclear(
@@ -105,6 +111,8 @@ def read(packed: Packed, form: str) -> Contents:
         raise Unclear(
             Message(f"is no readable file of {program} ({reason})", "save it as .csv")
         ) from None
+    # Unpack the columns (see `_packed`). Texts go into `columns`. A column of numbers goes into
+    # `typed` under its index, and `columns` has None there.
     contents = Contents([], [], notes)
     partly_labelled = []
     for name, shown_as, numbers, texts, places, labels, description in columns:
@@ -140,6 +148,7 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
     for pattern, counted in DATES[program].items():
         if re.fullmatch(pattern, shown_as.upper()):
             return _dates(values, *counted)
+    # Numbers with leading zeros, such as 007, are codes. Keep a way to get them as texts.
     if padded := PADDED.fullmatch(shown_as):
 
         def written() -> Cells:
@@ -150,6 +159,8 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
         numbers = Cells(values, are_codes=True, read_again=written)
     if not labels:
         return numbers
+    # Build a second form of the column, `texts`, in which each value is replaced by its label if it
+    # has one. The end of this function decides which form is the main one.
     different, places, counts = numpy.unique(values, return_inverse=True, return_counts=True)
     words = [tidy(labels.get(value, "")) for value in different.tolist()]
     has_label = numpy.array([*map(bool, words)], bool)
@@ -170,8 +181,10 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
 
 
 def _dates(values: Numbers, origin: str, unit: Any, times: float) -> Cells:
-    """Convert numbers to dates. A number outside the calendar stays a number, and is later reported
-    as an invalid date."""
+    """Convert numbers to dates. The number 0 is the date `origin`, and the number 1 is `times` days
+    or months later (`unit` is "D" or "M"). A number outside the calendar stays a number, and is
+    later reported as an invalid date.
+    """
     different, places = numpy.unique(numpy.floor(values * times + 1e-9), return_inverse=True)
     is_day = abs(different) < (1e6 if unit == "D" else 3e4)
     steps = numpy.where(is_day, different, 0).astype(numpy.int64)
@@ -188,6 +201,7 @@ def _read(file: IO[bytes], allowed_bytes: int, form: str) -> tuple[list[Any], li
     import pyreadstat
 
     def parsed(**more: Any) -> Any:
+        """Read the file from its start with pyreadstat, and return (cells, metadata)."""
         file.seek(0)
         read = getattr(pyreadstat, f"read_{form}")
         try:
@@ -200,6 +214,8 @@ def _read(file: IO[bytes], allowed_bytes: int, form: str) -> tuple[list[Any], li
     if form == "xport":
         _check_xport(file)
     notes = []
+    # At most two attempts: with the file's own encoding, and after a decoding error with that of
+    # Windows. Each attempt reads the metadata first, to refuse a table that is too large.
     chosen = dict[str, str]()
     while True:
         try:
@@ -247,6 +263,7 @@ def _packed(name: str, cells: Sequence[Any], metadata: Any) -> list[Any]:
     numbers = numpy.array(cells, numpy.float64)
     if kind == "float":  # Stata's default has 7 digits: 0.669, not 0.6690000295639038
         different, places = numpy.unique(numbers.astype(numpy.float32), return_inverse=True)
+        # Going through the text gives the shortest decimal that equals each float32.
         short = different.astype(str).astype(numpy.float64)
         numbers = numpy.where(different == different.round(), different, short)[places]
     pairs = [(float(code), word) for code, word in labels.items() if not isinstance(code, str)]

@@ -8,6 +8,12 @@ are interpreted alike in all parts (`notation`).
 
 If the sample has texts that can be read in two ways, such as 01/02/2024, one cell anywhere in the
 file may decide about all of them. Such a file is read whole.
+
+A `TextFile` is what the first reading found; its `step` is the distance between the sample's rows,
+and 1 if the file is short. `Contents` is a table as it was read, and `Cells` is one column. `Texts`
+and `Numbers` collect a column from *blocks*, the batches of rows that pyarrow reads. A column's
+*written* cells are its texts before they were converted. `Packed` is the file, which may be
+compressed. `preparation` is the version of the preprocessing.
 """
 
 from __future__ import annotations
@@ -27,6 +33,7 @@ from learner.data.tables.files.notation import tidy
 from learner.data.tables.files.packing import Packed
 from learner.data.tables.files.text_files import Met, Numbers, TextFile, Texts
 
+# The two kinds of ambiguous texts: dates such as 01/02/2024, and numbers such as 1,234.
 DAY_OR_MONTH = re.compile(r"((0?[1-9]|1[0-2])[/-]){2}\d{4}")
 THOUSAND_OR_FRACTION = re.compile(r"\D{0,4}[1-9]\d{0,2}[.,]\d{3}\D{0,10}$")
 SHARED_TEXTS = 1000  # the most texts of a sample's column that are listed in all parts
@@ -64,16 +71,20 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
     LearnerError."""
     types = file.form.types
     count = math.ceil(file.rows / sizes.part_rows(len(types)))
+    # Part k has the rows from ends[k] up to ends[k + 1]. `lines` yields each row's line number in
+    # the file, for messages.
     ends = [file.rows * number // count for number in range(count + 1)]
     lines = chain.from_iterable(text_lines.of_all_rows(file.packed, file.form, file.rejected))
 
     def written(begin: int, end: int, place: int) -> Cells:
+        """Read the column with the index `place` again as texts, for the rows of one part."""
         column = Texts(end - begin, str.strip, Met())
         for block, rows in as_written.between(begin, end):
             column.add(block.column(place).dictionary_encode(), rows)
         return column.cells()
 
     def part(begin: int, end: int) -> Contents:
+        """Read the rows from `begin` up to `end` as one part."""
         length = end - begin
         columns = [Texts(length, tidy, Met()) if t == "text" else Numbers(length) for t in types]
         for block, rows in typed.between(begin, end):
@@ -81,16 +92,18 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
                 column.add(cells, rows)
         typed.drop_until(end)
         release_memory()
-        whole = [
+        completed = [
             also_listing(column.cells(), texts)
             for column, texts in zip(columns, shared, strict=True)
         ]
-        contents = file.contents(whole, partial(written, begin, end))
-        own = [*islice(lines, length)]
-        contents.lines = lambda rows: [own[row] for row in rows]
+        contents = file.contents(completed, partial(written, begin, end))
+        line_numbers = [*islice(lines, length)]
+        contents.lines = lambda rows: [line_numbers[row] for row in rows]
         contents.rows_below = file.rows - end
         return contents
 
+    # Two readers go through the file. `typed` converts the cells. `as_written` reads them as texts,
+    # and opens the file only if some part's written cells are requested.
     with (
         closing(_Blocks(file, types)) as typed,
         closing(_Blocks(file, ["string"] * len(types))) as as_written,
@@ -113,13 +126,14 @@ class _Blocks:
         self._file = file
         self._coming = _blocks(file, types)
         self._held: list[tuple[int, Any]] = []  # each block with the number of its first row
-        self._rows = 0
+        self._rows = 0  # the number of rows that were read so far
 
     def between(self, begin: int, end: int) -> list[tuple[Any, slice]]:
         """The blocks with these rows, and where the rows are in each. Raises LearnerError."""
         while self._rows < end:
             try:
                 self._held.append((self._rows, block := next(self._coming)))
+            # The first reading had these rows, so the file has changed since then.
             except (StopIteration, ValueError):
                 raise self._file.changed() from None
             self._rows += len(block)
@@ -146,6 +160,7 @@ def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
         for block in blocks:
             done += len(block)
             yield block
+    # Read from the start with full-size blocks, and skip the `done` rows that were yielded above.
     with text_files.open_blocks(file.packed, file.form, kinds, Met()) as blocks:
         for block in blocks:
             if done < len(block):
