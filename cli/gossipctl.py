@@ -30,25 +30,33 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _run(words: Sequence[str]) -> int:
-    known = parser(() if is_completing() else words)
-    complete(known)
-    arguments = known.parse_args(words)
+    """Parse the command line `words`, run the command, and print its error, if any. Returns the
+    exit code.
+    """
+    # The shell also runs this program for tab completion. That needs all commands declared, and
+    # `complete` then prints the completions and exits.
+    command_parser = parser(() if is_completing() else words)
+    complete(command_parser)
+    arguments = command_parser.parse_args(words)
     try:
+        # Each command's parser stores the function that carries out the command as `run`.
         run: Run = arguments.run
         run(_target(arguments), arguments)
     except ControlError as error:
         if arguments.json:
             print(json.dumps({"error": _described(error)}))
         print(f"gossipctl: {printable_lines(str(error))}", file=sys.stderr)
-        # The daemon does not know the method that a command has called: it is older, or the study's
-        # package is missing. With `gossipctl rpc`, the user has typed the method, so this hint does
-        # not apply.
+        # If the daemon does not know the method that a command has called, print the likely cause.
+        # Either the daemon is of an older release, or the optional package `gossipd_study` is
+        # missing, which adds the methods for studies (jobs among named institutions). Only
+        # `gossipctl rpc` has an argument "method". There the user has typed the method's name, so
+        # the hint does not apply.
         if _is_unknown_to_daemon(error) and "method" not in arguments:
             cause = f"{OLDER}; {RESTART}" if has_study() else NO_STUDY
             print(f"  {cause}", file=sys.stderr)
         return error.exit_code
     except KeyboardInterrupt:
-        return 130
+        return 130  # 128 + SIGINT, as shells report Ctrl-C
     return 0
 
 
@@ -83,8 +91,11 @@ def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
 
 
 def _described(error: ControlError) -> dict[str, object]:
-    """Convert an error to a dictionary for --json. If the browser page words the error differently,
-    or assigns it to an input field, the dictionary has that too.
+    """Convert an error to a dictionary for --json.
+
+    gossipd's web interface is called the *page*. An error can have a second wording for the page,
+    and can name the input field of the page that caused it. If so, the dictionary has these under
+    the keys "page" and "field".
     """
     from gossipd.messages import Message  # imported here: --help should not wait for dataclasses
 
@@ -96,6 +107,7 @@ def _described(error: ControlError) -> dict[str, object]:
 
 
 def _is_unknown_to_daemon(error: ControlError) -> bool:
+    """Return whether the daemon has refused the call's method or parameters as unknown."""
     kind = error.data.get("kind") if isinstance(error.data, dict) else None
     return kind in ("method_not_found", "invalid_params")
 

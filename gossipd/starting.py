@@ -1,6 +1,9 @@
 """Implements `gossipd.start`, which starts a daemon from a Python program or a notebook, and
 returns an object that controls it. A *ticket* is the secret text that admits a peer to a network.
 
+A `Target` says how to reach a daemon's control API, and `call` calls a method of that API. A
+*detached* daemon is one that outlives the program.
+
 Rules kept here:
 - the daemon ends with the program, however the program ends, unless the daemon is detached;
 - only the process that has started a daemon stops it;
@@ -51,7 +54,7 @@ class _Child:
 
     process: subprocess.Popen[bytes]
     target: Target
-    flags: Sequence[str]
+    flags: Sequence[str]  # the settings with which it was started, for the warning in `_reuse`
     parent: int
 
     def stop(self) -> None:
@@ -75,6 +78,7 @@ class StartedDaemon(Daemon):
         super().__init__(target)
         self.data_dir = target.socket_path.parent
         self.is_new = is_new
+        # None if another program has started the daemon. This object then cannot stop it.
         self._child = child
 
     def __repr__(self) -> str:
@@ -123,6 +127,7 @@ def start(
     It keeps its other settings, and a warning names the arguments that may have no effect. Raises
     ControlError with the reason why the daemon cannot start.
     """
+    # Check the arguments, and convert them to flags of `gossipd start`.
     if isinstance(flags, str):
         raise ControlError(USAGE, 'flags must be a list, such as ["--threads", "1"]')
     tickets = [join] if isinstance(join, str) else list(join or ())
@@ -137,11 +142,13 @@ def start(
     folder = data_dir_of(data_dir).expanduser().absolute()
     # Ignore GOSSIPD_URL and GOSSIPD_JOB, which refer to another daemon.
     target = locate(data_dir=folder, timeout_s=timeout_s, job="")._replace(url="")
+    # Reuse a daemon that runs in this folder, unless it is about to end.
     _wait_while_stopping(target)
     settings = [*start_flags, "detach=True"] if detach else start_flags
     if is_running(target):
         return _reuse(target, settings, tickets)
 
+    # Otherwise start a new daemon.
     if previous := _children.get(folder.resolve()):
         previous.stop()  # it may still run if a notebook cell has deleted its directory
     process = _launch(
@@ -176,6 +183,7 @@ def _wait_while_stopping(target: Target) -> None:
         except ControlError as error:
             if error.exit_code != UNREACHABLE:
                 raise
+            # No daemon answers. If one was stopping just now, its process needs a moment to end.
             if was_stopping:
                 time.sleep(ENDING_S)
             return
@@ -188,6 +196,8 @@ def stop_daemon(process: subprocess.Popen[bytes], target: Target) -> bool:
     """Stop a daemon and wait for it. Returns False if it had to be killed."""
     if process.poll() is not None:
         return True
+    # A paused process could not answer. Ask through the API first. If that fails, the daemon may be
+    # ending already, so wait briefly before SIGTERM. Kill it only after STOP_S.
     processes.resume(process)
     if not ask_to_stop(process.pid, target):
         with contextlib.suppress(subprocess.TimeoutExpired):
@@ -220,8 +230,10 @@ def _reuse(target: Target, flags: Sequence[str], tickets: Sequence[str]) -> Star
     """Return the daemon that runs already, as when a cell is run again."""
     folder = target.socket_path.parent
     child = _children.get(folder.resolve())
+    # The entry counts only if this very process has started that daemon, and it still runs.
     if child is not None and (child.parent != os.getpid() or child.process.poll() is not None):
         child = None
+    # Warn of each flag that the running daemon is not known to have.
     unused = [flag for flag in flags if child is None or flag not in child.flags]
     if unused:
         warnings.warn(
@@ -237,6 +249,7 @@ def _reuse(target: Target, flags: Sequence[str], tickets: Sequence[str]) -> Star
 def _launch(target: Target, flags: Sequence[str], *, detach: bool) -> subprocess.Popen[bytes]:
     """Start the process, and wait until it is ready. Raises ControlError."""
     folder = target.socket_path.parent
+    # The daemon must listen on the socket that this program will call.
     environment = {**os.environ, "GOSSIPD_CONTROL_SOCKET": str(target.socket_path)}
     environment.pop("GOSSIPD_SOCKET", None)
 

@@ -4,6 +4,10 @@ A direct address is `wss://host:port`, or `ws://host:port` in a network without 
 cannot be dialled is reached through another member, its *relay*. Such an address has the ids of
 both: `relay://RELAY/TARGET` or `punch://RELAY/TARGET`. Each member *announces* its addresses to all
 other members.
+
+To *dial* a member is to open a connection to it. In *hole punching*, two members behind NAT routers
+dial each other at the same moment, so that both routers let the connection pass. A *ticket* is the
+secret text that admits a new peer; users can give one in place of an address.
 """
 
 from __future__ import annotations
@@ -35,6 +39,7 @@ NOWHERE = "wss://127.0.0.1:0"
 # connection. With PUNCHED, it arranges a direct connection by hole punching.
 RELAYED = "relay://"
 PUNCHED = "punch://"
+# How a connection reaches a member; see `way_of`.
 Way = Literal["direct", "punched", "relayed"]
 # RFC 1918, RFC 6598 (providers' own networks), RFC 3927 and RFC 4193, RFC 4291 (link-local).
 PRIVATE = tuple(
@@ -64,9 +69,10 @@ def split_address(address: str) -> tuple[str, int]:
     parts = urlsplit(text)
     try:
         port = parts.port
-    except ValueError:
+    except ValueError:  # the port is no number, or is out of range
         port = None
     is_known_scheme = parts.scheme in ("ws", "wss")
+    # An address needs a host and a port, and must not have a path.
     if not is_known_scheme or not parts.hostname or port is None or parts.path not in ("", "/"):
         raise ValueError(
             f"{_quoted(address)} is neither a ticket (gossipctl invite) nor an address; write wss://host:port"
@@ -80,12 +86,13 @@ def joined_address(host: str, port: int) -> str:
 
 
 def is_address(text: str) -> bool:
-    """Whether a member can announce a text as its address."""
+    """Return whether `text` is valid as an address that a member announces."""
     if is_relayed(text):
+        # A member announces only `relay://RELAY`. Those who dial it append the member's id.
         return is_id(text.removeprefix(RELAYED))
     try:
         host, _ = split_address(text)
-        host.encode("idna")
+        host.encode("idna")  # raises a ValueError if the host cannot be a DNS name
     except ValueError:
         return False
     return True
@@ -109,12 +116,12 @@ def punched_address(relay: str, target: str) -> str:
 
 
 def is_relayed(address: str) -> bool:
-    """Whether an address leads through another member."""
+    """Return whether another member forwards the connection. A punched address gives False."""
     return address.startswith(RELAYED)
 
 
 def way_of(address: str) -> Way:
-    """How an address connects."""
+    """Return whether an address gives a direct, a hole-punched or a relayed connection."""
     if is_relayed(address):
         return "relayed"
     return "punched" if address.startswith(PUNCHED) else "direct"
@@ -145,11 +152,15 @@ def announced_addresses(listens: str, towards: Iterable[str] = ()) -> tuple[str,
     if host not in ALL_INTERFACES:
         return (listens,)
     scheme = listens.partition("://")[0]
-    ip_version = {"0.0.0.0": 4, "::": 6}.get(host)
+    ip_version = {"0.0.0.0": 4, "::": 6}.get(host)  # None for "*", which allows both
+    # Collect this machine's IP addresses, the best first. `_source` gives '' without a route.
     sources = [*filter(None, map(_source, (*towards, *ANYWHERE))), *_interface_addresses()]
     parsed = map(ipaddress.ip_address, sources)
+    # Keep those that another machine can dial, and on which the listener accepts connections.
     fitting = [a for a in parsed if not a.is_loopback and ip_version in (None, a.version)]
+    # A machine without any network can still be reached by its own processes.
     hosts = [f"[{a}]" if a.version == 6 else str(a) for a in fitting] or ["127.0.0.1"]
+    # `dict.fromkeys` removes duplicates, and keeps the order.
     return tuple(f"{scheme}://{host}:{port}" for host in dict.fromkeys(hosts))[:MAX_ADDRESSES]
 
 
@@ -164,6 +175,8 @@ def is_private(host: str) -> bool:
 
 def is_local(host: str) -> bool:
     """Whether an IP address is one of this machine's."""
+    # The system lets a socket bind only to this machine's own addresses, and refuses any other
+    # address with EADDRNOTAVAIL.
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
@@ -181,6 +194,7 @@ def _source(host: str) -> str:
         family = socket.AF_INET6 if ipaddress.ip_address(host).version == 6 else socket.AF_INET
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect((host, 9))  # connecting a UDP socket only chooses the route
+            # An IPv6 address may end in "%" and an interface, which is of no use to other peers.
             return str(probe.getsockname()[0]).partition("%")[0]
     return ""
 
@@ -188,11 +202,13 @@ def _source(host: str) -> str:
 def _interface_addresses() -> list[str]:
     """Return one IPv4 and one IPv6 address of each interface, except link-local addresses and the
     interfaces of containers."""
+    # The first address for each pair (interface name, IP version).
     by_interface: dict[tuple[str, int], str] = {}
     for adapter in ifaddr.get_adapters():
         if adapter.nice_name.startswith(CONTAINERS):
             continue
         for own in adapter.ips:
+            # ifaddr gives an IPv4 address as a string, and an IPv6 address as a tuple.
             address = ipaddress.ip_address(own.ip if isinstance(own.ip, str) else own.ip[0])
             if not address.is_link_local:
                 by_interface.setdefault((adapter.nice_name, address.version), str(address))

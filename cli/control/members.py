@@ -4,6 +4,9 @@ which shows who exchanges models with whom.
 Each member has a certificate, which expires, and a *role*. The *founder* has created the network,
 an *issuer* may invite others with *tickets*, and a *relay* only passes on connections. A *deputy*
 can take over from the founder. To *mix* is to average one's model with those of the neighbours.
+
+`_members` and `_topology` run the two commands. The functions `members`, `addresses` and `topology`
+are their *views*, which format the daemon's answer as text.
 """
 
 from __future__ import annotations
@@ -24,9 +27,10 @@ if TYPE_CHECKING:
     from gossipd.api.node import NodeInfo
 
 EXPIRED = "EXPIRED"
+# The two graphs that `gossipctl topology` can show, each with its description.
 GRAPHS = {"mixing": "partners for mixing", "overlay": "links for membership and failure detection"}
+LONGEST_NAME = 16  # characters; a table cuts longer names
 # Advice on how a member with an expired certificate returns: another member, or this peer.
-LONGEST_NAME = 16
 WAY_BACK = (
     "An expired member returns with a new ticket from an issuer (gossipctl invite).\n"
     "It then runs gossipd start --join TICKET, or gossipctl join TICKET.\n"
@@ -66,14 +70,20 @@ def add_commands(commands: Commands) -> None:
 
 
 def _members(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl members`: call the daemon, and print its answer with the chosen view."""
+    # `shows` builds a command from an API method and a view. That command is run at once.
     shows("overlay.members", addresses if arguments.addresses else members)(target, arguments)
 
 
 def _topology(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl topology`: print the graph as Graphviz text, draw it, or describe it."""
+
     def ask() -> Topology:
         graph = "overlay" if arguments.links else ""
         return call(target, "overlay.topology", {"graph": graph, "round": arguments.round})
 
+    # `text` and `present` format an answer with the given view, or as JSON with --json. `present`
+    # also prints it, and repeats the call with --watch.
     if arguments.dot and not arguments.json:
         print(text(ask(), drawing.dot, arguments))
     elif arguments.png is not None:
@@ -98,6 +108,7 @@ def members(answer: list[ListedMember]) -> str:
         for member in answer
     ]
     shown = table(("PEER", "NAME", "STATE", "LINK", "TRAINS", "ROLE", "CERTIFIED"), rows)
+    # The notes below the table. "left_out" has the reason why a member does not train.
     reasons = [f"{m['name']} does not train: {m['left_out']}" for m in answer if m.get("left_out")]
     if expired := [member for member in answer if member.get("expired")]:
         reasons.append(OWN_WAY_BACK if any(member["self"] for member in expired) else WAY_BACK)
@@ -109,6 +120,7 @@ def _versions(answer: list[ListedMember]) -> list[str]:
     """Return one line for each version of gossipd, with the members that run it. The list is empty
     if the daemon does not report versions.
     """
+    # The members' names by version. The key None is for members whose version is not known.
     names: dict[str | None, list[str]] = {}
     for member in answer:
         if "version" in member and member["role"] != "relay":  # a relay announces no version
@@ -140,6 +152,7 @@ def addresses(answer: list[ListedMember]) -> str:
 
 
 def _name(member: ListedMember) -> str:
+    """Return a member's name for a table: cut to LONGEST_NAME, and marked if it is this peer."""
     name = str(member["name"])
     name = name if len(name) <= LONGEST_NAME else name[: LONGEST_NAME - 1] + "…"
     return name + (" (this peer)" if member["self"] else "")
@@ -149,7 +162,9 @@ def _trains(member: ListedMember) -> str:
     """Say whether a member trains. If it trains on one part of a shared data set, name the part
     instead.
     """
-    older = "yes" if member["learner"] else "no"  # older daemons do not say more
+    # An older daemon sends no key "trains", and only says whether the member has a learner, which
+    # is the process that trains.
+    older = "yes" if member["learner"] else "no"
     trains = str(member.get("trains", older))
     return trains if trains != "yes" or member["part"] is None else f"part {member['part']}"
 
@@ -163,6 +178,8 @@ def valid_for(expires_at: float) -> str:
 def topology(answer: Topology) -> str:
     """Format the answer of `gossipctl topology`: the graph's measures, and this peer's partners."""
     names = answer["names"]
+    # First come the measures of the whole graph. The spectral gap says how fast repeated mixing
+    # brings the models together: a larger gap is faster.
     lines = [
         ("graph", GRAPHS[answer["graph"]]),
         ("topology", answer["topology"]),
@@ -176,11 +193,13 @@ def topology(answer: Topology) -> str:
     ]
     if answer["graph"] == "mixing" and (robust := answer["robust"]) is not None:
         lines.append(("liars", _tolerance(robust)))
+    # Some topologies use another graph in each round, and repeat after "period" rounds.
     if answer["period"] > 1:
         lines += [
             ("round", f"{answer['round']} (the graphs repeat after {answer['period']})"),
             ("gap of a period", f"{number(answer['period_gap'])} a round"),
         ]
+    # Then comes a table of this peer's partners, with the weight of each model in its average.
     rows: list[tuple[Any, ...]] = [
         (peer[:SHORT], names.get(peer, ""), number(weight))
         for peer, weight in answer["weights"].items()

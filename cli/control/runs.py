@@ -2,6 +2,11 @@
 
 A *run* is one training of a job. A *study* is a job with a *roster*, the list of the *sites* (the
 participating institutions) that it waits for. `roster` formats that list for `gossipctl status`.
+
+Each submission of a job has a *version* number, and starts a run. `job begin` submits a study again
+without the sites that are missing, and `job repeat` submits the job for a new training. `runs`,
+`begun` and `repeated` are the commands' *views*, which format the daemon's answer. `present` and
+`shows` print an answer with a view, or as JSON with --json.
 """
 
 from __future__ import annotations
@@ -72,6 +77,7 @@ def add_run_actions(group: Commands) -> None:
 
 
 def _runs(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl job runs`: list all runs, or show each owner's results in the chosen run."""
     if arguments.chosen is None:
         shows("job.runs", runs)(target, arguments)
     elif (run := find_run(listed_runs(target), arguments.chosen)) is not None:
@@ -82,10 +88,12 @@ def _runs(target: Target, arguments: Arguments) -> None:
 
 
 def _begin(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl job begin`."""
     present(lambda: call(target, "job.begin", {"without": arguments.without}), begun, arguments)
 
 
 def _repeat(target: Target, arguments: Arguments) -> None:
+    """Run `gossipctl job repeat`."""
     params = {"continues": arguments.continues, "without": arguments.without}
     if arguments.add:
         params["add"] = arguments.add
@@ -96,11 +104,13 @@ def runs(answer: DescribedRuns) -> str:
     """Format the answer of `gossipctl job runs`: a table for the runs of training scripts, and a
     paragraph for each other run.
     """
+    # Only a run of a training script has the key "row", with its line of the table.
     of_scripts = [run for run in answer["runs"] if "row" in run]
     others = [run for run in answer["runs"] if "row" not in run]
     if not of_scripts:
         return "\n\n".join(_run(run, run["number"]) for run in others) or "there is no job yet"
-    # The table uses the numbers, so the other runs are named by their ids.
+    # A run has a number and an id (the key "run"). The table uses the numbers, so here the other
+    # runs are named by their ids.
     return "\n\n".join([*(_run(run, run["run"]) for run in others), run_table(of_scripts[::-1])])
 
 
@@ -111,6 +121,7 @@ def _run(run: DescribedRun, name: int | str) -> str:
         title += ", " + time.strftime("%d %B %Y", time.localtime(run["at"])).lstrip("0")
     if not run["is_finished"]:
         title += ": not finished yet" if run["is_current"] else ": replaced before its end"
+    # The question is what the study asks, and the answer is its result. Empty rows are left out.
     rows = [
         ("question", run["question"]),
         ("sites", ", ".join(run["sites"])),
@@ -138,9 +149,12 @@ def repeated(answer: RepeatedJob) -> str:
     start = "again, from the last model" if answer["continues"] else "anew, from fresh weights"
     lines = [f"version {answer['version']} trains {start}"]
     lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
+    # A site that was taken off the roster is still a member of the network. It can still train,
+    # unless the study is closed, which means that only the roster's sites train.
     trains = "" if answer.get("closed") else "it trains if its owner approves, and "
     for site in answer["still_members"]:
         lines.append(STILL_MEMBER.format(site, trains, shell.quote(site)))
+    # Suggest dropping the sites that are away, but only if enough sites would remain.
     is_enough = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
     if is_enough and (away := ",".join(answer["away"])):
         again = "gossipctl job repeat --continue" if answer["continues"] else "gossipctl job repeat"
@@ -150,6 +164,7 @@ def repeated(answer: RepeatedJob) -> str:
 
 def _next_steps(answer: ResubmittedJob) -> list[str]:
     """Return lines that say what the new run waits for, followed by the daemon's warnings."""
+    # A study waits for its sites. Any other job waits for a minimum number of peers.
     whom = ", ".join(answer["sites"]) or f"{answer['min_peers']} peers"
     waits = answer["sites"] or answer["min_peers"] > 1
     lines = [f"it waits until {whom} are ready; see: gossipctl status"] if waits else []
@@ -178,7 +193,9 @@ def roster(study_roster: Roster | None) -> list[tuple[str, str]]:
         text = f"{site['name']}: {site['state']}"
         if site["detail"]:
             text += f" ({site['detail']})"
+        # The run waits for a site that is "expected", and begins without any other site.
         rows.append(("missing" if site["expected"] else "begins without", text))
+    # Last come the members that are not on the roster.
     for other in study_roster.get("others", ()):
         state = "trains too" if other["state"] == "ready" else other["state"]
         rows.append(("not on the roster", f"{other['name']}: {state}"))

@@ -2,6 +2,9 @@
 
 That command trains a script in several *ways*: each data owner alone, FedAvg, gossipd, and one
 model on the pooled data. Each way is trained once for each seed, which gives one `Result`.
+
+An *owner* is one simulated peer with its data. A *run* is the training of one way with one seed.
+`summarize` combines the runs into a `Summary`, which `report` formats as a table and `draw` plots.
 """
 
 from __future__ import annotations
@@ -61,17 +64,25 @@ class Summary(TypedDict):
 
 def summarize(request: Request, results: Sequence[Result]) -> Summary:
     """Combine the results of each way over the seeds. `results` must not be empty."""
+    # The runs of each way, one for each seed.
     by_way: dict[str, list[Result]] = {}
     for result in results:
         by_way.setdefault(result.way, []).append(result)
+    # If one run of a way has failed, none of that way's runs counts in the means.
     failures = {result.way: result.failure for result in results if result.failure}
     succeeded = {way: runs for way, runs in by_way.items() if way not in failures}
+    # Facts that all ways share are read from the first run. The algorithm and the bandwidth
+    # settings are read from the first run of the way "gossipd", if that way was trained.
     first = results[0]
     gossip = by_way.get("gossipd", [first])[0]
+    # Collect the runs' notes without duplicates, and add two warnings about the seeds.
     notes = list(dict.fromkeys(note for result in results for note in result.notes))
+    # The first warning: each way that had several seeds gave the same metrics with all of them.
     repeated = [runs for runs in succeeded.values() if len(runs) > 1]
     if repeated and all(run.metrics == runs[0].metrics for runs in repeated for run in runs):
         notes.append(SAME_FOR_ALL_SEEDS)
+    # The second warning: the number of steps depends on the seed. `run.steps` has one number for
+    # each owner, and the runs of the way "alone" are compared by their largest number.
     if (
         len({max(run.steps) for runs in succeeded.values() for run in runs if run.way == "alone"})
         > 1
@@ -116,10 +127,12 @@ def _by_name(of_runs: Iterable[Mapping[str, float]]) -> dict[str, list[float]]:
 
 
 def _means(of_runs: Iterable[Mapping[str, float]]) -> Metrics:
+    """Return the mean of each metric over several runs."""
     return {name: statistics.fmean(values) for name, values in _by_name(of_runs).items()}
 
 
 def _spreads(of_runs: Iterable[Mapping[str, float]]) -> Metrics:
+    """Return the standard deviation of each metric that at least two runs have."""
     by_name = _by_name(of_runs)
     return {name: statistics.stdev(values) for name, values in by_name.items() if len(values) > 1}
 
@@ -130,6 +143,8 @@ def _curve(runs: Sequence[Result]) -> list[dict[str, Any]]:
     """
     # The final merge has the same step count as the last round, and `dict` keeps the later point.
     curves = [list(dict(run.curve).items()) for run in runs]
+    # The mean curve has as many points as the shortest curve. With curves of 2 and 6 points, it
+    # pairs the points 1 and 2 of the short curve with the points 3 and 6 of the long curve.
     count = min(map(len, curves))
     points = []
     for place in range(1, count + 1):
@@ -165,8 +180,13 @@ def report(summary: Summary) -> str:
 
 
 def _cells(summary: Summary, way: str, names: Sequence[str]) -> list[str | None]:
+    """Format one way's cells of the table: "mean ± standard deviation" for each metric in `names`.
+    The deviation is left out if there is only one seed.
+    """
     cells = []
     for name in names:
+        # An accuracy is shown in percent, unless some way's value is above 1. The script then
+        # reports it on another scale.
         values = _by_name(summary["comparison"].values())[name]
         is_fraction = name == "accuracy" and max(values) <= 1
         mean = summary["comparison"][way].get(name)
@@ -178,8 +198,12 @@ def _cells(summary: Summary, way: str, names: Sequence[str]) -> list[str | None]
 
 
 def _explanation(summary: Summary) -> list[str]:
+    """Return the lines below the table, which say how long the owners have trained, and what the
+    columns SENT and TIME mean.
+    """
     steps = summary["steps"]
-    unit = "fit" if Path(summary["script"]).is_dir() else "step"  # Flower's client hides its steps
+    # A folder is a Flower app. Its client hides the single steps, so calls of `fit` are counted.
+    unit = "fit" if Path(summary["script"]).is_dir() else "step"
     length = counted(max(steps), unit)
     if min(steps) < max(steps):
         length = f"{min(steps)} to {length}"
@@ -195,6 +219,7 @@ def _explanation(summary: Summary) -> list[str]:
             f"TIME is an estimate for uplinks of {summary['uplink_mbit']:g} Mbit/s, and {unit}s of"
             f" {1000 * summary['step_s']:.3g} ms as here. It leaves out latency and downloads."
         )
+    # The plan has the settings that save bandwidth. "Line" means the owner's internet access.
     if plan := summary["plan"]:
         keys = ", ".join(f"{key} = {value:g}" for key, value in plan.items())
         lines.append(f"gossipd's plan for this line: {keys} (gossipd manual bandwidth).")
@@ -208,6 +233,7 @@ def draw(summary: Summary, path: Path) -> None:
     if not (names := _shown_metrics(summary)):
         raise ControlError(USAGE, f"there are no metrics to draw in {path}")
     figure = Figure(figsize=(5 * len(names), 4), layout="constrained")
+    # Each metric gets a panel of its own.
     for axes, name in zip(figure.subplots(1, len(names), squeeze=False)[0], names, strict=True):
         for (way, curve), style in zip(summary["curves"].items(), LINE_STYLES, strict=False):
             points = [point for point in curve if name in point["metrics"]]

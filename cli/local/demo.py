@@ -4,6 +4,10 @@ The demo starts `gossipd start` processes and uses their control API, as any scr
 set is split into *parts*, one for each peer. All reported numbers are measured. For comparison, the
 same code also trains on each part alone. To *mix* is to average a model with those of the
 neighbours.
+
+`Demo.run` lists the steps. The *newcomer* is the peer that joins during the training; the keys of
+the summary call it the *joiner*. The *survivors* are the first peers, without the one that is
+killed.
 """
 
 from __future__ import annotations
@@ -80,7 +84,7 @@ class Peer:
 
     @property
     def name(self) -> str:
-        """Its label."""
+        """The peer's name, such as "peer1"."""
         return self.daemon.name
 
     def refresh(self) -> None:
@@ -89,13 +93,13 @@ class Peer:
 
     @property
     def train(self) -> TrainProgress:
-        """Its training status."""
+        """The part of the last status that describes the training; empty if there is none."""
         progress: TrainProgress = self.status.get("train", {})
         return progress
 
     @property
     def round(self) -> int:
-        """The rounds it completed."""
+        """The number of rounds that the peer has completed."""
         return int(self.train.get("round", 0))
 
 
@@ -130,10 +134,12 @@ class Demo:
         self._folder = folder
         self._rounds = rounds
         self._progress = progress
+        # Each daemon is entered into this stack, so that all daemons are stopped at the end.
         self._stack = stack
         self._job = folder / "job.toml"
         self._job.write_text(JOB.format(seed=seed, parts=PARTS, rounds=rounds), "utf-8")
         self._began = time.monotonic()
+        # The running peers. The killed peer is removed from this list.
         self._peers: list[Peer] = []
 
     def run(self) -> dict[str, Any]:
@@ -146,6 +152,7 @@ class Demo:
         self._progress.say(f"starting {PEERS} daemons …")
         for index in range(PEERS):
             self._start(index)
+        # One peer is killed after a third of the rounds, and the newcomer joins after half.
         self._watch_until(lambda: self._slowest() >= self._rounds // 3)
         killed, kill_known_s = self._kill()
         self._watch_until(lambda: self._slowest() >= self._rounds // 2)
@@ -188,6 +195,7 @@ class Demo:
         name = f"peer{index + 1}"
         flags = ["--job", str(self._job)]
         if self._peers:
+            # A ticket is the secret text that admits a peer to the network.
             flags = ["--join", self._peers[0].daemon.ticket]
         daemon = local_peer(name, self._folder / name, ["--part", f"{index + 1}/{PARTS}", *flags])
         peer = Peer(self._stack.enter_context(daemon))
@@ -200,14 +208,15 @@ class Demo:
         """
         victim = self._peers.pop(2)
         self._progress.say(f"kill -9 {victim.name}")
-        at = victim.daemon.kill()
+        killed_at = victim.daemon.kill()
+        # By peer name: the seconds from the kill until that peer reported the death.
         known: dict[str, float] = {}
 
         def all_know() -> bool:
             for peer in self._peers:
                 for event in peer.daemon.events("member.dead"):
                     if event["data"].get("peer") == victim.daemon.peer_id:
-                        known[peer.name] = event["at"] - at
+                        known[peer.name] = event["at"] - killed_at
             return len(known) == len(self._peers)
 
         self._watch_until(all_know, poll_s=0.1)
@@ -221,6 +230,9 @@ class Demo:
         return min(peer.round for peer in self._peers)
 
     def _watch_until(self, done: Callable[[], bool], *, poll_s: float = POLL_S) -> None:
+        """Poll all peers and show their progress until `done()` is true. Raises DemoFailed if a
+        peer's training fails, or if the whole demo has taken longer than LIMIT_S.
+        """
         while True:
             for peer in self._peers:
                 peer.refresh()
@@ -239,18 +251,26 @@ class Demo:
     def _summary(
         self, alone: list[float], killed: Peer, kill_known_s: float, newcomer: Peer
     ) -> dict[str, Any]:
+        """Collect the results after the training, as --json prints them.
+
+        `alone` has the accuracy of training alone on each part. `kill_known_s` is the time from the
+        kill until all other peers knew of it.
+        """
+        # By peer name: one row of metrics for each round.
         histories = {
             p.name: p.daemon.call("metrics.get", limit=10_000)["history"] for p in self._peers
         }
+        # "accuracy_after" is the accuracy of a peer's model after the mixing.
         accuracy = {p.name: float(p.status["train"]["accuracy_after"]) for p in self._peers}
         survivors = [p.name for p in self._peers if p is not newcomer]
-        survivor_parts = [p.status["train"]["part"] - 1 for p in self._peers]
+        # The parts of all running peers, with the newcomer's. A status counts parts from 1.
+        running_parts = [p.status["train"]["part"] - 1 for p in self._peers]
         sent = [row["bytes_sent"] for rows in histories.values() for row in rows]
         memory = [p.status["rss_bytes"] for p in self._peers if p.status["rss_bytes"] is not None]
         return {
             "accuracy": accuracy,
             "survivors_mean_accuracy": statistics.fmean(accuracy[name] for name in survivors),
-            "alone_mean_accuracy": statistics.fmean(alone[part] for part in survivor_parts),
+            "alone_mean_accuracy": statistics.fmean(alone[part] for part in running_parts),
             "alone_accuracy": {f"peer{part + 1}": value for part, value in enumerate(alone)},
             "consensus_distance": self._consensus_distance(),
             "killed": killed.name,
@@ -277,6 +297,7 @@ class Demo:
             members = peer.daemon.call("overlay.members")
             live = {m["peer"] for m in members if m["state"] == "alive"}
             dead = {m["peer"] for m in members if m["state"] == "dead"}
+            # The members to which this peer has a link, and those to which it should have one.
             linked = {m["peer"] for m in members if m["neighbour"]}
             wanted = set(peer.daemon.call("overlay.topology")["neighbours"])
             if live != ids or killed.daemon.peer_id not in dead or not wanted <= linked:
@@ -294,20 +315,23 @@ def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[s
     events = newcomer.daemon.events("train.bootstrapped")
     if not events:
         raise DemoFailed("the new peer did not start from its neighbours' models")
+    # The event has the round and the accuracy with which the newcomer started.
     start = events[0]["data"]
-    before = []
-    drops = []
+    accuracies_at_start = []  # of each survivor, in the round in which the newcomer started
+    drops = []  # the accuracy that each survivor lost when it first mixed the newcomer's model
     for rows in histories.values():
-        after = {row["round"]: row["accuracy_after"] for row in rows}
+        accuracy_by_round = {row["round"]: row["accuracy_after"] for row in rows}
         entered = _entry_round(rows, start["round"], mixed=len(histories))
-        if start["round"] in after:
-            before.append(after[start["round"]])
-        if entered is not None and entered - 1 in after:
-            drops.append(after[entered - 1] - after[entered])
+        if start["round"] in accuracy_by_round:
+            accuracies_at_start.append(accuracy_by_round[start["round"]])
+        if entered is not None and entered - 1 in accuracy_by_round:
+            drops.append(accuracy_by_round[entered - 1] - accuracy_by_round[entered])
     return {
         "joiner_round": start["round"],
         "joiner_first_accuracy": start["accuracy"],
-        "joiner_neighbours_accuracy": statistics.fmean(before) if before else None,
+        "joiner_neighbours_accuracy": statistics.fmean(accuracies_at_start)
+        if accuracies_at_start
+        else None,
         "max_neighbour_drop": max(drops, default=None),
     }
 
@@ -320,6 +344,7 @@ def _entry_round(rows: list[dict[str, Any]], start: int, *, mixed: int) -> int |
     has already announced that round mixes the new peer's model in the next one.
     """
     later = (row for row in rows if row["round"] > start)
+    # A row counts the round's partners ("neighbours"), and those whose model did not arrive.
     return next((r["round"] for r in later if r["neighbours"] - r["missing"] == mixed), None)
 
 
@@ -332,6 +357,7 @@ def _succeeded(summary: dict[str, Any]) -> bool:
 
 
 def _describe_entry(summary: dict[str, Any]) -> str:
+    """Describe for the report how the newcomer started, and what that cost its neighbours."""
     is_late = summary["joiner_round"] >= summary["rounds"]
     when = "after the last round" if is_late else f"in round {summary['joiner_round']}"
     text = f"started {when} with {percent(summary['joiner_first_accuracy'])}"
@@ -344,6 +370,7 @@ def _describe_entry(summary: dict[str, Any]) -> str:
 
 
 def _report(summary: dict[str, Any]) -> str:
+    """Format the summary for a terminal, with one line for each result."""
     gain = 100 * (summary["survivors_mean_accuracy"] - summary["alone_mean_accuracy"])
     return "\n".join(
         [

@@ -26,6 +26,8 @@ FIGURES = {"accuracy": "accuracy", "test_loss": "loss"}
 def report(summary: dict[str, Any]) -> str:
     """Format a table with one line for each peer, and a summary below it."""
     summary, notes = _with_unbiased_figures(summary)
+    # LOSS is the training loss, and DISTANCE the consensus distance. MISSED counts the neighbours'
+    # models that did not arrive. OWN WEIGHT is the weight of a peer's own model in its average.
     head = ("PEER", "ROUND", "LOSS", "ACCURACY", "TEST LOSS", "DISTANCE", "MISSED", "SENT",
             "OWN WEIGHT", "WEIGHTS")  # fmt: skip
     rows = [
@@ -43,6 +45,7 @@ def report(summary: dict[str, Any]) -> str:
         )
         for peer in summary["peers"]
     ]
+    # The line below the table. `words` has its phrases, and unknown values are left out.
     words = [f"{len(rows)} peers, {summary['rounds']} rounds in {summary['training_s']:.1f} s"]
     if liars := sum(peer["lies"] for peer in summary["peers"]):
         words.append(f"{liars} malicious ({summary['attack']})")
@@ -57,6 +60,7 @@ def report(summary: dict[str, Any]) -> str:
     alone = [peer["name"] for peer in summary["peers"] if peer["state"] == State.FINISHED_ALONE]
     if alone and len(rows) > 1:
         words.append(f"ALONE at the end, without partners to mix with: {', '.join(alone)}")
+    # A shortfall is the daemon's note on why a peer's result is unclear or behind, with a remedy.
     shortfalls = [
         f"{peer['name']}: {peer['shortfall']}"
         for peer in summary["peers"]
@@ -72,6 +76,8 @@ def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], lis
     held-out records that it did not use. Returns the summary, and a list with a note about this, if
     it applies.
     """
+    # `last` describes a peer's last model, with its metrics under "figures". If "chosen_on" is
+    # OTHER, early stopping has chosen the model on other records than those of these metrics.
     lasts = [peer.get("last") or {} for peer in summary["peers"]]
     if not any(last.get("chosen_on") == OTHER for last in lasts):
         return summary, []
@@ -79,6 +85,7 @@ def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], lis
         peer | {key: last["figures"].get(name) for key, name in FIGURES.items()} if last else peer
         for peer, last in zip(summary["peers"], lasts, strict=True)
     ]
+    # Compute the means over the honest peers again, from the replaced metrics.
     means = {}
     for key in FIGURES:
         known = [peer[key] for peer in peers if not peer["lies"] and peer[key] is not None]
@@ -88,6 +95,7 @@ def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], lis
 
 
 def _weights(weights: dict[str, float]) -> str:
+    """Format the weights of at most MAX_WEIGHTS neighbours, sorted by name."""
     words = [f"{name} {number(weight)}" for name, weight in sorted(weights.items())]
     return ", ".join([*words[:MAX_WEIGHTS], *(["…"] if len(words) > MAX_WEIGHTS else [])])
 
@@ -98,6 +106,7 @@ def draw(summary: dict[str, Any], path: Path) -> None:
     """
     from matplotlib.figure import Figure
 
+    # One panel is drawn for each entry: the key in a peer's history, and the label of the axis.
     keys = {"accuracy_after": "held-out accuracy", "test_loss": "test loss"}
     if summary["mean_accuracy"] is None:
         del keys["accuracy_after"]

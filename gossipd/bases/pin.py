@@ -7,6 +7,10 @@ A pin comes from other peers and from model files, so reading it checks everythi
   pickles, and never a path that leaves the base's folder;
 - a name on the hub is `owner/model`, never an address;
 - all texts are short and printable.
+
+The class `Base` holds a pin. The *hub* is the Hugging Face Hub. A *job* describes what all peers
+train, and its *leader* (or author) is the peer that has submitted it. A *table* is a dictionary, as
+in TOML.
 """
 
 from __future__ import annotations
@@ -22,6 +26,9 @@ from typing import Any
 PICTURES = "pictures"
 TEXTS = "texts"
 LIBRARIES = ("timm", "transformers")
+# The only file names that a pin may list. The lines of the pattern allow, in this order: the
+# weights (whole or in shards), JSON settings (two lines), vocabularies, and the pooling and dense
+# layers of sentence-transformers.
 FILE_NAME = re.compile(
     r"model(-\d{5}-of-\d{5})?\.safetensors|model\.safetensors\.index\.json"
     r"|(config|preprocessor_config|tokenizer|tokenizer_config|special_tokens_map|added_tokens|vocab"
@@ -30,14 +37,15 @@ FILE_NAME = re.compile(
     r"|\d_(Pooling|Dense)/config\.json|\d_Dense/model\.safetensors",
     re.ASCII,
 )
+# A model's name on the hub: `model` or `owner/model`.
 HUB_NAME = re.compile(r"(\w[\w.-]{0,95}/)?\w[\w.-]{0,95}", re.ASCII)
 # In Hugging Face's cache, the folder of one revision of a model.
 SNAPSHOT = re.compile(r".*/models--([^/]+)/snapshots/([0-9a-f]{40})")
 MAX_FILES = 48  # so that a pin fits into the job's message
 MAX_WEIGHT_BYTES = 1 << 36  # of one file with weights
 MAX_OTHER_BYTES = 1 << 27  # of any other file; tokenizers have up to 35 MB
-MAX_WIDTH = 1 << 16
-MAX_TEXT = 200
+MAX_WIDTH = 1 << 16  # the most features that a base may compute for one input
+MAX_TEXT = 200  # the most characters in a text field of a pin
 PROCESSOR = "processor_config.json"  # transformers 5 saves the image processor of CLIP in it
 # A key in the pin of an exported model that reads whole pictures and long texts. gossipd 0.2.0
 # would silently crop and cut them. But that release refuses a pin with an unknown key, and prints
@@ -134,11 +142,13 @@ class Base:
     @classmethod
     def read(cls, table: object) -> Base:
         """Read and check a pin from an untrusted source. Raises BaseError."""
+        # First check the keys. `texts` are the keys whose values are strings.
         texts = ("name", "kind", "library", "licence", "revision", "prefix")
         if not isinstance(table, dict):
             raise BaseError("the pin must be a table")
         if unknown := table.keys() - {*texts, "width", "files", "gated", NEEDS_UPGRADE}:
             raise BaseError(f"the pin has the unknown key {min(unknown)!r:.80}")
+        # Then check the strings. They are shown to users, so they must be short and printable.
         fields = {key: table.get(key, "") for key in texts}
         for key, text in fields.items():
             if not isinstance(text, str) or len(text) > MAX_TEXT or not text.isprintable():
@@ -147,9 +157,12 @@ class Base:
             raise BaseError("the pin must be of pictures or texts, and of timm or transformers")
         if fields["revision"] and not re.fullmatch("[0-9a-f]{40}", fields["revision"]):
             raise BaseError("the pin's revision must be 40 hex digits")
+        # With a revision, the name must be a name on the hub. Without one, it must be the name of a
+        # single folder: not only dots and spaces (such as ".."), and without a path separator.
         is_plain = fields["name"].strip(". ") and not re.search(r"[/\\]", fields["name"])
         if not (is_hub_name(fields["name"]) if fields["revision"] else is_plain):
             raise BaseError(f"the pin's name {fields['name']!r} is not that of a model")
+        # Last, check the other values. `type(…) is int` also refuses True and False.
         width = table.get("width")
         if type(width) is not int or not 0 < width <= MAX_WIDTH:
             raise BaseError(f"the pin's width must be a whole number from 1 to {MAX_WIDTH}")
@@ -159,6 +172,9 @@ class Base:
 
 
 def _files(table: object) -> tuple[File, ...]:
+    """Read and check a pin's files, given as {name: {"size": …, "sha256": …}}. Returns them sorted
+    by name. Raises BaseError.
+    """
     if not isinstance(table, dict) or len(table) > MAX_FILES:
         raise BaseError(f"the pin must list its files, at most {MAX_FILES}")
     files = []
@@ -169,6 +185,7 @@ def _files(table: object) -> tuple[File, ...]:
                 " and vocabularies"
             )
         max_bytes = MAX_WEIGHT_BYTES if name.endswith(".safetensors") else MAX_OTHER_BYTES
+        # An entry must have exactly two keys: a size within the limit, and a hash of 64 hex digits.
         match entry:
             case {"size": size, "sha256": str(sha256), **rest} if (
                 not rest
@@ -206,6 +223,7 @@ def name_of(written: str) -> str:
     if not is_folder(written):
         return written
     path = PurePath(written)
+    # The cache keeps the model `owner/model` in a folder named `models--owner--model`.
     if (cached := SNAPSHOT.fullmatch(path.as_posix())) and is_hub_name(
         cached[1].replace("--", "/")
     ):

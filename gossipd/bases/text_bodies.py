@@ -4,6 +4,10 @@ vector. `gossipd.bases.encoder` calls this.
 
 A model of sentence-transformers lists its pooling and later layers in modules.json. For any other
 model, the features are the mean of the tokens' last hidden states, as in sentence-transformers.
+
+`of_transformers` is the entry point. A text passes through these stages: text -> `Tokenizer` ->
+token ids -> the network -> one state for each token -> pooling -> optional dense layers ->
+features. sentence-transformers calls the stages in modules.json *modules*; here they are *steps*.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ from gossipd.bases.pin import BaseError
 from gossipd.inputs.preparation import TEXT_TOKENS
 
 PADDING = -1  # no token has this id, so one tensor holds both the tokens and their mask
-MAX_TOKENS = 8192
+MAX_TOKENS = 8192  # the most tokens in one input of the network, even if the base allows more
 USUAL_TOKENS = 512  # if the base names no limit
 # An upper bound on the characters of a token. A text is cut to this many characters for each
 # allowed token before it is tokenized.
@@ -58,6 +62,9 @@ class Tokenizer:
         self._lowers = lowers
 
     def __call__(self, texts: Sequence[str], length: int | None = None) -> Tensor:
+        """Return the texts' token ids as a tensor [texts, length], filled up with PADDING. Texts
+        are cut to `length` tokens, and to `limit`. Without `length`, the longest text decides.
+        """
         return padded(self._tokens(texts, min(length or self.limit, self.limit)), length)
 
     def windows(self, texts: Sequence[str]) -> list[list[list[int]]]:
@@ -66,6 +73,8 @@ class Tokenizer:
         Only the first TEXT_TOKENS tokens of a text are used. They go into as few windows as
         possible, of about equal length. Each window has the special tokens and the prefix.
         """
+        # Tokenize a sample text to see where the tokenizer adds special tokens. For BERT, that
+        # gives [CLS] a [SEP], and so the mask [1, 0, 1].
         special = self._split("a", return_special_tokens_mask=True)["special_tokens_mask"]
         prefix = self._split(self._prefix.strip(), add_special_tokens=False)["input_ids"]
         # `before` and `after` count the tokens that every window repeats at its start and end.
@@ -76,23 +85,29 @@ class Tokenizer:
             if len(row) <= self.limit:
                 windows.append([row])
                 continue
+            # The text is too long for one window. Cut the tokens between the repeated start and end
+            # into equal slices, and put that start and end around each slice. With a limit of 5,
+            # [CLS] a b c d [SEP] becomes [CLS] a b [SEP] and [CLS] c d [SEP].
             content_tokens = len(row) - before - after
             window_count = math.ceil(content_tokens / (self.limit - before - after))
-            ends = pairwise(
+            slices = pairwise(
                 before + content_tokens * part // window_count for part in range(window_count + 1)
             )
             windows.append(
-                [row[:before] + row[a:b] + row[before + content_tokens :] for a, b in ends]
+                [row[:before] + row[a:b] + row[before + content_tokens :] for a, b in slices]
             )
         return windows
 
     def length(self, text: str) -> int:
         """The number of tokens of a whole text."""
+        # This limit is so large that nothing is cut.
         return len(self._tokens([text], sys.maxsize // CHARACTERS_A_TOKEN)[0])
 
     def _tokens(self, texts: Sequence[str], limit: int) -> list[list[int]]:
+        """Return at most `limit` token ids for each text, with the prefix and special tokens."""
         texts = [(self._prefix + text).strip()[: limit * CHARACTERS_A_TOKEN] for text in texts]
-        texts = [text.encode(errors="replace").decode() for text in texts]  # lone surrogates
+        # Replace lone surrogates, which are not valid UTF-8, by "?".
+        texts = [text.encode(errors="replace").decode() for text in texts]
         texts = [text.lower() for text in texts] if self._lowers else texts
         return [*self._split(texts, truncation=True, max_length=limit)["input_ids"]]
 
@@ -117,13 +132,16 @@ class TextBody(Body):
         self.poolings = poolings
         self.after = after
         self.trims = True
+        # The network's own padding token. It replaces PADDING, which is no valid token id.
         self._filler = getattr(network.config, "pad_token_id", None) or 0
 
     def pooled(self, x: Tensor) -> Tensor:
+        """Compute the features [n, width] from the token ids `x` [n, tokens]."""
         if self.trims:
             x = x[:, : max(1, int((x != PADDING).sum(1).max()))]
         mask = (x != PADDING).long()
         tokens = x.long().masked_fill(x == PADDING, self._filler)
+        # The network's first output is the last hidden state of each token.
         states = self.network(input_ids=tokens, attention_mask=mask, return_dict=True)[0]
         parts = [_pool(how, states, mask[..., None].to(states.dtype)) for how in self.poolings]
         features: Tensor = self.after(torch.cat(parts, 1))
@@ -136,6 +154,9 @@ def _pool(how: str, states: Tensor, mask: Tensor) -> Tensor:
         return states[:, 0]
     if how == "max":
         return states.masked_fill(mask == 0, -1e9).amax(1)
+    # The other modes are weighted sums of the tokens' states, with the mask as the weights. For
+    # "weightedmean", the mask [1, 1, 1, 0] becomes [1, 2, 3, 0]. For "lasttoken", it becomes [0, 0,
+    # 1, 0].
     if how == "weightedmean":
         mask = mask * mask.cumsum(1)
     elif how == "lasttoken":
@@ -148,15 +169,19 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
     """Load a text encoder of transformers, and its tokenizer. Raises BaseError."""
     transformers = imported("transformers")
     config = transformers.AutoConfig.from_pretrained(folder, **LOCAL)
+    # T5 has an encoder and a decoder. AutoModelForTextEncoding loads only the encoder.
     is_t5 = config.model_type in T5
     maker = transformers.AutoModelForTextEncoding if is_t5 else transformers.AutoModel
     network = network_in(folder, maker, config)
     library_tokenizer = transformers.AutoTokenizer.from_pretrained(folder, **LOCAL)
+    # Each token id needs a row in the network's table of embeddings.
     if len(library_tokenizer) > (known := network.get_input_embeddings().num_embeddings):
         raise BaseError(
             f"its tokenizer has {len(library_tokenizer):,} tokens and its network {known:,}; save"
             " the model's own tokenizer into its folder"
         )
+    # Find the most tokens of one input. `settings` reads a JSON file of the base's folder. The
+    # limit in the configs counts only as far as the network has position embeddings.
     sentence_config = settings(folder, "sentence_bert_config.json")
     limit = sentence_config.get("max_seq_length") or library_tokenizer.model_max_length
     if (max_positions := getattr(config, "max_position_embeddings", 0)) > 0:
@@ -182,13 +207,16 @@ def _steps(folder: Path) -> tuple[list[str], nn.Sequential]:
     after = nn.Sequential()
     steps = settings(folder, "modules.json", list)
     for step in steps:
+        # A step looks like {"type": "sentence_transformers.models.Pooling", "path": "1_Pooling"}.
+        # The path is the sub-folder with the step's files.
         kind = str(step["type"]).rpartition(".")[2]
         path = step.get("path", "")
         is_known = str(step["type"]).startswith("sentence_transformers.")
         if is_known and (kind, path) == ("Transformer", ""):
-            continue
+            continue  # this step is the network itself, which the caller has loaded
         if is_known and kind == "Normalize" and step is steps[-1]:
             continue  # `Body.forward` normalizes the features anyway
+        # Any other step must be a pooling or a dense layer, in a sub-folder with the usual name.
         if not (is_known and re.fullmatch(r"\d_(Pooling|Dense)", path) and path.endswith(kind)):
             raise BaseError(
                 f"gossipd does not have its step {step['type']!r:.80}; take a model {EXAMPLES}"
@@ -203,6 +231,10 @@ def _steps(folder: Path) -> tuple[list[str], nn.Sequential]:
 
 
 def _poolings(config: dict[str, Any]) -> list[str]:
+    """Return the pooling modes that a Pooling step's config selects. Raises BaseError.
+
+    A current config names them in "pooling_mode". An older config has one flag for each mode.
+    """
     named = config.get("pooling_mode") or [
         how for how, earlier in POOLINGS.items() if config.get(f"pooling_mode_{earlier}")
     ]
@@ -213,6 +245,7 @@ def _poolings(config: dict[str, Any]) -> list[str]:
 
 
 def _dense(folder: Path, config: dict[str, Any]) -> nn.Sequential:
+    """Load a Dense step from its folder: a linear layer and its activation. Raises BaseError."""
     activation = str(config.get("activation_function", "Tanh")).rpartition(".")[2]
     if activation not in ACTIVATIONS or not (folder / "model.safetensors").exists():
         raise BaseError(

@@ -7,6 +7,10 @@ ClientApp, and gossipd's averaging between peers replaces the strategy's aggrega
 In a trial on one machine, and in the *laboratory* (gossipd's simulator), the peers split one data
 set into *parts*. A real peer has its own data, which counts as the first and only part.
 
+Flower's *run config* has the app's hyperparameters, and its *node config* has the values of one
+client. *Protections* are secure aggregation and differential privacy. If the app asks for one that
+the job does not give, `Protections` refuses to train, unless the peer's owner has waived it.
+
 Rules kept here:
 - every peer runs the ServerApp up to its rounds, because the strategy writes the client's config;
 - the server's evaluation, and the server's code after the rounds, run only at a peer with the first
@@ -75,6 +79,8 @@ def run_app(
         server_app = folder.load(folder.server_app)
     app = App(client_app, {**partition_config(), **node_config}, run_config)
 
+    # The ServerApp runs as usual. When it starts its strategy's rounds, `ServerRun` calls this
+    # function instead, and gives the outcome back to the ServerApp.
     def train(strategy: Strategy) -> Outcome:
         outcome = _train(app, strategy, protections, corrects=corrects)
         if not _is_first_part():
@@ -90,16 +96,21 @@ def _train(app: App, strategy: Strategy, protections: Protections, *, corrects: 
     """Attach to the daemon, and train the client for the strategy's rounds."""
     if strategy.rounds < 1:
         raise Refused(f"the ServerApp asks for {strategy.rounds} rounds; set at least 1")
+    # Compare the strategy with what gossipd does: check the differential privacy that it asks for,
+    # and print the features of the strategy that gossipd leaves out. A script that trains alone,
+    # without a daemon, sends nothing and needs no protection.
     if not is_alone():
         protections.check_noise(private_wrapper(strategy.flower_strategy))
     for finding in left_out(strategy.flower_strategy):
         say(finding)
 
     def fit_job(job: JobTable) -> JobTable:
+        """Adapt the job's settings to the strategy's rounds and to FedAvg's weighting."""
         if not job["privacy"].get("secure_aggregation"):
             protections.check_unmasked()
         return for_flower(job, rounds=strategy.rounds, weighted=True)
 
+    # Set up the client. The initial parameters are the strategy's, or else the client's own.
     client = _ServedClient(app, strategy)
     calls = Calls(client, {}, {}, key_remedy=KEY_REMEDY)
     training = Training(
@@ -116,10 +127,14 @@ def _train(app: App, strategy: Strategy, protections: Protections, *, corrects: 
         alone=is_alone(),
     )
     with contextlib.closing(peer):
+        # As in Flower, the server evaluates before the first round and after each round. A peer
+        # that joins late starts after round 0. `signs_of_work` tells the neighbours that this peer
+        # is busy, and does not hang.
         rounds_done = peer.rounds if peer.finished else max(0, peer.round - 1)
         with signs_of_work(peer):
             client.evaluate_at_server(training.parameters.for_client(), rounds_done)
         for round in rounds_of(peer, rounds_alone=strategy.rounds):
+            # "Unmasked" means without secure aggregation.
             if peer.sends_unmasked:
                 protections.check_unmasked()
             training.fit(peer, round)
@@ -139,9 +154,13 @@ class _ServedClient:
         self._evaluates_at_server = _is_first_part() and laboratory_folder() is None
 
     def first(self) -> Named:
+        """Return the ClientApp's initial parameters."""
         return self._app.first()
 
     def fit(self, arrays: Named, config: Config, round: int) -> Result:
+        """Let the strategy write the round's training message, and the ClientApp answer it.
+        `config` is not used, because the strategy writes the config. Raises Refused.
+        """
         request = self._strategy.train_request(self._app, arrays, round)
         if request is None:
             raise Refused(
@@ -153,6 +172,9 @@ class _ServedClient:
         return result
 
     def evaluate(self, arrays: Named, config: Config, round: int) -> Result:
+        """Like `fit`, for the client's evaluation. The result is empty if the strategy asks for no
+        evaluation in this round.
+        """
         request = self._strategy.evaluate_request(self._app, arrays, round)
         if request is None:
             return Result({}, 0, {})
@@ -184,4 +206,5 @@ class _ServedClient:
 
 
 def _is_first_part() -> bool:
+    """Return whether this peer has the first part of the data, as every real peer does."""
     return part()[0] == 0

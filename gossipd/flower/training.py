@@ -4,6 +4,11 @@ A *run* is one training of a job. In each round, the client's `fit` is called on
 then averages the parameters with those of other peers. gossipd calls the local training of one
 round a *turn*.
 
+A caller creates a `Training`, calls its `attach`, and then calls its `fit` for each round of
+`rounds_of`. `Calls` wraps the client's own methods. `Named` is a dictionary of arrays by name. A
+`Result` has what the client returns: arrays, the `count` of its examples, and metrics. A `Peer` is
+the connection to the daemon.
+
 Rules kept here:
 - one `fit` is a whole turn, whatever the job's `training.local_steps` and `delay` are. A `fit`
   cannot be stopped after a fixed time, so a job with `training.round_s` refuses the client;
@@ -42,7 +47,7 @@ BUSY = 0.01
 
 
 class Training:
-    """A client's parameters through its rounds."""
+    """Holds a client's current parameters, and lets the client train them round by round."""
 
     def __init__(
         self,
@@ -66,14 +71,18 @@ class Training:
         self._correction = correction
         self._on_dropped_fit = on_dropped_fit
         self._round = 0  # the last round in which the client has fitted
+        # The result of the early fit, until `fit` uses or drops it.
         self._early_fit: Result | None = None
         self._samples = samples
+        # Whether this peer's initial parameters are the early fit's result, and so already trained.
         self._starts_from_fit = False
         start = first
+        # The early fit, as round 1. It gives the number of examples, and the parameters' shapes.
         if not samples or not first:
             self._early_fit = self._call_fit(named(first), 1)
             self._samples = self._early_fit.count
-            # scikit-learn decides the shapes of a model when it fits.
+            # scikit-learn decides the shapes of a model when it fits. If `first` is empty or has
+            # other shapes, only the fit's result can serve as the initial parameters.
             if self._samples and shapes(self._early_fit.arrays) != shapes(first):
                 self._starts_from_fit = True
                 start = self._early_fit.arrays
@@ -93,7 +102,11 @@ class Training:
         data_dir: str | os.PathLike[str] | None = None,
     ) -> Peer:
         """Attach to the daemon, and print a note if the job's rounds or weighting differ from
-        `rounds` and `weighted`. See `gossipd.attach` for the other arguments and the errors.
+        `rounds` and `weighted`.
+
+        `weighted` is true if the app expects an average weighted by the numbers of examples.
+        `fit_job` adapts the job's settings to the app; here "fit" does not mean training. See
+        `gossipd.attach` for the other arguments and the errors.
         """
         peer = attach(
             self.parameters.exchanged,
@@ -122,22 +135,29 @@ class Training:
         self._round = round
         result = self._early_fit
         self._early_fit = None
+        # The early fit counts only as round 1, and only if the network starts from the parameters
+        # on which the early fit began. Otherwise it is dropped, and the client fits again.
         if result is not None and (round > 1 or not self.parameters.are(self._first)):
             self._on_dropped_fit()
             result = None
         if result is None:
             with signs_of_work(peer):
                 result = self._call_fit(self.parameters.for_client(), round)
+        # The parameters from a fit on no examples are dropped.
         if result.count:
             self.parameters.take(result.arrays)
         _end_round(peer, result.count, self._calls.figures(result.metrics))
 
     def _call_fit(self, arrays: Named, round: int) -> Result:
+        """Call the client's `fit` on `arrays`, with its gradients corrected if that is set up."""
         if self._correction is None:
             return self._calls.fit(arrays, round)
         return self._correction.around(lambda: self._calls.fit(arrays, round), arrays)
 
     def _evaluate(self) -> dict[str, float]:
+        """Let the client evaluate the current parameters. Returns its metrics together with its
+        number of examples, or no metrics if it had no examples.
+        """
         result = self._calls.evaluate(self.parameters.for_client(), max(1, self._round))
         if not result.count:
             return {}
@@ -148,9 +168,11 @@ def rounds_of(peer: Peer, *, rounds_alone: int) -> Iterator[int]:
     """Yield the number of each round in which the client has to fit. A peer that trains alone has
     `rounds_alone` rounds, or USUAL_ROUNDS if that is 0.
     """
+    # A peer that is in no job, and has not finished one, trains alone.
     if not peer.is_in_job and not peer.finished:
         yield from range(1, (rounds_alone or USUAL_ROUNDS) + 1)
         return
+    # The caller's `Training.fit` advances `peer.round` between two iterations.
     while not peer.finished:
         yield peer.round
 
@@ -182,6 +204,9 @@ def signs_of_work(peer: Peer) -> Iterator[None]:
 
 
 def _end_round(peer: Peer, count: int, figures: dict[str, float]) -> None:
+    """Report a fit's metrics (`figures`) and its `count` of examples to the daemon. Then end the
+    turn, which blocks until the next turn begins.
+    """
     loss = figures.pop("loss", None)
     if "accuracy" in figures:  # "accuracy" is reserved for the evaluation on held-out records
         figures["train_accuracy"] = figures.pop("accuracy")

@@ -4,6 +4,9 @@ cnn, convnet, and torchvision's classifiers. Training and `gossipd.load` both us
 Each function takes the shape of one input, the number of outputs (`classes`), and the job's
 `model.options`. A wrong option raises ValueError, and so does a network too large for this
 machine's memory.
+
+Here, *weights* means all parameters of a network, including the biases. Each builder counts them
+before it makes the layers, so that an oversized network is refused before it takes any memory.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ WEIGHT_BYTES = 8
 HIDDEN = 128
 # The default channels of `cnn`.
 CHANNELS = (32, 64)
+# The default hidden width of `table`.
 TABLE_HIDDEN = 64
 # The default channels of `convnet`.
 BLOCKS = (16, 32, 64, 64)
@@ -81,12 +85,17 @@ def table(
         raise ValueError(f"model.options.hidden must be one whole number, not {hidden!r}")
     if type(bends) is not bool:
         raise ValueError(f"model.options.bends must be true or false, not {bends!r}")
+    # `numbers` is in ascending order, so only its last position can be out of range.
     (inputs,) = input_shape
     numbers = range(inputs) if numbers is None else numbers
     if len(numbers) and numbers[-1] >= inputs:
         raise ValueError(f"the columns give more inputs than the {inputs} of the data")
     bent_inputs = len(numbers) if bends else 0
     check_weights(_table_weights(inputs, bent_inputs, hidden, classes))
+    # Each of the next two layers keeps its input's features, and appends more. `Bends` appends
+    # the piecewise linear features, and `Beside` the hidden units. So the output layer sees
+    # [inputs, piecewise linear features, hidden units], and `first.features` counts the first two
+    # groups.
     first = Bends(inputs, numbers if bends else ())
     layers: OrderedDict[str, nn.Module] = OrderedDict(bends=first)
     if hidden:
@@ -94,12 +103,17 @@ def table(
     layers["output"] = output = nn.Linear(first.features + hidden, classes)
     with torch.no_grad():
         output.bias.zero_()
+        # Draw small output weights, and then zero all of them except those of the hidden units.
         output.weight.normal_(std=1 / max(1, hidden))[:, : first.features] = 0
     return nn.Sequential(layers)
 
 
 def _table_weights(inputs: int, numbers: int, hidden: int, classes: int) -> int:
+    """Count the weights of `table`. `numbers` is the number of inputs that get piecewise linear
+    features.
+    """
     features = inputs + numbers * sum(bends_of(numbers))
+    # The hidden layer, and the output layer. Each "+ 1" is a bias.
     return (features + 1) * hidden + (features + hidden + 1) * classes
 
 
@@ -134,6 +148,7 @@ def cnn(
         nn.MaxPool2d(2, ceil_mode=padding == 1), *_dropout(dropout), nn.Flatten(),
     )  # fmt: skip
     with torch.no_grad():
+        # Run one empty image through the layers to learn the input width of the linear layers.
         flat = features(torch.zeros(1, *input_shape)).shape[1]
     head = [nn.Linear(flat, hidden), nn.ReLU(), *_dropout(dropout), nn.Linear(hidden, classes)]
     return nn.Sequential(*features, *head)
@@ -160,6 +175,7 @@ def convnet(input_shape: Shape, classes: int, *, channels: Any = BLOCKS) -> nn.M
     for before, after in itertools.pairwise([input_shape[0], *widths]):
         layers += [
             nn.Conv2d(before, after, 3, stride=2, padding=1, bias=False),
+            # Use one group, unless the channels split into GROUPS groups of an even size.
             nn.GroupNorm(1 if after % (2 * GROUPS) else GROUPS, after),
             nn.ReLU(),
         ]
@@ -172,6 +188,8 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
     for options that the network refuses. The count for `table` leaves out the piecewise linear
     features, whose number is limited.
     """
+    # Each network is described by two values. `widths` has the input width of each linear layer,
+    # and `filters` counts the weights of all layers before the linear ones.
     widths = [math.prod(input_shape)]
     filters = 0
     try:
@@ -180,12 +198,16 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
         elif name == "cnn":
             depth, *sides = input_shape
             first, second = _counts("channels", options.get("channels", CHANNELS))
+            # The image's sides after the pooling, which halves them. Before that, the two
+            # convolutions remove 4 pixels, unless the image is small and therefore padded.
             pooled = [(side - 4) // 2 if min(sides) >= 6 else (side + 1) // 2 for side in sides]
+            # Each output channel has a 3x3 kernel for each input channel, and a bias.
             filters = (9 * depth + 1) * first + (9 * first + 1) * second
             hidden = _counts("hidden", [options.get("hidden", HIDDEN)])
             widths = [second * math.prod(pooled), *hidden]
         elif name == "convnet":
             depths = [input_shape[0], *_counts("channels", options.get("channels", BLOCKS))]
+            # Each output channel has its 3x3 kernels, and the scale and shift of GroupNorm.
             filters = sum((9 * before + 2) * after for before, after in itertools.pairwise(depths))
             widths = depths[-1:]
         elif name == "table":
@@ -195,6 +217,7 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
             return 0
     except ValueError:
         return 0
+    # Add the linear layers, where each output has a weight for each input, and a bias.
     layers = itertools.pairwise([*widths, classes])
     return filters + sum((inputs + 1) * outputs for inputs, outputs in layers)
 
@@ -256,6 +279,7 @@ def built_in(name: str, columns: Columns | None) -> Callable[..., nn.Module]:
     """The function that makes the network `name` of BUILT_IN, for data with these columns."""
     if name != "table" or not columns:
         return BUILT_IN[name]
+    # Only `table` uses the columns: it needs the positions of the continuous inputs.
     numbers = continuous(columns)
     return lambda shape, classes, **options: table(shape, classes, numbers, **options)
 
@@ -293,6 +317,9 @@ def _counts(option: str, values: Any) -> list[int]:
 
 
 def _dropout(share: Any) -> list[nn.Module]:
+    """Return a list with a Dropout layer of the probability `share`, or an empty list for 0. Raises
+    ValueError for an invalid probability.
+    """
     if type(share) not in (int, float) or not 0 <= share < 1:
         raise ValueError(f"model.options.dropout must be at least 0 and below 1, not {share!r}")
     return [nn.Dropout(share)] if share else []

@@ -7,6 +7,9 @@ describe the script's frozen weights, and the values that the script passes as `
 
 Frozen weights are described twice. `frozen_hashes_of` hashes all their values. `properties_of`
 hashes only a sample of the values, because earlier releases compare that sample.
+
+A weight is *frozen* if it does not require gradients, as in a pretrained backbone. `ranks`
+describes the processes of a script that uses torch.distributed.
 """
 
 from __future__ import annotations
@@ -74,6 +77,7 @@ def _replaced_by_peft(model: Any) -> set[int]:
     (`modules_to_save`) and keeps the original, whose weights are often random. A weight that is
     tied to another layer is still in use."""
     modules = [module for root in modules_of(model) for module in root.modules()]
+    # By id: all layers inside the original heads that PEFT has replaced by a copy.
     originals = {
         id(layer): layer
         for module in modules
@@ -81,12 +85,14 @@ def _replaced_by_peft(model: Any) -> set[int]:
         and hasattr(module, "original_module")
         for layer in module.original_module.modules()
     }
+    # The weights of all other layers.
     used = {
         id(weight)
         for module in modules
         if id(module) not in originals
         for weight in module.parameters(recurse=False)
     }
+    # A weight is unused if only the original heads have it.
     return {
         id(weight) for layer in originals.values() for weight in layer.parameters(recurse=False)
     } - used
@@ -95,6 +101,11 @@ def _replaced_by_peft(model: Any) -> set[int]:
 def _frozen_weights(
     model: Any, ranks: Ranks, excluded: Container[int] = ()
 ) -> Iterator[tuple[str, torch.Tensor]]:
+    """Yield the name and the values of each frozen weight, except those with ids in `excluded`.
+
+    Both are in a form that peers can compare. A name has no parts that wrappers such as
+    DistributedDataParallel add, and a weight that is sharded over processes is gathered.
+    """
     for module in modules_of(model):
         for name, weight in module.named_parameters():
             if not weight.requires_grad and id(weight) not in excluded:
@@ -106,13 +117,16 @@ def _sample_hash(weight: torch.Tensor) -> str:
     """Hash a sample of the values as bfloat16, so that peers may load them in either precision."""
     import torch
 
+    # Of a sparse tensor, only the stored values are sampled.
     if weight.layout != torch.strided:
         weight = weight.to_sparse(layout=torch.sparse_coo).coalesce().values()
     if str(weight.dtype).endswith("_x2"):  # two values in a byte, which torch cannot convert
         weight = weight.view(torch.uint8)
     flat = weight.flatten()
+    # The sample is evenly spaced over the tensor.
     stride = max(1, len(flat) // COMPARED_VALUES)
-    # Always a copy: of bfloat16 values, `to` alone would return the slice with its gaps.
+    # Copy into a new tensor, because the view as bytes needs contiguous memory. If the values are
+    # bfloat16 already, `to` would make no copy, and would return the strided slice.
     sample = torch.empty(len(flat[::stride]), dtype=torch.bfloat16, device="cpu").copy_(
         flat[::stride]
     )
@@ -120,6 +134,11 @@ def _sample_hash(weight: torch.Tensor) -> str:
 
 
 def _to_strings(name: str, value: Any) -> list[str]:
+    """Convert the value of `agree[name]` to a property's list of strings. Raises TypeError.
+
+    A single value gives one string, and a collection gives one for each item. Dictionaries and sets
+    are sorted, so that their order does not matter.
+    """
     if isinstance(value, str | int | float) or value is None:
         return [str(value)]
     try:

@@ -5,6 +5,9 @@ The *leader* is the peer that has submitted the job, usually the network's found
 the leader's script, and its flags `gossipd run --set`, give the values. The script of every other
 peer is a *follower*, and gets the values from the job.
 
+A *run* is one training of the job. A script *attaches* when it calls `gossipd.attach`, which
+connects it to its daemon. The daemon numbers the experiments from 1.
+
 Rules kept here:
 - a script gets values only under the keys that it declares, and of its defaults' types;
 - the call changes nothing at the daemon, so a program may import a script that makes it;
@@ -96,6 +99,7 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     Raises TypeError or ValueError for other defaults, and Refused for a value whose key or type
     the script does not declare."""
     global _declared
+    # Step 1: collect and check the defaults, from argparse's namespace and from the keywords.
     positional = read_positional([data_dir, *arguments])
     data_dir = positional.data_dir
     if duplicate_keys := positional.values.keys() & defaults.keys():
@@ -107,15 +111,21 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     }
     if reason := why_no_config(declared):
         raise ValueError(f"gossipd.config: {reason}")
+    # Step 2: find the values. If the parent process has made the same call, which `call_key`
+    # identifies, take its result. Otherwise ask the daemon. With torch.distributed, only the first
+    # process asks, and all processes get its result.
     flag_values = _values_from_flags(declared)
     call_key = json.dumps([declared, flag_values, fresh_after(), str(data_dir)])
     inherited = _inherited_config(call_key)
     followed, values = inherited or in_first_process(
         current_ranks(), lambda: _find_config(data_dir, declared, flag_values)
     )
+    # Step 3: keep the result for child processes and for `attach`. A repeated call with the same
+    # result leaves `_declared` as it is. The comparison uses JSON, where 1, 1.0 and true differ.
     os.environ[INHERITED] = json.dumps([os.getpid(), call_key, followed, values])
     if json.dumps([followed, values]) != json.dumps([_declared.followed, _declared.values]):
         _declared = DeclaredConfig(values, followed)
+    # Step 4: combine the values. Flags override the defaults, and the experiment overrides both.
     chosen = declared | flag_values | {key: _widened(values[key], declared[key]) for key in values}
     source = "the founder's experiment" if followed else "--set"
     positional.set_values(chosen, source="" if inherited else source)
@@ -125,7 +135,8 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
 def declared_config() -> DeclaredConfig:
     """Return what the last call of `config` has declared; no values before the first."""
     global _declared
-    # Any other child is a program of its own, which has not asked for these values.
+    # A child of `multiprocessing` that has not called `config` takes its parent's values. Any other
+    # child is a program of its own, which has not asked for these values.
     is_worker = multiprocessing.parent_process() is not None
     if is_worker and _declared == DeclaredConfig() and (inherited := _inherited_config()):
         followed, values = inherited
@@ -158,8 +169,10 @@ def why_await_next_experiment(answer: ExperimentStanding) -> str:
         return ""
     if answer["is_leader_starting"]:
         return FOR_STARTING_LEADER
+    # If another script trains this experiment now, the follower joins it at once.
     if not answer["is_idle"]:
         return ""
+    # No script trains it, so the leader may be about to begin the next one. Wait a limited time.
     now = time.monotonic()
     gives_up_at = _gives_up_at.setdefault(answer["experiment"], now + NEXT_EXPERIMENT_S)
     return FOR_NEXT_EXPERIMENT if now < gives_up_at else ""
@@ -175,7 +188,7 @@ def _as_builtin(key: str, value: Any) -> Value:
     if isinstance(value, bool):
         return value
     if isinstance(value, str):
-        return str.__str__(value)
+        return str.__str__(value)  # a plain str, even for a subclass with its own `__str__`
     if isinstance(value, numbers.Integral):
         return int(value)
     if isinstance(value, numbers.Real):
@@ -218,6 +231,7 @@ def _inherited_config(call_key: str | None = None) -> tuple[int, Config] | None:
         pid, key, followed, values = json.loads(os.environ.get(INHERITED, ""))
     except (ValueError, TypeError):
         return None
+    # The process that has set the variable sees it too, but must not inherit from itself.
     return (followed, values) if pid != os.getpid() and call_key in (None, key) else None
 
 
@@ -228,6 +242,7 @@ def _find_config(
     number is 0 if the script uses its own values. `own` has the values of the flags --set.
     """
     answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), own)
+    # A script without a daemon, and the leader's script, use their own defaults and flags.
     if answer is None or answer["leads"]:
         return 0, declared | own
     _check_followed(answer["config"], declared)
@@ -238,6 +253,7 @@ def _await_experiment(target: Target, own: Config) -> FoundConfig | None:
     """Return the answer of `script.config` once there are values; None without a daemon."""
     waiting = Waiting()
     while True:
+        # Stop waiting if a scheduler has told this script to end.
         refuse_if_preempted()
         try:
             answer = call(target, "script.config", {"values": own, "fresh_after": fresh_after()})
@@ -246,10 +262,12 @@ def _await_experiment(target: Target, own: Config) -> FoundConfig | None:
                 return None  # `attach` says so, unless the script trains alone
             if error.exit_code != TIMED_OUT:
                 raise Refused(OLD_DAEMON if is_unknown_method(error) else str(error)) from None
+            # The call has timed out. Show the error as the reason for the wait, and ask again.
             waiting.pause(str(error))
             continue
         if answer["is_refused"]:
             raise Refused(answer["reason"])
+        # Ask again as long as the daemon, or the wait for a newer experiment, gives a reason.
         if not (reason := answer["reason"] or why_await_next_experiment(answer)):
             return answer
         waiting.pause(reason)

@@ -54,6 +54,10 @@ class Laboratory:
     def __init__(
         self, folder: Path, planner: Planner, trained: TrainedModel, optimizers: Optimizers | None
     ) -> None:
+        """Read SETUP from the owner's `folder`, and prepare the script for the simulation.
+
+        `planner` adds the script's planned length to the job. `trained` is the script's model.
+        """
         import torch
 
         setup = json.loads((folder / SETUP).read_bytes())
@@ -61,13 +65,16 @@ class Laboratory:
         self._job = planner.planned(setup["job"])
         self._trained = trained
         self._planned_steps = planner.steps
+        # Whether the script has asked gossipd which part of a shared data set is this owner's.
         self._has_asked_for_part = has_asked_for_part()
         self._has_connected = False
         parameters = [weight for weight in trained.exchanged_parameters() if weight.requires_grad]
         self._has_gradients = bool(parameters)
+        # Averages the owners' gradients in each step. None unless this run is the pooled baseline.
         self._pooled = None
         if setup["pools"] and parameters:
             self._pooled = PooledGradients(parameters, optimizers)
+        # If torch still has the shared seed, the script has set no seed of its own.
         if torch.initial_seed() == setup["shared_seed"]:
             torch.manual_seed(setup["own_seed"])
 
@@ -91,18 +98,27 @@ class Laboratory:
     def connect(self, target: Target, hello: Hello) -> Attachment:
         """Write the proposal, wait until the laboratory listens, and attach. Raises Refused.
 
+        `target` says where the laboratory listens. `hello` is the script's first message, which
+        describes its model and its training.
+
         What the laboratory cannot simulate raises SystemExit, because after Refused the script
         might go on training alone.
         """
+        # A script connects a second time if it has unfrozen more layers (`has_grown`), or if it has
+        # lost the connection. The laboratory supports neither.
         if self._has_connected:
             raise SystemExit(f"gossipd: {HAS_GROWN if hello.has_grown else HAS_LEFT}")
+        # A sampling rate means that the script trains with differential privacy.
         if hello.processes > 1 or hello.sampling_rate:
             raise SystemExit(f"gossipd: {IS_PRIVATE if hello.sampling_rate else SEVERAL_PROCESSES}")
         proposal = {
             "job": self._job,
+            # Why the script's gradients cannot be corrected by SCAFFOLD, or ''.
             "uncorrected": hello.why_uncorrected or "",
+            # Whether the script's number of records is known.
             "has_samples": hello.samples > 1,
             "has_gradients": self._has_gradients,
+            # False for a Flower client, which trains a whole round in one call.
             "has_single_steps": hello.follows_clock,
             "has_asked_for_part": self._has_asked_for_part,
             "steps": self._planned_steps,

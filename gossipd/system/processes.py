@@ -8,6 +8,10 @@ Windows differs in ways that callers must know:
 - the python.exe of a virtual environment only launches the real interpreter. `start` runs the real
   interpreter directly, so `Popen.pid` is the child's `os.getpid()`, as on the other systems;
 - a *job object* is Windows' way to group processes, so that they can be ended together.
+
+This module hides these differences from the rest of gossipd. Most functions have one branch for
+Windows and one for POSIX systems (Linux and macOS). The helpers that exist on only one system are
+at the end of the file.
 """
 
 from __future__ import annotations
@@ -78,7 +82,11 @@ def popen_arguments(
     """
     command = list(command)
     if sys.platform == "win32":
+        # Windows needs three adjustments: the program's path, the output, and the creation flags.
+        # `variables` is the child's environment.
         variables = dict(os.environ if options.get("env") is None else options["env"])
+        # In a virtual environment, skip its launcher and run the real interpreter. The variable
+        # __PYVENV_LAUNCHER__ tells that interpreter which virtual environment to use.
         real_python = getattr(sys, "_base_executable", sys.executable)
         if command[0] == sys.executable != real_python:  # as `multiprocessing` does (bpo-35797)
             variables["__PYVENV_LAUNCHER__"] = sys.executable
@@ -91,10 +99,12 @@ def popen_arguments(
         shares_output = options.get("stdout") is None and not options.get("capture_output")
         if shares_output and sys.__stdout__ is not None:
             # Otherwise a child with a hidden console would write to that console.
-            options["stdout"] = 1
+            options["stdout"] = 1  # the file descriptor of this process's standard output
         options["env"] = variables
         options["creationflags"] = _creation_flags(kind, is_redirected=is_redirected)
     elif kind is not Kind.FOREGROUND:
+        # On POSIX, a child in a new session gets no signals from this terminal. It also leads a new
+        # process group, which `ProcessTree` can signal as a whole.
         options["start_new_session"] = True
     return command, options
 
@@ -113,11 +123,15 @@ def open_log(path: Path) -> BinaryIO:
         import _winapi
         import msvcrt
 
-        # Only the C library knows the mode "a". A child would write at its old position.
-        own = _winapi.GetCurrentProcess()
+        # On Windows, the mode "a" is a feature of the C library, and a child does not inherit it.
+        # The child would write at its old position. So make a copy of the file's handle that has
+        # only the right to append, which the system itself enforces.
+        this_process = _winapi.GetCurrentProcess()
         with path.open("a+b") as file:
             handle = msvcrt.get_osfhandle(file.fileno())
-            appending = _winapi.DuplicateHandle(own, handle, own, APPEND_ONLY, False, 0)
+            appending = _winapi.DuplicateHandle(
+                this_process, handle, this_process, APPEND_ONLY, False, 0
+            )
         return open(msvcrt.open_osfhandle(appending, os.O_NOINHERIT), "ab")
     else:
         return path.open("ab")
@@ -145,7 +159,7 @@ def fork() -> int:
     else:
         pid = os.fork()
         if not pid:
-            os.setsid()
+            os.setsid()  # the child leads a new session and process group, as in `start`
         return pid
 
 
@@ -167,7 +181,7 @@ def end_with_this_process(pid: int) -> bool:
     call `wait_for_parent`.
     """
     if sys.platform == "win32":
-        with contextlib.suppress(OSError):  # it has ended
+        with contextlib.suppress(OSError):  # the child has ended already
             _add_to_job(_job_of_children(), pid)
             return True
     return False
@@ -182,6 +196,7 @@ def wait_for_parent(parent: int) -> None:
         with contextlib.suppress(PermissionError):
             _has_ended(parent, _winapi.INFINITE)
     else:
+        # When the parent ends, the system gives this process another parent.
         while os.getppid() == parent:
             time.sleep(PARENT_CHECK_S)
 
@@ -230,7 +245,7 @@ def is_alive(pid: int) -> bool:
         if sys.platform == "win32":
             return not _has_ended(pid, timeout_ms=0)
         else:
-            os.kill(pid, 0)
+            os.kill(pid, 0)  # signal 0 is not sent; the call only checks that the process exists
     except ProcessLookupError:
         return False
     except PermissionError:
@@ -242,7 +257,7 @@ def kill(pid: int) -> None:
     """End a process at once, unless it has ended or belongs to another user."""
     with contextlib.suppress(OSError):
         if sys.platform == "win32":
-            os.kill(pid, signal.SIGTERM)
+            os.kill(pid, signal.SIGTERM)  # on Windows, this kills at once
         else:
             os.kill(pid, signal.SIGKILL)
 
@@ -293,7 +308,12 @@ class ProcessTree:
     """A child of the kind TREE, with all processes that it starts."""
 
     def __init__(self, pid: int) -> None:
-        """Let the child run. On Windows, the tree ends with this object. Raises OSError."""
+        """Take charge of the child `pid`. Raises OSError.
+
+        On POSIX, the tree is the child's process group, and nothing needs to be done. On Windows,
+        the child was started suspended. It is put into a new job object, and only then resumed.
+        There, all processes of the tree are killed when this object is garbage collected.
+        """
         self._pid = pid
         if sys.platform == "win32":
             import psutil
@@ -330,6 +350,8 @@ def lower_priority(pid: int, nice: int) -> None:
         import psutil
 
         try:
+            # `psutil.Process()` is this process. The other process must not get a higher priority
+            # than this one has.
             if nice >= MIN_IDLE_NICE or psutil.Process().nice() == psutil.IDLE_PRIORITY_CLASS:
                 psutil.Process(pid).nice(psutil.IDLE_PRIORITY_CLASS)
             else:
@@ -356,6 +378,7 @@ def exit_reason(code: int) -> str:
         return f"exit code 0x{code:X}"
     if code >= 0:
         return f"exit code {code}"
+    # Popen reports the end by signal n as the code -n.
     try:
         return f"killed by {signal.Signals(-code).name}"
     except ValueError:  # real-time signals have no names
@@ -391,6 +414,7 @@ if sys.platform == "win32":
         has_console = ctypes.WinDLL("kernel32").GetConsoleCP() != 0  # pythonw has no console
         if kind is Kind.FOREGROUND:
             return 0 if has_console else subprocess.CREATE_NO_WINDOW
+        # A new process group does not get the console's Ctrl-C.
         flags = subprocess.CREATE_NEW_PROCESS_GROUP
         if is_redirected or kind is Kind.DETACHED or not has_console:
             flags |= subprocess.CREATE_NO_WINDOW
@@ -408,7 +432,7 @@ if sys.platform == "win32":
             handle = _winapi.OpenProcess(_winapi.SYNCHRONIZE, False, pid)
         except PermissionError:
             raise
-        except OSError:
+        except OSError:  # there is no process with this id
             return True
         try:
             return _winapi.WaitForSingleObject(handle, timeout_ms) == _winapi.WAIT_OBJECT_0
@@ -419,13 +443,15 @@ if sys.platform == "win32":
         """Create a job object whose processes are killed when its handle is closed."""
         import win32job
 
-        jobs: Any = win32job  # its stubs lack the results
+        jobs: Any = win32job  # Any, because the module's type stubs lack the return types
         job = jobs.CreateJobObject(None, "")
         limits = jobs.QueryInformationJobObject(job, jobs.JobObjectExtendedLimitInformation)
         limits["BasicLimitInformation"]["LimitFlags"] = jobs.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE
         jobs.SetInformationJobObject(job, jobs.JobObjectExtendedLimitInformation, limits)
         return job
 
+    # Returns the one job object of `end_with_this_process`. The cache keeps its handle open until
+    # this process ends, and Windows then kills the processes in it.
     _job_of_children = functools.cache(_new_job)
 
     def _add_to_job(job: Any, pid: int) -> None:
@@ -444,6 +470,7 @@ if sys.platform == "win32":
 else:
 
     def _signal_group(leader: int, number: int) -> None:
+        """Send the signal `number` to the process group that the process `leader` leads."""
         # macOS refuses a signal to a group in which only zombies are left.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(leader, number)

@@ -9,6 +9,10 @@ Terms:
 - the *joint model* is the final model, which all peers share;
 - rounds *by the clock* last a fixed time instead of a fixed number of steps.
 
+`peer` is the object that `gossipd.attach` returns: the script's connection to its daemon. A
+callback calls `founding_steps` before it attaches, `tell_plan` after it has attached, and
+`wait_for_joint_model` when the trainer has stopped. `say` prints a line for the user.
+
 Rules kept here:
 - a trainer never takes more steps than its script has planned. If its steps end before the run
   does, or it stops early, it waits, and its daemon goes on averaging with other peers;
@@ -72,8 +76,11 @@ def tell_plan(
             f"resumed at step {resumed_at}: the weights and the schedule are those of the run, at"
             f" step {peer.steps_done} of {peer.steps}. The checkpoint gives the optimizer's state"
         )
+    # Compare the steps that remain in the trainer's plan with those that remain in the run.
     trainer_steps = planned - resumed_at
     run_steps = peer.steps - peer.steps_done
+    # `round_s` is the length of a round by the clock, in seconds. With such rounds, the trainer
+    # trains as long as the run lasts, so the numbers of steps do not matter.
     if peer.round_s:
         say(f"the rounds go by the clock, {peer.round_s:g} s each, and the schedule follows them")
     elif planned and trainer_steps < run_steps:
@@ -90,7 +97,10 @@ def tell_plan(
 
 
 def wait_for_joint_model(peer: Peer) -> None:
-    """Train no further, and take the run's final model."""
+    """Train no further, wait for the end of the run, and take the joint model. If that fails or is
+    interrupted, disconnect and tell the user that the script's model is not the joint one.
+    """
+    # There is nothing to wait for if the script trains alone, or has left the run already.
     if not peer.is_in_job:
         return
     try:

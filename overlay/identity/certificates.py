@@ -5,6 +5,11 @@ authority's key. The *founder*, the peer that created the network, holds that ke
 ordinary members and *issuers*, and an issuer can certify further members. An issuer's certificate
 is a CA certificate with path length zero, so an issuer cannot appoint further issuers.
 
+`certify` issues a chain, and `check_chain` verifies one. `read_chain` only reads a chain, and
+checks no signature. A certificate's *path length* is the number of CA certificates that may follow
+below it. Here it is 1 for the authority, 0 for the founder and the issuers, and None for an
+ordinary member, whose certificate is no CA certificate.
+
 Rules kept here:
 - a certificate has the id of its key as its common name, and the member's role as its
   organizational unit. The id is always computed from the key, and never read from the name. The
@@ -43,7 +48,7 @@ Role = Literal["founder", "issuer", "member"]
 ROLES: tuple[Role, ...] = ("founder", "issuer", "member")
 Chain = tuple[bytes, ...]
 
-LIFETIME_S = 90 * 86400.0
+LIFETIME_S = 90 * 86400.0  # the default validity of a member's certificate
 AUTHORITY_YEARS = 20
 BACKDATED = datetime.timedelta(days=7)
 # A member's certificate has about 400 bytes, and a chain two of them.
@@ -52,7 +57,7 @@ MAX_SITE = 64  # characters (RFC 5280, ub-organization-name)
 ORGANIZATION = bytes.fromhex("060355040a")  # the OID of that attribute, in DER
 # The OID of the attribute "title", in DER.
 TITLE = bytes.fromhex("060355040c")
-RELAY = "relay"
+RELAY = "relay"  # the title in a relay's certificate
 
 
 class BadCertificate(Exception):
@@ -103,10 +108,12 @@ def certify(
     `issuer` is the chain of the issuing member; it is empty if `issuer_key` is the authority's key.
     Raises ValueError if the issuing member may not grant this role.
     """
+    # Only the authority's key may grant a role that can issue certificates.
     if role != "member" and issuer:
         raise ValueError("only the network's founder appoints issuers")
     issuer_certificate = _load(issuer[0] if issuer else authority)
     now = datetime.datetime.now(datetime.UTC)
+    # A certificate expires no later than its issuer's certificate.
     end = min(now + datetime.timedelta(seconds=lifetime_s), issuer_certificate.not_valid_after_utc)
     path_length = None if role == "member" else 0
     name = _name(key_id(public_key), role, site, is_relay=is_relay)
@@ -158,6 +165,7 @@ def request(key: Ed25519PrivateKey) -> bytes:
     holds the key.
     """
     builder = x509.CertificateSigningRequestBuilder().subject_name(_name(key_id(key), "member"))
+    # Ed25519 takes no separate hash algorithm, so the second argument is None.
     return builder.sign(key, None).public_bytes(serialization.Encoding.DER)
 
 
@@ -214,20 +222,24 @@ def _verified(chain: Chain, authority: bytes) -> Certified:
     members' certificates arrive again and again.
     """
     parsed = _parsed_chain(chain)
+    # Each certificate must be signed by the next one in the chain, and the last by the authority.
     for below, above in zip(parsed, (*parsed[1:], _load(authority)), strict=True):
         try:
             below.verify_directly_issued_by(above)
         except Exception:  # a wrong signature, or one of a kind that the parser does not know
             raise BadCertificate("foreign", "certified by another network's authority") from None
+    # The issuer's certificate, if there is one, must be a CA certificate.
     if any(_path_length(above) is None for above in parsed[1:]):
         raise BadCertificate("foreign", "certified by a member that may not certify anybody")
     certified = _read(parsed)
+    # An issuer can certify only ordinary members. Higher roles come straight from the authority.
     if certified.role != "member" and len(parsed) > 1:
         raise BadCertificate("foreign", "an issuer appointed by an issuer")
     return certified
 
 
 def _read(parsed: tuple[x509.Certificate, ...]) -> Certified:
+    """Call `_contents_of`, and turn any error of the parser into BadCertificate."""
     try:
         return _contents_of(parsed)
     except BadCertificate:
@@ -237,10 +249,13 @@ def _read(parsed: tuple[x509.Certificate, ...]) -> Certified:
 
 
 def _contents_of(parsed: tuple[x509.Certificate, ...]) -> Certified:
-    leaf = parsed[0]
+    """Read the contents of a parsed chain, without checking signatures or the time."""
+    leaf = parsed[0]  # the member's own certificate
     key = leaf.public_key()
     if not isinstance(key, Ed25519PublicKey):
         raise BadCertificate("malformed", "a certificate of another kind of key")
+    # The role is the subject's only organizational unit. It must fit the certificate's rights: an
+    # ordinary member has no CA certificate, and every other role has one.
     units = leaf.subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)
     role = next((role for role in ROLES if [str(unit.value) for unit in units] == [role]), None)
     if role is None or (_path_length(leaf) is None) != (role == "member"):
@@ -258,12 +273,13 @@ def _contents_of(parsed: tuple[x509.Certificate, ...]) -> Certified:
         key_id(key),
         public_bytes(key),
         role,
+        # `begins_at` and `expires_at`: a chain is valid while all its certificates are valid.
         max(certificate.not_valid_before_utc.timestamp() for certificate in parsed),
         min(certificate.not_valid_after_utc.timestamp() for certificate in parsed),
         tuple(issuers),
-        # A site is printed in terminals.
+        # A site's name is printed in terminals, so a long or unprintable name is ignored.
         site if len(site) <= MAX_SITE and site.isprintable() else "",
-        any(title.value == RELAY for title in titles),
+        any(title.value == RELAY for title in titles),  # `is_relay`
     )
 
 
@@ -279,12 +295,14 @@ def _path_length(certificate: x509.Certificate) -> int | None:
 
 
 def _parsed_chain(chain: Chain) -> tuple[x509.Certificate, ...]:
+    """Parse each certificate of an untrusted chain. Raises BadCertificate."""
     if not 1 <= len(chain) <= MAX_CHAIN:
         raise BadCertificate("malformed", "a chain has one or two certificates")
     return tuple(_parsed(der) for der in chain)
 
 
 def _parsed(der: bytes) -> x509.Certificate:
+    """Parse an untrusted certificate, after a check of its size. Raises BadCertificate."""
     if len(der) > MAX_CERTIFICATE_BYTES:
         raise BadCertificate("malformed", "a certificate of more than 2 KiB")
     try:
@@ -294,6 +312,7 @@ def _parsed(der: bytes) -> x509.Certificate:
 
 
 def _load(der: bytes) -> x509.Certificate:
+    """Parse a certificate. Unlike `_parsed`, this lets the library's own errors through."""
     with warnings.catch_warnings():
         # Refuse a serial number below 1 (RFC 5280, section 4.1.2.2), which the library so far
         # accepts with a warning.
@@ -302,6 +321,9 @@ def _load(der: bytes) -> x509.Certificate:
 
 
 def _name(identity: str, role: str, site: str = "", *, is_relay: bool = False) -> x509.Name:
+    """Build a certificate's subject, as the module's docstring describes it. `identity` is the id
+    of the certified key.
+    """
     attributes = [
         x509.NameAttribute(NameOID.COMMON_NAME, identity),
         x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, role),

@@ -5,6 +5,11 @@ The graph's nodes are the job's *learners*, the members that train it. Every pee
 graph from its member table, without any negotiation. The job's `Choice` names the kind of graph
 (its *topology*), and the *rings* are pseudo-random cyclic orders of all members, from which the
 graphs are built (`overlay.topology`).
+
+A job can need two graphs. `topology` is for the ordinary rounds, each of which only brings the
+models closer together. `exact` is for the *merge* after the last round, which leaves all learners
+with the same average, like an all-reduce. A *link* is a lasting connection between two members, and
+a peer needs one to each of its partners.
 """
 
 from __future__ import annotations
@@ -27,6 +32,7 @@ class JobGraph:
         self._rings = rings
         self._takes_part = takes_part
         self.choice = choice
+        # The graph of the ordinary rounds.
         self.topology: Topology = make(choice, rings, takes_part, table.get, seed=seed)
         # A second graph that computes the exact average, with one partner per round. None while
         # this peer does not need it.
@@ -42,6 +48,7 @@ class JobGraph:
     def wanted(self) -> frozenset[str]:
         """The members to which this peer needs a link for this job."""
         links = self.topology.links(self.me)
+        # Some jobs need a link between every two learners, and not only between partners.
         if self.choice.links_all and self._takes_part(self.me):
             links = frozenset(self.learners()) - {self.me}
         return links if self.exact is None else links | self.exact.links(self.me)
@@ -50,7 +57,7 @@ class JobGraph:
         """Build `exact` from all learners except those in `but`, and add its links to `wanted`.
         None removes that graph."""
         self.but = but
-        if but is None:
+        if but is None:  # an empty set is different: it builds the graph from all learners
             self.exact = None
             return
         members: IsMember = lambda peer: peer not in but and self._takes_part(peer)  # noqa: E731

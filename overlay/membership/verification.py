@@ -9,6 +9,9 @@ Terms:
   prove it;
 - a *revocation* excludes a member for good.
 
+`table` is this peer's table of members. `signer` checks signatures and certificates. Each of the
+functions `_records`, `_fates`, `_accusations` and `_revocations` filters one kind of item.
+
 Rules kept here:
 - an item that changes nothing, because it is old or known, is dropped before its signature is
   checked. A check takes a tenth of a millisecond, and every message arrives several times. There is
@@ -51,9 +54,13 @@ def believed(
     before their signatures are checked.
     """
     match message:
+        # Recent changes, spread by gossip. The records are verified first, because the fates and
+        # accusations of the same message may refer to them.
         case News():
             records = _records(message.records, signer, table)
             known = _Known(table, records)
+            # `is_news` knows only the table, so it cannot judge an accusation against a member
+            # whose record arrives with this message. Such an accusation is kept.
             news = [a for a in message.accusations if known.is_new(a.subject) or is_news(a)]
             return msgspec.structs.replace(
                 message,
@@ -61,9 +68,11 @@ def believed(
                 fates=_fates(message.fates, signer, known),
                 accusations=_accusations(news, signer, known),
             )
+        # A part of the neighbour's table, sent to repair differences between the two tables.
         case SyncPage():
             records = _records(message.records, signer, table)
             fates = _fates(message.fates, signer, _Known(table, records))
+            # The exception of the first rule: these old records are kept unchecked.
             disputed = tuple(record for record in message.records if _is_disputed(record, table))
             return msgspec.structs.replace(message, records=records + disputed, fates=fates)
         case Revoked():
@@ -90,10 +99,14 @@ class _Known:
 
 
 def _records(records: tuple[Record, ...], signer: Signer, table: Membership) -> tuple[Record, ...]:
+    """Return the records that would change the table and have a valid signature and certificate.
+    Records of unknown members with a revoked issuer are dropped. Raises Forged.
+    """
     try:
         return tuple(
             record
             for record in records
+            # The cheap test comes first. `signer.knows` then verifies the record.
             if table.would_learn(record)
             and signer.knows(record)
             and not _has_revoked_issuer(record, table)
@@ -117,25 +130,32 @@ def _has_revoked_issuer(record: Record, table: Membership) -> bool:
 
 
 def _fates(fates: tuple[Fate, ...], signer: Signer, known: _Known) -> tuple[Fate, ...]:
+    """Verify each fate with `_fate`, and return those that are not dropped. Raises Forged."""
     checked = (_fate(fate, signer, known) for fate in fates)
     return tuple(fate for fate in checked if fate is not None)
 
 
 def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
     """Verify one fate. Returns it with only its valid votes, or None to drop it. Raises Forged."""
+    # The table has exactly this death or departure already, so no signature needs a check.
     if not fate.is_live and known.table.fates.get(fate.peer_id) == fate:
         return fate
+    # A revocation must come as a signed `Revocation`, and never as a fate.
     if fate.state is State.REVOKED:
         raise Forged("a revocation without a signature")
     record = known.get(fate.peer_id)
+    # The member has refuted this fate since, with a higher incarnation.
     if record is not None and fate.incarnation < record.incarnation:
         return None
+    # A member that leaves signs that itself, so this fate needs no votes.
     if fate.state is State.LEFT:
         if record is None:
             return None
         if not signer.has_left(record, fate):
             raise Forged(f"a goodbye that {short(fate.peer_id)} did not sign")
         return fate
+    # The fate says suspect or dead. Drop it if the member is unknown, or if the fate's incarnation
+    # is ahead of the member's (the last rule). Otherwise keep it, with the votes that are valid.
     if record is None or fate.incarnation > record.incarnation:
         return None
     votes = tuple(v for v in fate.votes if _is_vote_valid(fate.peer_id, v, signer, known))
@@ -145,6 +165,7 @@ def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
 def _accusations(
     accusations: Iterable[Accusation], signer: Signer, known: _Known
 ) -> tuple[Accusation, ...]:
+    """Return the valid accusations whose observer's certificate has not expired. Raises Forged."""
     return tuple(
         accusation
         for accusation in accusations
@@ -155,6 +176,11 @@ def _accusations(
 
 
 def _is_vote_valid(subject: str, vote: Vote, signer: Signer, known: _Known) -> bool:
+    """Verify an observer's vote against the member `subject`.
+
+    Returns False if either member is unknown, or if the vote is about another incarnation than the
+    subject's current one. Raises Forged if the observer has not signed the vote.
+    """
     record = known.get(subject)
     observer = known.get(vote.observer)
     if record is None or observer is None or vote.incarnation != record.incarnation:
@@ -167,6 +193,9 @@ def _is_vote_valid(subject: str, vote: Vote, signer: Signer, known: _Known) -> b
 def _revocations(
     revocations: tuple[Revocation, ...], signer: Signer, table: Membership
 ) -> tuple[Revocation, ...]:
+    """Return the revocations that are new to this peer, and have not ended yet. Raises Forged if
+    the author of a new revocation had no right to it.
+    """
     news = tuple(filter(table.revocations.is_news, revocations))
     for revocation in news:
         if not signer.may_revoke(revocation):

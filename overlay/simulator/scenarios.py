@@ -8,6 +8,11 @@ are shown in the command's help.
 A scenario gets a network in its steady state and returns measurements in seconds, counts and rates.
 Every scenario measures how long the network needs to recover after the last failure (`healed_s`),
 and counts healthy members that were declared dead.
+
+The measurements `known_first_s`, `known_median_s` and `known_last_s` say how soon the news of a
+scenario spread, such as a death or a new member. They are None if they do not apply. `spread`
+computes the first, the median and the last of a list of times, counted from a given start. A peer
+has a *number* in the simulator, and an *id* in the protocol. All times are simulated.
 """
 
 from __future__ import annotations
@@ -61,9 +66,11 @@ class Run:
         """Draw the numbers of the peers that will fail. With `relays`, draw only from the peers
         that others can dial.
         """
+        # A hidden peer is one that others cannot dial, as behind a NAT router.
         hidden = self.network.hidden if relays else ()
         numbers = sorted(n for n, peer in self.network.peers.items() if peer.id not in hidden)
         count = max(1, round(self.options.fraction * len(numbers)))
+        # At least one of the candidates is spared.
         return sorted(self.rng.sample(numbers, min(count, len(numbers) - 1)))
 
     def wait_until_whole(self, since: float, *, also: Callable[[], bool] = lambda: True) -> None:
@@ -74,15 +81,21 @@ class Run:
         reached.
         """
         network = self.network
+        # The links that each survivor should have once the network has recovered.
         wanted = network.neighbours_of_all(self.survivors())
+        # The stages: the survivors form one connected graph; each survivor has all its links; and
+        # both hold at once. A stage that is not reached in time stays None.
         measured: Measurements = {"one_component_s": None, "full_degree_s": None, "healed_s": None}
         while network.now - since < self.options.limit_s:
-            is_connected, full = network.is_whole(wanted)
+            is_connected, has_all_links = network.is_whole(wanted)
             took = network.now - since
-            for name, holds in (("one_component_s", is_connected), ("full_degree_s", full)):
+            for name, holds in (
+                ("one_component_s", is_connected),
+                ("full_degree_s", has_all_links),
+            ):
                 if holds and measured[name] is None:
                     measured[name] = took
-            if is_connected and full and measured["healed_s"] is None:
+            if is_connected and has_all_links and measured["healed_s"] is None:
                 measured["healed_s"] = took
             if measured["healed_s"] is not None and also():
                 break
@@ -108,6 +121,7 @@ def relays(run: Run) -> Measurements:
 def _kill(run: Run, victims: list[int]) -> Measurements:
     """Let the victims fail at once, and measure how soon the survivors detect it and recover."""
     network = run.network
+    # For each victim, the network will record the time at which each survivor learns of its death.
     network.learned = {network.peers[number].id: array("d") for number in victims}
     began = network.now
     match run.options.how:
@@ -116,11 +130,12 @@ def _kill(run: Run, victims: list[int]) -> Measurements:
             network.free_machines(*victims)
         case "blackhole":
             network.cut_off(*victims)
-        case _:
+        case _:  # "stop"
             for number in victims:
                 network.stop(number)
     network.survivors = {peer.id for peer in run.survivors()}
     survivors = len(network.survivors)
+    # Also wait until every survivor has learned of every death.
     run.wait_until_whole(
         began, also=lambda: all(len(times) >= survivors for times in network.learned.values())
     )
@@ -155,12 +170,14 @@ def churn(run: Run) -> Measurements:
     began = network.now
     joined = []
     number = max(network.peers) + 1
+    # The times of the next join and the next departure, in seconds after `began`.
     next_join, next_leave = (_next(rng, rate) for rate in (options.joins, options.leaves))
     # Start times of new peers that not all others know yet.
     pending: dict[str, float] = {}
     # For each new peer, the seconds until all others knew it.
     waits: list[float] = []
     while (elapsed := network.now - began) < options.duration_s:
+        # Start the new peers that are due. Each joins through one random running peer.
         while next_join <= elapsed:
             through = rng.choice(network.up())
             record = run.make_record(number)
@@ -169,6 +186,7 @@ def churn(run: Run) -> Measurements:
             joined.append(peer.id)
             number += 1
             next_join += _next(rng, options.joins)
+        # Remove the peers that are due: half leave in order, and half crash. Two always remain.
         while next_leave <= elapsed and len(network.up()) > 2:
             leaver = rng.choice(network.up())
             pending.pop(leaver.id, None)
@@ -176,6 +194,7 @@ def churn(run: Run) -> Measurements:
             next_leave += _next(rng, options.leaves)
         network.run_for(CHECK_EVERY_S)
         waits += _remove_known(network, pending)
+    # The joins and departures are over. Measure the recovery.
     ended = network.now
     run.wait_until_whole(ended, also=lambda: _agree(network))
     waits += _remove_known(network, pending)
@@ -204,12 +223,15 @@ def partition(run: Run) -> Measurements:
     numbers = sorted(network.peers)
     run.rng.shuffle(numbers)
     began = network.now
+    # Deal the shuffled peers into groups that cannot reach each other.
     network.partition(*(sorted(numbers[g :: options.groups]) for g in range(options.groups)))
     network.run_for(options.duration_s)
+    # Each group declares the other groups' members dead. `deaths_said` has the times of that.
     known = spread(network.deaths_said, began)
     ended = network.now
     network.heal()
     run.wait_until_whole(ended, also=lambda: _agree(network))
+    # After a partition, the network counts as healed only when all tables agree again too.
     agreed = network.now - ended if _agree(network) else None
     return {
         **run.measurements,
@@ -238,6 +260,10 @@ def _interrupt_repeatedly(
     network = run.network
     options = run.options
     rng = run.rng
+    # Each affected peer goes through a cycle of timers: `start_interruption` schedules
+    # `end_interruption`, which schedules the next start. A peer is *excused* during an
+    # interruption, and for AFTERMATH_S after it: if others declare it dead then, that is not
+    # counted as a false death.
     ends = network.now + options.duration_s
 
     def start_interruption(number: int) -> None:
@@ -264,11 +290,13 @@ def _interrupt_repeatedly(
     for number in affected:
         network.later(rng.expovariate(1 / options.up_s), start_interruption, number)
     network.run_for(options.duration_s)
+    # End the interruptions that still last, and measure the recovery.
     for number in affected:
         restore(number)
     run.wait_until_whole(network.now, also=lambda: _agree(network))
     return {
         **run.measurements,
+        # The number of affected peers, and how often one of them was rightly declared dead.
         "hit": len(affected),
         "deaths_of_the_hit": len(network.true_deaths),
         "known_first_s": None,
@@ -292,6 +320,7 @@ def _agree(network: ObservedNetwork) -> bool:
         first.live_count == len(up)
         and all(first.state(peer.id) is State.ALIVE for peer in up)
         and all(peer.machine.table.digest == first.digest for peer in up)
+        # A table has a "fate" for each member that is not alive. A live fate is a suspicion.
         and not any(f.is_live for peer in up for f in peer.machine.table.fates.values())
     )
 

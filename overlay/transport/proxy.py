@@ -5,6 +5,9 @@ The usual variables name the proxy: HTTPS_PROXY or ALL_PROXY, with exceptions in
 addresses, and ranges such as 10.0.0.0/8. The proxy only passes on bytes: TLS runs between the two
 peers.
 
+The calls go from `open_stream` (tries a direct connection first) to `connect_through` (keeps the
+rule about passwords), to `_tunnel` (connects to the proxy), and to `_ask` (sends the request).
+
 Rules kept here:
 - an error has the proxy's answer and a remedy, but never the password;
 - a password that was refused is not sent again for REFUSED_S, because a few wrong ones lock an
@@ -41,7 +44,8 @@ DIRECT_S = 1.0
 # half an hour.
 REFUSED_S = 3600.0
 FIRST_ANSWER_S = 5.0  # a proxy that takes longer has accepted the password, and is connecting
-PORTS = {"http": 80, "https": 443}
+PORTS = {"http": 80, "https": 443}  # the default port for each scheme of a proxy's URL
+# The texts below are remedies: they tell the user what to do. REMEDIES is by HTTP status code.
 FORM = "set HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT, with special characters as in URLs"
 NO_TLS = "write http:// if it has no TLS, or name its certificate authority in SSL_CERT_FILE"
 REMEDIES = {
@@ -104,10 +108,12 @@ class _ProxyState:
     refusal: Failure | None = None  # the failure with which the proxy last refused the password
     # When that was, on Trio's clock.
     refused_at: float = -math.inf
+    # True once the proxy has answered without asking for authentication, or has taken longer than
+    # FIRST_ANSWER_S. Requests are then no longer made inside the lock `turn`.
     accepts_password: bool = False
     # Held during the first request with a password, so that other connections wait for its answer.
     turn: trio.Lock = field(default_factory=trio.Lock)
-    # (host, port) reached by proxy.
+    # Each (host, port) whose last connection went through the proxy. It gets no direct attempt.
     reaches: set[tuple[str, int]] = field(default_factory=set)
 
 
@@ -115,6 +121,7 @@ _proxy_state = trio.lowlevel.RunVar[_ProxyState]("proxy")
 
 
 def _state() -> _ProxyState:
+    """Return the state of this `trio.run`, and create it at the first call."""
     state = _proxy_state.get(_ProxyState())
     _proxy_state.set(state)
     return state
@@ -135,13 +142,15 @@ async def open_stream(host: str, port: int) -> trio.abc.Stream:
     if not (proxy := proxy_for(host)):
         return await trio.open_tcp_stream(host, port)
     state = _state()
-    direct = None
+    direct = None  # the error of the direct attempt, if it fails
     if (host, port) not in state.reaches:
+        # If the proxy's URL is unusable, the direct attempt is the only chance, and has no limit.
         with trio.move_on_after(DIRECT_S if _parse_url(proxy) else math.inf):
             try:
                 return await trio.open_tcp_stream(host, port)
             except OSError as error:
                 direct = error
+    # Now try the proxy. If that fails too, the next call begins with a direct attempt again.
     state.reaches.discard((host, port))
     try:
         stream = await connect_through(proxy, host, port)
@@ -164,6 +173,7 @@ def proxy_for(host: str) -> str:
     proxies = getproxies()
     url = proxies.get("https") or proxies.get("all") or ""
     exceptions = re.split(r"[\s,]+", proxies.get("no", "").strip())
+    # urllib matches the names in NO_PROXY, but not its address ranges, which are checked next.
     if not url or proxy_bypass_environment(host, {"no": ",".join(exceptions)}):
         return ""
     if any(_is_in_range(host, exception) for exception in exceptions):
@@ -187,6 +197,7 @@ def _parse_url(proxy: str) -> SplitResult | None:
         parts = urlsplit(proxy)
         if parts.scheme in PORTS and parts.hostname and parts.port != 0:
             return parts
+    # Do not repeat the warning for every connection.
     if _state().failure != UNUSABLE:
         _state().failure = UNUSABLE
         log.warning("%s", UNUSABLE)
@@ -198,7 +209,11 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
     if (parts := _parse_url(proxy)) is None:
         raise ProxyFailed(UNUSABLE)
     state = _state()
+    # Keep the rule about passwords. While the password is unproven, the request is made inside the
+    # lock, so only one connection at a time can send a wrong password. Later requests are made
+    # after the lock, in parallel.
     async with state.turn:
+        # The proxy has refused the password recently: fail without sending it again.
         if state.refusal and trio.current_time() < state.refused_at + REFUSED_S:
             raise ProxyFailed(state.refusal)
         if parts.username and not state.accepts_password:
@@ -206,6 +221,8 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
             # password.
             with trio.CancelScope(relative_deadline=FIRST_ANSWER_S, shield=True):
                 return await _tunnel(parts, host, port)
+            # This line is reached only if FIRST_ANSWER_S has passed without an answer. A refusal
+            # would have come sooner, so the password counts as accepted. Ask again below.
             state.accepts_password = True
     return await _tunnel(parts, host, port)
 
@@ -214,12 +231,14 @@ async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
     """Connect to the proxy and ask it for a tunnel to host:port. Raises ProxyFailed."""
     state = _state()
     name = parts.hostname or ""
+    # The stack closes the connection on every way out, except when the tunnel is open.
     async with contextlib.AsyncExitStack() as unless_open:
         try:
             stream: trio.abc.Stream = await trio.open_tcp_stream(
                 name, parts.port or PORTS[parts.scheme]
             )
             unless_open.push_async_callback(trio.aclose_forcefully, stream)
+            # This TLS is between this peer and the proxy. The peers' own TLS runs inside it.
             if parts.scheme == "https":
                 context = await trio.to_thread.run_sync(_system_authorities)
                 stream = secure = TlsStream(stream, context, server_side=False, host=name)
@@ -235,10 +254,11 @@ async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
             raise ProxyFailed(Failure(f"{broken}: it has closed")) from None
         state.accepts_password = not answer.wants_authentication
         if answer.status.startswith("2"):
-            unless_open.pop_all()
+            unless_open.pop_all()  # the tunnel is open, so keep the connection
             return stream
         refusal = _explain_refusal(name, answer)
         if answer.wants_authentication and parts.username:
+            # The password was refused. `connect_through` does not send it again for REFUSED_S.
             state.refusal = refusal
             state.refused_at = trio.current_time()
             log.warning("%s. The proxy is not asked again for an hour", refusal)
@@ -246,6 +266,7 @@ async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
 
 
 def _explain_refusal(proxy_name: str, answer: _Answer) -> Failure:
+    """Turn the proxy's refusal into a cause and a remedy for the user."""
     offers_basic = any(scheme.lower() == "basic" for scheme in answer.schemes)
     if answer.wants_authentication and answer.schemes and not offers_basic:
         offered = " or ".join(answer.schemes)[:80]
@@ -260,6 +281,7 @@ def _explain_refusal(proxy_name: str, answer: _Answer) -> Failure:
     )
 
 
+# Returns a TLS context that trusts the system's certificate authorities. It is made only once.
 _system_authorities = functools.cache(ssl.create_default_context)
 
 
@@ -277,6 +299,7 @@ async def _ask(stream: trio.abc.Stream, target: str, proxy: SplitResult) -> _Ans
             raise trio.BrokenResourceError
         answer += byte
     status_line, *headers = answer.decode("ascii", "replace").split("\r\n")
+    # "HTTP/1.1 403 Forbidden" gives the status "403 Forbidden".
     return _Answer(status_line.partition(" ")[2][:80], _offered_schemes(headers))
 
 
@@ -289,9 +312,10 @@ def _offered_schemes(headers: list[str]) -> tuple[str, ...]:
         name, _, value = header.partition(":")
         if name.lower() != "proxy-authenticate":
             continue
+        # Remove the quoted strings first, because a comma inside them separates nothing.
         without_quoted = re.sub(r'"(?:\\.|[^"\\])*"?', "", value)
         for item in without_quoted.split(","):
-            # After the name of a parameter, `=` follows.
+            # An item names a scheme if its first word is not followed by `=`, as a parameter's is.
             if scheme := re.match(r"([\w-]+)(?:$|\s+[^=\s])", item.strip()):
                 schemes.append(scheme[1])
     return tuple(dict.fromkeys(schemes))

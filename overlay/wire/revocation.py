@@ -6,6 +6,9 @@ others; a *plain* member may not. A member's *record* is its signed description 
 includes its certificate chain. A peer id is derived from a key, so a member that changes its key
 gets a new id, its *successor*.
 
+A revocation's *author* is whoever has signed it. `is_authorised` checks the rules below for a
+revocation that another peer has sent.
+
 Rules kept here:
 - the network's authority revokes any member. An issuer revokes plain members that it certified. A
   member revokes itself when it changes its key, and names the new key's id, its successor. The new
@@ -73,6 +76,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     consent: bytes = b""
 
     def __post_init__(self) -> None:
+        """Check the form of the fields. msgspec also calls this for each decoded revocation."""
         if not is_id(self.peer_id) or (self.successor and not is_id(self.successor)):
             raise ValueError("peer id of the wrong form")
         if not 0 <= self.at < 2**53 or not 0 <= self.ends_at <= self.at + LONGEST_S:
@@ -83,6 +87,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
             raise ValueError("reason too long or not printable")
         if len(self.signature) != SIGNATURE_BYTES:
             raise ValueError("signature of the wrong form")
+        # A successor needs a member's own revocation (with a chain), in the form that has an end.
         if self.successor and not (self.ends_at and self.chain):
             raise ValueError("only a member names its successor")
         if len(self.consent) != (KEY_BYTES + SIGNATURE_BYTES if self.successor else 0):
@@ -115,8 +120,11 @@ def end_of(at: float, *certified: Certified) -> int:
     `certified` are its known certificates. The member may have others that last as long, and may
     get one more before all issuers know of the revocation.
     """
+    # A certificate that is issued at `at` would last the default lifetime, or as long as a known
+    # certificate. The backdating of a certificate's start is not part of its lifetime.
     lifetimes_s = (max(LIFETIME_S, c.expires_at - c.begins_at - BACKDATED_S) for c in certified)
     last = max(at + max(lifetimes_s), *(c.expires_at for c in certified))
+    # One more period covers a certificate from an issuer that learns of the revocation late.
     return _whole_periods(last + PERIOD_S)
 
 
@@ -133,18 +141,23 @@ def is_authorised(
     network: str,
 ) -> bool:
     """Return whether the revocation's author may revoke this member, and has signed it."""
+    # Without a chain, the author is the authority, which may revoke any member. Only its signature
+    # is checked. With a chain, the author is a member, and its right is checked first.
     key = authority_key
     if revocation.chain:
         try:
             # The author's role when it signed counts, so that all peers decide alike.
             author = check_chain(revocation.chain, authority, float(revocation.at))
             is_own = author.peer_id == revocation.peer_id
+            # A member's own revocation must last until all its certificates have expired.
             if is_own and revocation.end < end_of(revocation.at, author):
                 return False
+            # A member may revoke itself, and an issuer may revoke a member that it has certified.
             if is_own:
                 is_allowed = _is_succession(revocation, network)
             else:
                 is_allowed = _is_issuers_member(author, revocation, authority, network)
+            # The end must also be a multiple of PERIOD_S; see that constant.
             if not is_allowed or revocation.end % PERIOD_S:
                 return False
         except BadCertificate:
@@ -177,13 +190,17 @@ def _is_issuers_member(
     has issued. Raises BadCertificate.
     """
     record = revocation.subject
+    # The issuer must attach the revoked member's record as proof, and may name no successor.
     if record is None or record.peer_id != revocation.peer_id or revocation.successor:
         return False
+    # Verify the member's chain at the start of its validity, so that an expired chain passes too.
     begins_at = read_chain(record.chain).begins_at
     member = check_chain(record.chain, authority, begins_at)
     if revocation.end < end_of(revocation.at, member):
         return False
     return (
+        # The chain is that of a plain member, the author has issued it, and the member has signed
+        # the record with this chain in it.
         (member.peer_id, member.role) == (record.peer_id, "member")
         and author.peer_id in member.issuers
         and is_signed(member.public_key, record.signature, RECORD, network, record.words)
