@@ -6,6 +6,10 @@ It imports neither numpy nor PyTorch, because a caller that has an array or a te
 them already. Large tensors go to the daemon through shared memory where that is possible
 (`daemon.api.tensor_body`), and all others through the socket. The result is always in ordinary
 memory of this process.
+
+A `Target` says how to reach the daemon. In this file, `x` is the caller's value: an array, a
+tensor, or a dictionary of them. `arrays` is the same value as a dictionary of contiguous arrays or
+tensors on the CPU.
 """
 
 from __future__ import annotations
@@ -64,6 +68,7 @@ DTYPES = {
 SHARED_PATH = "/average/shared"
 SHARED_LENGTH = "Shared-Length"  # a header: the size of a file in shared memory
 MIN_SHARED_BYTES = 1 << 20  # measured: fewer bytes pass the socket just as fast
+# The exit code of a ControlError, by the daemon's reason for a failed mean.
 EXIT_CODES = {"timeout": TIMED_OUT, "refused": NOT_ALLOWED, "invalid": USAGE}
 
 
@@ -118,7 +123,7 @@ def last_mean(target: Target, like: T, parameters: Mapping[str, Any]) -> Average
     arrays = {name: _on_cpu(name, value) for name, value in _named(like).items()}
     target = _with_longer_timeout(target, parameters["timeout"])
     with request(target, "GET", f"/average?{urlencode(parameters, doseq=True)}") as response:
-        if response.status == 204:
+        if response.status == 204:  # "No Content": the daemon has no mean to return
             return None
         if response.status != 200:
             raise _failure(target, response)
@@ -128,6 +133,7 @@ def last_mean(target: Target, like: T, parameters: Mapping[str, Any]) -> Average
 
 
 def _named(x: object) -> Mapping[str, Any]:
+    """Return the caller's value as a dictionary. A single tensor gets the name SINGLE."""
     return x if isinstance(x, Mapping) else {SINGLE: x}
 
 
@@ -164,6 +170,8 @@ def _post_file(
     size_bytes = sum(map(len, file))
     if size_bytes < MIN_SHARED_BYTES:
         file = [b"".join(file)]  # the daemon then wakes once, and not for each tensor
+    # A large file for a daemon on the local socket: try shared memory. The request has no body, and
+    # passes the memory's file descriptor.
     elif not target.url:
         with memory_with(file) as memory, ExitStack() as stack:
             if memory is not None:
@@ -171,6 +179,7 @@ def _post_file(
                 headers = {SHARED_LENGTH: str(size_bytes)}
                 posting = request(target, "POST", path, b"", headers, descriptor=memory.descriptor)
                 response = stack.enter_context(posting)
+                # With this header, the daemon has written the mean into the same memory.
                 if response.getheader(SHARED_LENGTH):
                     yield response, stack.enter_context(memory.as_file())
                     return
@@ -179,16 +188,22 @@ def _post_file(
                 if response.status != 404:
                     yield response, response
                     return
+    # In all other cases, the file is the request's body.
     headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size_bytes)}
     with request(target, "POST", f"/average?{query}", file, headers) as response:
         yield response, response
 
 
 def _failure(target: Target, response: HTTPResponse) -> ControlError:
+    """Return the error for a response that has no mean. Raises ControlError for a status that is
+    not one of the daemon's usual refusals.
+    """
+    # An older daemon lacks the path (404), or lacks the method GET on it (405).
     if response.status in (404, 405):
         lacking = "average" if response.status == 404 else "last_mean"
         message = f"this daemon has no {lacking}; upgrade gossipd there, and restart it"
         return ControlError(REFUSED, message)
+    # The daemon reports a failure with the status 422, and describes it in JSON.
     error = json.loads(text_of(target, response, also=422))["error"]
     data = error["data"]
     if data["kind"] != "average_failed":
@@ -222,6 +237,7 @@ def _read_file(
     """
 
     def fill(memory: Any) -> Any:
+        """Read exactly as many bytes as `memory` holds into it, and return it."""
         prefer_large_pages(memoryview(memory))
         if len(memory) and response.readinto(memory) < len(memory):
             raise closed("the mean is not complete")
@@ -232,6 +248,7 @@ def _read_file(
     metadata = header.pop("__metadata__")
     _check_layout(header, sent)
     means = {}
+    # Read the tensors in the file's order, each straight into its final memory.
     for name in sorted(header, key=lambda name: header[name]["data_offsets"]):
         library = sys.modules["torch" if _is_tensor(sent[name]) else "numpy"]
         means[name] = library.empty_like(sent[name])
@@ -245,6 +262,7 @@ def _check_layout(header: Mapping[str, Any], arrays: Mapping[str, Any]) -> None:
     own_layout = {name: f"{_dtype(array)}{list(array.shape)}" for name, array in arrays.items()}
     if mean_layout == own_layout:
         return
+    # Name the first tensor that differs.
     name = min(
         name
         for name in {*mean_layout, *own_layout}
@@ -275,6 +293,7 @@ def _on_cpu(name: object, value: Any) -> Any:
     elif numpy is not None and isinstance(value, numpy.ndarray | numpy.generic):
         if hasattr(value, "mask"):
             raise TypeError(f"{name!r} is a masked array; fill in its missing values first")
+        # safetensors stores little-endian values in row-major order.
         array = numpy.asarray(value, value.dtype.newbyteorder("<"), order="C")
     else:
         raise TypeError(
@@ -287,6 +306,7 @@ def _on_cpu(name: object, value: Any) -> Any:
 
 
 def _dtype(array: Any) -> str | None:
+    """Return the safetensors name of an array's type, or None if that type is not supported."""
     return DTYPES.get(str(array.dtype).removeprefix("torch."))
 
 

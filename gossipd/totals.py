@@ -5,6 +5,9 @@ Each site's script calls `total` in the same order, so the calls are matched by 
 number. The daemons add the sites' arrays as integers. With more than two sites, they use secure
 aggregation, so no site sees another's array. Floats are converted to integers by
 `gossipd.fixed_point`.
+
+A *study* is a job among named sites, and a *run* is one execution of that job. A site's *terms* are
+its summands.
 """
 
 from __future__ import annotations
@@ -48,6 +51,7 @@ def total(array: Any) -> Any:
     a number gives a numpy value. Raises ValueError for other values, and ControlError if the total
     fails.
     """
+    # torch and pandas are not imported here: a caller with such a value has imported them already.
     torch = sys.modules.get("torch")
     if torch is not None and isinstance(array, torch.Tensor):
         tensor = array.detach().cpu()
@@ -60,22 +64,30 @@ def total(array: Any) -> Any:
             " first, as in counts.reindex(NAMES, fill_value=0).to_numpy()"
         )
     values = np.asarray(array)
+    # `[()]` turns an array without dimensions into a scalar, and leaves other arrays as they are.
     if values.dtype.kind == "f":
         return _total_of_floats(values.astype(np.float64))[()]
+    # "biu" are numpy's kinds for booleans, signed and unsigned integers.
     if values.dtype.kind not in "biu" or int(values.max(initial=0)) >= 2**63:
         raise ValueError("gossipd.total adds floats, and integers that fit into an int64")
     return _total_of_integers(values, "integers")[()]
 
 
 def _total_of_floats(values: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Add floats over all sites: convert each to integer digits, add these, and convert back."""
     if not (np.abs(values) < LARGEST).all():
         raise ValueError("gossipd.total adds finite numbers within ±3e26; leave out missing values")
     return floats_of(_total_of_integers(digits_of(values), "floats"))
 
 
 def _total_of_integers(values: NDArray[Any], kind: str) -> NDArray[np.int64]:
+    """Add an integer array over all sites. `kind` says whether it stands for "integers" or for
+    "floats".
+    """
     flat = values.astype("<i8").ravel()
     label = f"{kind} {values.shape}"
+    # Each piece is a total of its own, and replaces this site's terms. An empty array takes one
+    # call too.
     for at in range(0, max(1, flat.size), PIECE):
         flat[at : at + PIECE] = np.frombuffer(_ask(flat[at : at + PIECE].tobytes(), label), "<i8")
     return flat.reshape(values.shape)
@@ -88,6 +100,8 @@ def _ask(terms: bytes, label: str) -> bytes:
     daemon = connect()
     text = base64.b64encode(terms).decode()
     last_reason = ""
+    # Repeat the call until the sum is there, and print each new reason for the wait. Give up if a
+    # scheduler has told this script to end.
     while True:
         refuse_if_preempted()
         answer = daemon.call(
@@ -98,6 +112,7 @@ def _ask(terms: bytes, label: str) -> bytes:
         if answer["reason"] != last_reason:
             last_reason = answer["reason"]
             say(printable(last_reason))
+    # Warn only at the first total.
     if not _position.run and len(answer["sites"]) == 2:
         say("with two sites, totals are not masked: each can work out the other's terms")
     _position.run = answer["run"]

@@ -42,8 +42,10 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
     """
 
     def mistake(word: str, finding: str, hint: str) -> SchemaError:
+        """Build the error for the flag `word`: what is wrong with it, and what to do."""
         return SchemaError([Problem("command line", word, finding, hint)])
 
+    # Refuse the flags that do not go together. --seeds and --uplink need --compare.
     if not arguments.compare:
         raise mistake("--seeds" if arguments.seeds else "--uplink", "is for --compare", "add that")
     for flag, value in (("--lie", arguments.lie), ("--export", arguments.export)):
@@ -55,7 +57,9 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         hint = "for a built-in model, write an experiment with `kinds`: gossipd manual laboratory"
         raise mistake("--compare", "needs a training script", hint)
 
-    # The script was named directly, not with --train.
+    # Find the script's file and its arguments (`words`). `is_shown` is true if the user has named
+    # the script directly. Otherwise the script is part of the command in --train, which must have
+    # the form `python FILE.py …`, because the laboratory runs the file with its own Python.
     if script.is_shown:
         file = str(arguments.job)
         words = arguments.arguments
@@ -68,6 +72,7 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
             finding = f"--compare runs the script with gossipd's Python, {sys.executable}"
             raise mistake("--train", finding, "install gossipd in the script's environment")
         file = words.pop(0)
+    # The data is split into one part for each peer.
     partition = replace(job.partition, parts=arguments.peers or job.partition.parts)
     return Request(
         file,
@@ -91,6 +96,7 @@ def run_comparison(
     code = 0
     failure = ""
     try:
+        # Check before the training that the picture can be written.
         check_outputs(png, None)
         with display.open_display("gossipd local") as shown:
             for event in _events(request, limit_s):
@@ -108,6 +114,7 @@ def run_comparison(
         code = 130
         failure = "interrupted; every process was stopped"
 
+    # Print the results so far, even after a failure. The first failure decides the exit code.
     if results:
         summary = comparison_report.summarize(request, results)
         print(json.dumps(summary) if as_json else comparison_report.report(summary), flush=True)
@@ -126,12 +133,14 @@ def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Resu
     """Start the laboratory, and yield what it reports. Raises PeerFailed, ControlError."""
     if lacks_torch():
         raise PeerFailed(NO_TORCH)
+    # A child of the kind APART does not get the terminal's Ctrl-C, so this process ends it.
     process = processes.start(
         module_command(PROGRAM), processes.Kind.APART, stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     processes.end_with_this_process(process.pid)
     assert process.stdin is not None
     assert process.stdout is not None
+    # Set if the time limit has ended the laboratory, to tell that from a crash.
     is_too_late = threading.Event()
 
     def end_at_limit() -> None:
@@ -145,6 +154,7 @@ def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Resu
             timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end_at_limit)
             timer.start()
             stack.callback(timer.cancel)
+        # Send the request and close the pipe. Then read events until the laboratory ends.
         with process.stdin:
             process.stdin.write(json.dumps(asdict(request)).encode())
         for line in process.stdout:
@@ -163,6 +173,11 @@ def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Resu
 
 
 def _progress(request: Request, progress: Progress, runs_done: int) -> display.Progress:
+    """Convert the progress of the current run to that of the whole comparison, for the terminal.
+
+    A run is one way with one seed. A `share` is the finished fraction, from 0 to 1. That of
+    `progress` is None while its run is starting.
+    """
     runs = len(WAYS) * len(request.seeds)
     share = (runs_done + (progress.share or 0.0)) / runs
     figures = f"{progress.way} (run {runs_done + 1} of {runs}), "

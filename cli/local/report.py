@@ -60,7 +60,8 @@ def report(summary: dict[str, Any]) -> str:
     alone = [peer["name"] for peer in summary["peers"] if peer["state"] == State.FINISHED_ALONE]
     if alone and len(rows) > 1:
         words.append(f"ALONE at the end, without partners to mix with: {', '.join(alone)}")
-    # A shortfall is the daemon's note on why a peer's result is unclear or behind, with a remedy.
+    # A shortfall is the daemon's note on why a peer's model is not clearly better than always
+    # giving the same answer, and on what to do about that.
     shortfalls = [
         f"{peer['name']}: {peer['shortfall']}"
         for peer in summary["peers"]

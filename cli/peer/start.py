@@ -3,6 +3,9 @@
 The daemon's settings come from flags, environment variables and a configuration file. The data
 directory also *remembers* some settings, and the next start *recalls* them. A `Start` holds the
 resulting configuration, and what was recalled.
+
+`_start` runs the command: `_read_settings` checks all settings, and `_run_daemon` runs the daemon.
+The running daemon is a `Node`, and its `overlay` is the layer that connects it to other peers.
 """
 
 from __future__ import annotations
@@ -135,17 +138,20 @@ def add_flags(parser: Any) -> None:
 
 
 def _start(arguments: argparse.Namespace) -> int:
+    """Run `gossipd start`, and return the exit code."""
     start, job = _read_settings(arguments)
     if not arguments.launched:
         return _run_daemon(arguments, start, job)
 
     from cli.launcher.lifeline import as_daemon
 
+    # `gossipd run` has launched this daemon. `as_daemon` stops it when that command ends.
     with as_daemon(start.config.data_dir, Target(start.config.control_socket)):
         return _run_daemon(arguments, start, job)
 
 
 def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) -> int:
+    """Set up the log, and run the daemon until it stops. Returns the exit code."""
     config = start.config
 
     # The objects that the imports create live forever. So no garbage collection needs to look at
@@ -161,6 +167,7 @@ def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) ->
     gc.freeze()
     gc.enable()
     log_to_stderr(config.node.log_level, config.node.log_format)
+    # Warn of a combination of the job's settings that is allowed, but has a known weakness.
     if job is not None and (warning := weakness(job)):
         logging.getLogger("gossipd").warning("%s", warning)
     ready = _announcer(arguments, start)
@@ -189,6 +196,7 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
     except SchemaError as error:
         problems += error.problems
     try:
+        # The folder of pretrained models (bases), which a job may name.
         bases_dir = None if start is None else start.config.bases_dir
         job = job_of(arguments.job, bases_dir) if arguments.job is not None else None
     except SchemaError as error:
@@ -202,6 +210,7 @@ def recalled(arguments: argparse.Namespace) -> Start:
     """Combine the flags with the remembered settings and the configuration. Raises SchemaError."""
     from daemon.config.remembered import recall
 
+    # Pass on only the flags that were given, under their configuration keys.
     flags: dict[str, Any] = {
         key: getattr(arguments, flag)
         for flag, key in FLAGS.items()
@@ -254,6 +263,8 @@ def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
     def ready(node: Node) -> None:
         _remember(start)
         overlay = node.overlay
+        # The owner must approve a job before it uses the owner's data. On a terminal, the daemon
+        # asks for that. With --approve, it approves the first job without a question.
         asks = sys.stdin.isatty() and sys.stdout.isatty() and not arguments.json
         if asks or arguments.approve:
             from cli.peer.approval import watch_jobs  # imported here: few daemons need it
@@ -276,6 +287,8 @@ def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
         lines = []
         lines.append(f"gossipd is running: peer {overlay.my_id[:8]} ({me.name})")
         lines += [f"  remembered:       {printable(line)}" for line in start.recalled]
+        # A daemon without a signer runs with --insecure, and needs no invitations. Otherwise, only
+        # a member that may admit ("enrol") others is told how to invite them.
         if node.signer is None:
             join = f"gossipd start --insecure --join {me.addresses[0]} --data-dir ANOTHER"
             lines.append(f"  peers join with:  {join}")

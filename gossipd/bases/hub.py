@@ -74,7 +74,7 @@ def listing(name: str, revision: str | None = None, *, say: Tell = None) -> List
         except Exception as error:
             answers.put(error)
 
-    def in_time() -> Any:  # no timeout of the client covers the search for a host
+    def in_time() -> Any:
         """Ask in a thread, because no timeout of the library covers the DNS lookup."""
         threading.Thread(target=ask, daemon=True).start()
         try:
@@ -86,6 +86,7 @@ def listing(name: str, revision: str | None = None, *, say: Tell = None) -> List
         return answer
 
     info = _with_retries(in_time, name, say)
+    # The model card names a standard licence in "license", and any other in "license_name".
     card = info.card_data or {}
     licence = card.get("license_name") or card.get("license") or ""
     licence = ", ".join(map(str, licence)) if isinstance(licence, list) else str(licence)
@@ -115,15 +116,18 @@ def download(name: str, revision: str, file: str, *, say: Tell = None) -> Path:
 
 
 def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
-    """Ask again while the hub is busy. Raises Unreachable, BaseError."""
-    waits_s = [*WAITS_S]
-    left_s = PATIENCE_S
+    """Call `ask`, and repeat the call after a pause while the hub is busy. `name` is the model's
+    name, for error messages. Raises Unreachable, BaseError.
+    """
+    waits_s = [*WAITS_S]  # the pauses that are not used yet
+    left_s = PATIENCE_S  # the time that remains for pauses
     while True:
         try:
             return ask()
         except BaseError:
             raise
         except Exception as error:  # the client's HTTP library differs between its versions
+            # The HTTP response is an attribute of the error, or of the error that it wraps.
             responses: list[Any] = [getattr(e, "response", None) for e in (error, error.__cause__)]
             busy = [
                 response for response in responses if getattr(response, "status_code", None) in BUSY
@@ -131,6 +135,8 @@ def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
             if not busy:
                 raise _translated(error, name) from error
             finding = f"{address()} is busy (HTTP {busy[0].status_code})"
+            # Take the next pause, or a longer one if the hub asks for it. Give up if no pause is
+            # left, or if this pause would exceed the remaining time.
             if (
                 not waits_s
                 or (wait_s := max(waits_s.pop(0), _requested_wait_s(busy[0].headers))) > left_s
@@ -147,11 +153,13 @@ def _requested_wait_s(headers: Any) -> float:
     exhausted RateLimit header; else 0.
     """
     match = re.fullmatch(r"(\d+)", headers.get("Retry-After", "").strip())
+    # In the header RateLimit, "r=0;t=55" means that no request remains for the next 55 seconds.
     match = match or re.search(r"\br=0;\s*t=(\d+)", headers.get("RateLimit", ""))
     return float(match[1]) if match else 0.0
 
 
 def _client() -> Any:
+    """Import and return the optional library huggingface_hub. Raises BaseError without it."""
     try:
         import huggingface_hub
     except ImportError:
@@ -161,6 +169,8 @@ def _client() -> Any:
 
 def _translated(error: Exception, name: str) -> BaseError:
     """Convert an error of huggingface_hub to a BaseError that tells the user what to do."""
+    # Recognise the error by the names of its classes and by its HTTP status, so that none of the
+    # library's classes has to be imported. The error that it wraps counts too.
     causes = [cause for cause in (error, error.__cause__) if cause is not None]
     kinds = {kind.__name__ for cause in causes for kind in type(cause).__mro__}
     statuses = {getattr(getattr(cause, "response", None), "status_code", None) for cause in causes}
@@ -200,6 +210,8 @@ def snapshots(name: str, root: Path | None = None) -> list[Path]:
     """
     if not is_hub_name(name):
         return []
+    # The cache has a folder for each model. In it, `snapshots` has a folder for each revision, and
+    # the file `refs/main` names the main branch's revision.
     model = (root or cache()) / f"models--{name.replace('/', '--')}"
     try:
         revisions = sorted((model / "snapshots").iterdir())

@@ -62,9 +62,11 @@ def check_files(sizes: Sequence[tuple[str, int]]) -> None:
     has a pair (name, bytes) for each file.
     """
     for name, _ in sizes:
+        # A plain name is short, has no path, and does not begin with a dot or a hyphen.
         is_plain = re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,79}", name) and is_name(name)
         if not is_plain or name.lower() == RESERVED:
             raise ValueError(f"{name[:80]!r} is no plain name of a file")
+    # Some file systems ignore the case of names.
     if len({name.lower() for name, _ in sizes}) < len(sizes):
         raise ValueError("two of its files have one name")
     if len(sizes) > MAX_FILES or sum(size for _, size in sizes) > MAX_BYTES:
@@ -77,6 +79,7 @@ def write(out: IO[bytes], saved: Saved) -> None:
     """Write the archive of a model. Raises OSError, and ValueError as `check_files`."""
     import torch
 
+    # The weights file counts with its name only. The daemon writes its contents later.
     check_files([(saved.weights, 0), *((path.name, path.stat().st_size) for path in saved.files)])
     recipe_tensors = {
         name: [source, str(tensor.dtype).removeprefix("torch."), list(tensor.shape)]
@@ -86,6 +89,9 @@ def write(out: IO[bytes], saved: Saved) -> None:
         archive.writestr(RECIPE, json.dumps({"weights": saved.weights, "tensors": recipe_tensors}))
         for path in saved.files:
             archive.write(path, FILES + path.name)
+        # Add the tensors that the daemon does not have. A *source* is a tensor's name in the
+        # script's model. Each tensor is copied to the CPU in chunks, so that a large one needs
+        # little memory.
         sources = dict(saved.tensors.values())
         for source in sorted(saved.own):
             with archive.open(TENSORS + source, "w", force_zip64=True) as member:

@@ -9,6 +9,10 @@ after the rounds runs unchanged.
 
 The app gets a fake Grid. It has only node ids, from which strategies can sample, and delivers no
 message.
+
+Flower has two kinds of strategies. `MessageStrategy` wraps the current kind, which has `start`.
+`LegacyStrategy` wraps the older kind, which a `Server` runs. Both are a `Strategy` of gossipd,
+which `train` takes. `FlowerStrategy` is Flower's own base class of the current kind.
 """
 
 from __future__ import annotations
@@ -82,6 +86,7 @@ class _Grid(Grid):  # type: ignore[misc]
 
     def provide_for(self, strategy: Any) -> None:
         """Raise the number of fake nodes to the number that the strategy waits for."""
+        # Look for settings such as `min_available_nodes`, also in wrapped strategies.
         for layer in with_wrapped(strategy):
             for name, value in vars(layer).items():
                 if name.startswith("min_") and name.endswith(("_nodes", "_clients")):
@@ -123,9 +128,12 @@ class ServerRun:
         """Run the ServerApp. Raises Refused for an app without a strategy, and whatever the app or
         `train` raises.
         """
+        # The arguments are the run's id, the server's node id, the node config, and the state.
         context = Context(0, 1, {}, RecordDict(), dict(run_config))
         self._enable_messages(context)
         with contextlib.ExitStack() as stack:
+            # Replace the three methods that run the rounds, for as long as the app runs. `start` is
+            # replaced in every strategy class that defines it.
             for kind in _with_subclasses(FlowerStrategy):
                 if "start" in vars(kind):
                     stack.enter_context(_replaced(kind, "start", self._start_for(kind)))
@@ -148,6 +156,7 @@ class ServerRun:
             ServerApp(server_fn=lambda _: ServerAppComponents(server=server))(self._grid, context)
 
     def _train_once(self, strategy: Strategy) -> Outcome:
+        """Call `train`. Raises Refused if the app has trained before."""
         if self._has_trained:
             raise Refused(f"the ServerApp starts a second strategy. {USE_A_STRATEGY}")
         self._has_trained = True
@@ -163,11 +172,16 @@ class ServerRun:
 
         def replacement(strategy: Any, *arguments: Any, **options: Any) -> Any:
             self._grid.provide_for(strategy)
+            # Name the call's arguments. A subclass's `start` without the usual parameters cannot be
+            # read here, so it runs unchanged. It may still call the base class's `start`.
             call = inspect.signature(start).bind(strategy, *arguments, **options)
             call.apply_defaults()
             if not {"initial_arrays", "num_rounds"} <= call.arguments.keys():
                 return start(strategy, *arguments, **options)
             started = MessageStrategy(strategy, self._grid, call.arguments)
+            # Let a subclass's own `start` run. If it calls the base class's `start`, that
+            # replacement trains, and the result is returned here. If it tries to send messages, it
+            # has its own loop over the rounds, and the training below replaces that loop.
             if kind is not FlowerStrategy:
                 with contextlib.suppress(_SendsMessages):
                     return start(strategy, *arguments, **options)
@@ -209,6 +223,7 @@ class ServerRun:
         elif fit_workflow is not DefaultWorkflow().fit_workflow:
             name = getattr(fit_workflow, "__name__", type(fit_workflow).__name__)
             say(f"gossipd does not run the workflow {name}: it averages the owners' models")
+        # Run the strategy through a plain Server. That calls `Server.fit`, and so `_fit`.
         server = Server(client_manager=context.client_manager, strategy=context.strategy)
         components = ServerAppComponents(server=server, config=context.config)
         ServerApp(server_fn=lambda _: components)(grid, context)
@@ -228,14 +243,19 @@ def _replaced(kind: type, name: str, function: Callable[..., Any]) -> Iterator[N
 
 
 def _with_subclasses(kind: type) -> set[type]:
+    """Return a class and all its direct and indirect subclasses."""
     return {kind}.union(*map(_with_subclasses, kind.__subclasses__()))
 
 
 def _records(metrics: MetricsByRound) -> dict[int, MetricRecord]:
+    """Convert each round's metrics to Flower's MetricRecord."""
     return {round: MetricRecord(dict(values)) for round, values in metrics.items()}
 
 
 def _history(outcome: Outcome) -> History:
+    """Convert an outcome's metrics to the History that a legacy app expects. In Flower's words, the
+    clients' metrics are "distributed", and the server's are "centralized".
+    """
     history = History()
     for round, metrics in outcome.train_metrics.items():
         history.add_metrics_distributed_fit(round, dict(metrics))

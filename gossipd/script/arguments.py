@@ -45,13 +45,19 @@ class Positional:
 
 
 def read_positional(arguments: Sequence[Any]) -> Positional:
-    """Read a data directory, then a namespace and its keys; both are optional. Raises TypeError."""
+    """Read the positional arguments of `gossipd.config`. Raises TypeError.
+
+    They are an optional data directory, and then optionally a namespace with the names of some of
+    its attributes: `config()`, `config("dir")`, `config(args, "lr")` or `config("dir", args,
+    "lr")`.
+    """
     rest = list(arguments)
     data_dir = None
     if rest and (rest[0] is None or isinstance(rest[0], str | os.PathLike)):
         data_dir = rest.pop(0)
     if not rest:
         return Positional(data_dir, None, {})
+    # The rest must be an object with attributes, followed by at least one name.
     namespace, *keys = rest
     if not hasattr(namespace, "__dict__") or isinstance(namespace, Mapping):
         raise TypeError(
@@ -60,6 +66,8 @@ def read_positional(arguments: Sequence[Any]) -> Positional:
         )
     if not keys or not all(isinstance(key, str) for key in keys):
         raise TypeError(f"gossipd.config: name the arguments that all owners share, as in {USAGE}")
+    # Each name must be an attribute of the namespace. Its value must not be None, because the
+    # value's type decides how `--set` and the other peers' values are read.
     known = vars(namespace)
     for key in keys:
         if key not in known:

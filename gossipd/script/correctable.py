@@ -59,21 +59,30 @@ def searches_line(optimizer: Any) -> bool:
 
 
 def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
+    """Say why SCAFFOLD's extra memory does not fit on some device, or return ''. `processes` is the
+    number of the script's processes, as with torch.distributed.
+    """
     import torch
 
+    # Add up the extra bytes by device. The daemon's learner (the process that averages) and the
+    # shared memory are always on the CPU.
     values = sum(weight.numel() for weight in parameters)
     needed = {torch.device("cpu"): (LEARNER_BYTES + SEGMENT_BYTES) * values}
+    # The script's own bytes are on each weight's device. `local_part` is this process's shard of a
+    # weight. A single process on the CPU is not counted; see SCRIPT_BYTES.
     for weight in map(local_part, parameters):
         if weight.is_cpu and processes == 1:
             continue
         device = weight.device if weight.is_cuda else torch.device("cpu")
         needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
+    # Compare each device's need with its total and its free memory.
     for device, size in needed.items():
         if size <= _granted_bytes.get(device, 0):
             continue
         if device.type == "cuda":
             place = "GPU"
             free, total = torch.cuda.mem_get_info(device)
+            # Memory that torch has reserved but does not use is available too.
             free += torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
         else:
             place = "machine"

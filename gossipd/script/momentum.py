@@ -7,6 +7,10 @@ successive rounds, and Ση is the sum of the learning rates between them. So th
 change of the mixed model, not the script's own data (Lin et al., ICML 2021).
 
 x and m are used once a round, so they stay on the CPU: a GPU holds no more than without gossipd.
+
+A *round* is the script's local steps between two mixings. The caller calls `begin_round` at the
+start of each. A hook on each optimizer adds up Ση. `local_part` is this process's shard of a
+tensor, which is the whole tensor unless the model is sharded.
 """
 
 from __future__ import annotations
@@ -49,7 +53,7 @@ class QuasiGlobalMomentum:
         # By parameter: its value at the beginning of the round, and m.
         self._round_start: dict[torch.Tensor, torch.Tensor] = {}
         self._momentum: dict[torch.Tensor, torch.Tensor] = {}
-        # Before a step, because the round may end right after it.
+        # The hook adds the rates before a step, because the round may end right after the step.
         for optimizer in self._optimizers:
             hook_steps(optimizer, self._add_rates)
 
@@ -64,6 +68,7 @@ class QuasiGlobalMomentum:
         """
         import torch
 
+        # The script may have replaced an optimizer since the last round.
         if self._optimizers != self._script_optimizers.all:
             self._hook_optimizers()
         if not self._is_nesterov:
@@ -72,6 +77,7 @@ class QuasiGlobalMomentum:
         with torch.no_grad():
             for optimizer, rates in zip(self._optimizers, self._rate_sums, strict=True):
                 for index, group in enumerate(optimizer.param_groups):
+                    # A group that was added after the last step has no sum yet.
                     rate = float(rates[index]) if index < len(rates) else 0.0
                     for weight in group["params"]:
                         self._replace_momentum(weight, optimizer.state[weight], rate, mu)
@@ -96,21 +102,26 @@ class QuasiGlobalMomentum:
                     if carry and weight in self._momentum:
                         momentum = self._momentum[weight].to(weight.device)
                         add_to(local_part(weight), momentum, alpha=-carry * float(rate))
+            # The daemon scales the change by `counts`, so Ση in the module's formula is scaled too.
             rates[:] = [rate * counts for rate in rates]
 
     def _replace_momentum(
-        # Apply the module's formula to one weight. `rate` is Ση.
         self,
         weight: torch.Tensor,
         state: dict[str, Any],
         rate: float,
         mu: float,
     ) -> None:
+        """Apply the module's formula to one weight, and write m into the optimizer's `state` for
+        that weight. `rate` is Ση.
+        """
         import torch
 
+        # In the formula, `before` is x and `current` is x⁺.
         momentum = self._momentum.get(weight)
         before = self._round_start.get(weight)
         current = plain(local_part(weight)).to("cpu", copy=True)
+        # The first round starts with m = 0. After a round without steps (Ση = 0), m and x stay.
         if momentum is None or before is None:
             momentum = current * 0
             before = current
@@ -124,14 +135,17 @@ class QuasiGlobalMomentum:
         local_part(state["momentum_buffer"]).copy_(momentum)
 
     def _add_rates(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
+        """The hook before each step: add each group's learning rate to its sum Ση."""
         if optimizer not in self._optimizers:  # the script has replaced it
             return
         index = self._optimizers.index(optimizer)
+        # Once a round, before the first step, make sure that the momentum is on the right device.
         if index in self._not_yet_stepped:
             self._not_yet_stepped.remove(index)
             _move_momentum(optimizer)
         rates = self._rate_sums[index]
         groups = optimizer.param_groups
+        # The script may have added groups of parameters.
         rates += [0.0] * (len(groups) - len(rates))
         for number, group in enumerate(groups):
             rates[number] = rates[number] + group["lr"]

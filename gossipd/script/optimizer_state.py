@@ -1,6 +1,10 @@
 """Reads, changes and copies the state of a training script's optimizers, whichever library has made
 them. gossipd needs this to undo steps that have harmed the model (`gossipd.script.recovery`).
 
+A *wrapper* is such a subclass of Tensor as the first rule below describes. `plain` returns a
+tensor's values as an ordinary tensor, which is a copy only for a wrapper. `local_part` returns this
+process's shard of a tensor. `is_ordinary` is true for a dense tensor of real numbers.
+
 Rules kept here:
 - a subclass of Tensor, such as torchao's, may support only the operations that its library needs.
   So its values are changed in a plain copy, and written back (`gossipd.script.subclasses`);
@@ -47,6 +51,7 @@ def weight_states(optimizers: Iterable[Any]) -> Iterator[WeightState]:
         for weight, entries in optimizer.state.items():
             if not isinstance(entries, dict):
                 continue
+            # bitsandbytes' 8-bit codes are integers, so only their scales pass this filter.
             floats = {
                 names.get(key, key): tensor
                 for key, tensor in dense_tensors(entries).items()
@@ -90,6 +95,7 @@ class ExactCopy:
     """
 
     def __init__(self, parts: list[Tensor]) -> None:
+        # Copies of the plain tensors that hold the values; see `_stored_parts`.
         self._parts = parts
 
     @classmethod
@@ -103,6 +109,8 @@ class ExactCopy:
         device.
         """
         stored = [_stored_parts(tensor) for tensor in tensors]
+        # `on_host` moves many dense tensors to the CPU together. Each part is paired with its id,
+        # by which its copy is found again.
         dense = (
             (part, id(part))
             for parts in stored
@@ -110,6 +118,7 @@ class ExactCopy:
             if is_ordinary(part) and not is_wrapper(part)
         )
         copies = {key: values.clone() for values, key in on_host(dense, MAX_VALUES // 4)}
+        # A tensor with a part that could not be moved in a group is copied by itself.
         return [
             cls([copies[id(part)] for part in parts])
             if all(id(part) in copies for part in parts)
@@ -130,6 +139,7 @@ def _stored_parts(tensor: Tensor) -> list[Tensor]:
     local = local_part(tensor)
     if not hasattr(local, "__tensor_flatten__"):
         return [local]
+    # A subclass names its inner tensors, such as codes and scales. They may be subclasses too.
     names, _ = local.__tensor_flatten__()
     return [part for name in names for part in _stored_parts(getattr(local, name))]
 
@@ -139,4 +149,6 @@ def _torch_names(optimizer: Any) -> dict[str, str]:
     if not hasattr(optimizer, "optimizer_name"):
         return {}
     first = BITSANDBYTES_FIRST_STATES.get(optimizer.optimizer_name, "exp_avg")
+    # With 8-bit states, `state1` and `state2` have the codes, and `absmax1` and `absmax2` the
+    # scales.
     return {"state1": first, "absmax1": first, "state2": "exp_avg_sq", "absmax2": "exp_avg_sq"}

@@ -48,6 +48,8 @@ ADMINISTRATOR = "administrator" if IS_WINDOWS else "root"
 
 # PowerShell interprets these characters inside double quotes, unless a backtick precedes them.
 _ACTIVE = "[$`\u201c\u201d\u201e]"
+# One unit for `split_windows`: all backslashes before a double quote, a backtick with the character
+# that it escapes, or any single character.
 _WINDOWS_TOKEN = re.compile(rf'\\+(?=")|`{_ACTIVE}|.', re.DOTALL)
 
 
@@ -88,9 +90,12 @@ def command(purpose: str, *paths: Path) -> str:
 
 def quote_windows(word: str) -> str:
     """Quote a word for Windows."""
+    # A word of harmless characters needs no quotes.
     if re.fullmatch(r"[\w+=:./\\-]+", word):
         return word
+    # Double the backslashes before a quote, also before the closing one, or they would escape it.
     word = re.sub(r'(\\+)(?="|\Z)', r"\1\1", word)
+    # Put a backtick before each character that PowerShell would interpret.
     word = re.sub(_ACTIVE, r"`\g<0>", word)
     word = word.replace('"', '""')  # with \", both shells would see the end of the quotation
     return f'"{word}"'
@@ -99,31 +104,35 @@ def quote_windows(word: str) -> str:
 def split_windows(line: str) -> list[str]:
     """Split by the rules of Microsoft's C runtime, and undo the backticks of `quote_windows`."""
     words = []
-    word: str | None = None
-    is_quoted = False
+    word: str | None = None  # the current word; None between words, as "" is a valid word
+    is_quoted = False  # whether the position is inside double quotes
     position = 0
     while match := _WINDOWS_TOKEN.match(line, position):
         text = match[0]
         position = match.end()
         is_before_quote = line.startswith('"', position)
+        # White space outside quotes ends the word.
         if text in " \t\r\n" and not is_quoted:
             if word is not None:
                 words.append(word)
             word = None
             continue
+        # The branches below set `text` to the characters that this unit adds to the word.
         if text.startswith("\\") and is_before_quote:
+            # Before a quote, each pair of backslashes stands for one backslash. A remaining
+            # backslash makes the quote an ordinary character.
             backslash_pairs, escapes_quote = divmod(len(text), 2)
             text = text[:backslash_pairs]
             if escapes_quote:
                 text += '"'
                 position += 1
         elif text == '"' and is_quoted and is_before_quote:
-            position += 1
+            position += 1  # inside quotes, two quotes stand for one
         elif text == '"':
-            is_quoted = not is_quoted
+            is_quoted = not is_quoted  # any other quote opens or closes a quotation
             text = ""
         elif text.startswith("`") and is_quoted:
-            text = text[-1]
+            text = text[-1]  # drop the backtick that `quote_windows` has added
         word = (word or "") + text
     if is_quoted:
         raise ValueError("No closing quotation")

@@ -8,6 +8,9 @@ computes them for the *constant answer*, a baseline that ignores the inputs.
 A *figure* is "loss", "accuracy" or the name of a metric. It need not be a mean over records. With
 two classes, the *event* is the positive class. The argument `seen` is always a model's predictions
 on the records.
+
+A `Task` is the kind of target, such as classification or survival. Survival has events in another
+sense: there, `task.has_events` is true, and an event is what the model predicts the time to.
 """
 
 from __future__ import annotations
@@ -130,6 +133,8 @@ class Scoring:
         predicted = [
             column for _, column in sorted((columns or {}).items()) if column.get("predict")
         ]
+        # Classification needs the positive class, and survival needs nothing. The other tasks keep
+        # the scale and the unit of the predicted columns.
         if task.has_classes:
             number = event_of(classes, event)
             return cls(task, number, classes[number] if len(classes) == 2 else event)
@@ -186,8 +191,12 @@ class Scoring:
         task = self.task
         y = seen.y
         task_metrics = metrics_of(self.task, seen.width)
+        # In survival analysis, no figure is defined unless some record has had the event.
         if task.has_events and not task.strata(y).any():
             return {}
+        # Figures that count decisions, such as the accuracy, depend on the threshold, and use the
+        # shifted outputs. The loss and the metrics of probabilities use the plain outputs. A
+        # metric's flag `decides` says to which kind it belongs.
         shifted_outputs = self._shifted_to_threshold(seen.outputs)
         plain_arguments = task.for_metrics(seen.outputs, y, self)
         shifted_arguments = (
@@ -196,6 +205,7 @@ class Scoring:
             else task.for_metrics(shifted_outputs, y, self)
         )
         figures: dict[str, Any] = {}
+        # Within `shared`, the metrics reuse each other's intermediate results.
         with shared():
             for name in names:
                 if name == "loss":
@@ -213,11 +223,15 @@ class Scoring:
 
     def _shifted_to_threshold(self, outputs: Tensor) -> Tensor:
         """Shift the logits so that the usual decision at 0.5 equals the decision at `threshold`."""
+        # No shift is needed at 0.5, unless the event is class 0: its ties are handled below.
         if self.threshold == 0.5 and self.event:
             return outputs
         shifted = outputs.clone()
+        # Subtract the threshold's logit, in place: from the event's column, or from all labels.
         moved = shifted[:, self.event] if self.task.has_classes else shifted
         moved -= math.log(self.threshold / (1 - self.threshold))
-        if not self.event:  # a tie goes to the first class, as for the accuracy
+        # A tie goes to the first class, as for the accuracy. If that class is the event, raise its
+        # logit by the smallest possible amount, so that it wins ties.
+        if not self.event:
             moved.nextafter_(moved.new_tensor(math.inf))
         return shifted

@@ -16,6 +16,9 @@ continues at step 5. Otherwise it opens the websocket at ADOPT_PATH.
 the kind "unknown" (wrong secret), "used", "malformed" (bad certificate) or "storage".
 5. The relay listens again at the same port, now as a member, and the issuer opens a link to it. A
 member answers ADOPT_PATH with HTTP 404, so a code works only once.
+
+`adopt` is the issuer's side of these steps, and `Candidate` is the relay's side. A *ticket* is the
+secret text that admits an ordinary peer.
 """
 
 from __future__ import annotations
@@ -130,14 +133,18 @@ async def adopt(tcp: Tcp, code: RelayCode, offer: Callable[[Ed25519PublicKey], A
     adopted the relay before.
     """
     reasons = []
+    # Try the code's addresses in turn, and collect why each has failed. A refusal by the relay
+    # (Denied) ends the loop at once.
     for address in code.addresses:
         try:
             with trio.fail_after(LIMIT_S):
+                # Step 2: connect without a certificate, and compare the server's key with the code.
                 server = await connect(tcp, address, anonymous_context(None))
                 async with server.stream:
                     if server.peer_id != code.relay:
                         raise HandshakeFailed("another key than the code's answers there")
                     certified = read_chain((server.certificate,))
+                    # A relay's certificate shows that the relay was adopted before: skip step 3.
                     if not certified.is_relay:
                         key = Ed25519PublicKey.from_public_bytes(certified.public_key)
                         await _send(server, address, offer(key))
@@ -148,6 +155,9 @@ async def adopt(tcp: Tcp, code: RelayCode, offer: Callable[[Ed25519PublicKey], A
 
 
 async def _send(server: PeerStream, address: str, message: Adopt) -> None:
+    """Send the offer (step 3), and read the relay's answer (step 4). Raises Denied if the relay
+    refuses, and HandshakeFailed for any other answer than `Adopted`.
+    """
     async with open_client(
         server.stream, host=host_of(address), path=ADOPT_PATH, max_message_bytes=MAX_ENROL_BYTES
     ) as socket:
@@ -175,7 +185,10 @@ class Candidate:
         self._secret = secret
         self._context = context
         self._keep = keep
+        # Limits the rate and the number of incoming handshakes.
         self._admission = Admission(AdmissionSettings())
+        # `_is_taken` is set as soon as an offer is stored, so that no second offer is accepted.
+        # `adopted` is set only after the answer was sent, or sending it has failed.
         self._is_taken = False
         self.adopted = trio.Event()
 
@@ -184,6 +197,7 @@ class Candidate:
         if self._admission.is_too_fast(remote_host(stream), trio.current_time()):
             return
         with trio.move_on_after(HANDSHAKE_S) as scope:
+            # Count this handshake. If there are too many, `Admission` has the oldest cancelled.
             pending = self._admission.add(remote_host(stream), scope.cancel)
             try:
                 client = await tls_handshake(stream, self._context, server_side=True)
@@ -199,6 +213,7 @@ class Candidate:
                 self._admission.remove(pending)
 
     async def _answer(self, socket: WebSocket) -> None:
+        """Carry out step 4: read the issuer's offer, check it, store it, and answer."""
         message = ADOPT.decode(await socket.receive())
         if not isinstance(message, Adopt):
             raise HandshakeFailed("the first message is not adopt")
@@ -217,12 +232,15 @@ class Candidate:
         try:
             await socket.send(ADOPT.encode(Adopted()))
             await socket.close("done")
-        finally:
+        finally:  # the offer is stored, so the relay is adopted even if its answer is lost
             self.adopted.set()
 
     def _check(self, chain: Chain, authority: bytes) -> None:
+        """Raise Denied unless `chain` is a valid relay's certificate for this relay's key, issued
+        under `authority`.
+        """
         try:
-            authority_key(authority)
+            authority_key(authority)  # called only to check the authority's own certificate
             certified = check_chain(chain, authority, time.time())
         except BadCertificate as error:
             raise Denied("malformed", str(error)) from None

@@ -7,6 +7,10 @@ its own signature. Records and fates are separate, so that the news of a death i
 *incarnation* is a counter with which a member refutes a suspicion. A *revoked* member was excluded
 from the network.
 
+`Packed` is the base class of the structures that peers send to each other. Their `__post_init__`
+also runs when a message is decoded, so it checks the form of untrusted input. Signatures are
+verified elsewhere, in `overlay.membership.verification`.
+
 Rules kept here (SWIM, Das et al., DSN 2002, section 4.2):
 - a higher incarnation supersedes a lower one, whatever its state;
 - at equal incarnations the graver state wins: alive < suspect < dead < left < revoked;
@@ -42,6 +46,7 @@ class State(enum.StrEnum):
     REVOKED = "revoked"
 
 
+# The rank of each state. At equal incarnations, the state with the higher rank wins.
 GRAVITY = {State.ALIVE: 0, State.SUSPECT: 1, State.DEAD: 2, State.LEFT: 3, State.REVOKED: 4}
 
 
@@ -181,6 +186,7 @@ class Fate(Packed, frozen=True):
         """Whether this supersedes `other`, a fate of the same member."""
         if other is None:
             return True
+        # The module's rules: the incarnation decides first, and then the rank of the state.
         rank = (self.incarnation, GRAVITY[self.state])
         return rank > (other.incarnation, GRAVITY[other.state])
 
@@ -194,5 +200,5 @@ class Member:
 
     @property
     def is_live(self) -> bool:
-        """Alive or suspect."""
+        """Whether the member is alive or only suspect."""
         return self.state in (State.ALIVE, State.SUSPECT)
