@@ -1,5 +1,9 @@
 """Subscribes to a daemon's events, such as a member joining or a round ending, over a blocking
 websocket to its control API. `Daemon.events` and `gossipctl` use this.
+
+A `Target` says how to reach the daemon. "Event" has two meanings here. `follow` yields the daemon's
+events (`DaemonEvent`). Inside `Websocket`, an `Event` is one of the library wsproto, such as a
+received text or a ping. wsproto does no I/O: it only turns bytes into its events, and back.
 """
 
 from __future__ import annotations
@@ -54,6 +58,8 @@ def follow(target: Target, *, prefix: str, since: int | None) -> Iterator[Daemon
     request = {"jsonrpc": "2.0", "id": 1, "method": "events.subscribe", "params": params}
     with contextlib.closing(Websocket(target, host, headers)) as socket:
         socket.send(json.dumps(request))
+        # The daemon first answers the JSON-RPC request, and then sends each event as a
+        # notification.
         for text in socket:
             message = json.loads(text)
             if "error" in message:
@@ -66,6 +72,7 @@ class Websocket:
     """A blocking client websocket of text messages."""
 
     def __init__(self, target: Target, host: str, headers: dict[str, str]) -> None:
+        """Connect, and send the handshake's request. `send` reads the daemon's answer."""
         self._target = target
         self._socket = target.connect()
         self._state = WSConnection(ConnectionType.CLIENT)
@@ -89,6 +96,7 @@ class Websocket:
         self._socket.close()
 
     def __iter__(self) -> Iterator[str]:
+        """Yield each whole text message, until the daemon closes the websocket."""
         text = ""
         while True:
             for event in self._events():
@@ -116,12 +124,15 @@ class Websocket:
             self._socket.sendall(self._state.send(event))
 
     def _events(self) -> list[Any]:
+        """Read from the socket once, and return wsproto's events for the received bytes. Pings are
+        answered here. Raises ControlError if the connection has ended or the handshake is refused.
+        """
         with connection_errors(self._target):
             try:
                 data = self._socket.recv(65536)
             except TimeoutError as error:
                 # After the handshake, a read timeout is normal, because the next event may be hours
-                # away.
+                # away. A timeout with an errno comes from the system: the connection is lost.
                 if self._is_accepted and error.errno is None:
                     return []
                 raise
@@ -130,6 +141,8 @@ class Websocket:
         self._state.receive_data(data)
         events = []
         for event in self._state.events():
+            # A refused handshake arrives as a status, and then a body in pieces. Collect the body,
+            # which has the reason, before raising the error.
             if isinstance(event, RejectConnection):
                 self._refusal = event.status_code, bytearray()
                 if not event.has_body:
@@ -144,6 +157,7 @@ class Websocket:
         return events
 
     def _refused(self) -> ControlError:
+        """Build the error for a refused handshake from its HTTP status and body."""
         assert self._refusal is not None
         status, body = self._refusal
         reason = body[:REASON_BYTES].decode(errors="replace").strip()

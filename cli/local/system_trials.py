@@ -3,6 +3,8 @@
 Each *trial* tests one service of `gossipd.system`, such as file locks or private folders. The last
 one trains with two real daemons.
 
+A trial is a function in TRIALS. It gets the temporary folder, and raises an exception if it fails.
+
 Rules kept here:
 - a trial that fails hides no other;
 - the trials use a temporary folder and loopback, and none of the owner's data or settings;
@@ -60,6 +62,7 @@ def check_system(parent: Path | None) -> int:
         folder = Path(tempfile.mkdtemp(dir=parent)).absolute()
     except OSError as error:
         sys.exit(f"gossipd: cannot write in {parent}: {error.strerror}; name another --folder")
+    # The owner's settings in the environment must not reach the trials' daemons.
     for name in [name for name in os.environ if name.startswith("GOSSIPD_")]:
         del os.environ[name]
     interrupt_on_sigterm()
@@ -94,6 +97,8 @@ def _passes(name: str, trial: Callable[[Path], None], folder: Path) -> bool:
         reason = str(error)
         if not isinstance(error, TrialFailed):
             reason = f"{type(error).__name__}: {reason}"
+        # Hide the user's home folder. An error may quote it as `repr` does, with doubled
+        # backslashes.
         home = os.path.expanduser("~").rstrip("/") or "~"
         reason = reason.replace(home, "~").replace(repr(home)[1:-1], "~")
         print(f"FAILED  {name}: {printable_lines(reason)}", flush=True)
@@ -103,11 +108,13 @@ def _passes(name: str, trial: Callable[[Path], None], folder: Path) -> bool:
 
 
 def _local_drive(folder: Path) -> None:
+    """Test that the folder is not on a network drive."""
     if folders.is_on_network_drive(folder):
         raise TrialFailed("this is a network drive; keep the data directory on a local one")
 
 
 def _private_folder(folder: Path) -> None:
+    """Test that a folder and a file can be closed to other users."""
     key = folder / "private" / "key"
     private.make_private_folder(key.parent)
     files.write_whole(key, TEXT, private=True)
@@ -116,6 +123,7 @@ def _private_folder(folder: Path) -> None:
 
 
 def _whole_write(folder: Path) -> None:
+    """Test that a file can be replaced, with a name and contents that are not ASCII."""
     file = folder / "Zürich.txt"
     files.write_whole(file, b"earlier")
     files.write_whole(file, TEXT)
@@ -125,6 +133,7 @@ def _whole_write(folder: Path) -> None:
 
 
 def _lock(folder: Path) -> None:
+    """Test that a file lock is refused while it is held, and is free again afterwards."""
     with (folder / "lock").open("a+b") as first, (folder / "lock").open("a+b") as second:
         try:
             with locked(first.fileno()), locked(second.fileno(), wait=False):
@@ -135,6 +144,7 @@ def _lock(folder: Path) -> None:
 
 
 def _local_connection(folder: Path) -> None:
+    """Test that a local socket, as the control API uses it, carries data and is private."""
     address = folder / "trial.sock"
     with (
         closing(local_connections.listen(address)) as listener,
@@ -156,6 +166,7 @@ def _two_daemons(folder: Path) -> None:
     """
     if lacks_torch():
         raise TrialFailed(NO_TORCH)
+    # The daemons must not ask the router to open a port.
     settings = folder / "gossipd.toml"
     settings.write_bytes(b"overlay.map_port = false\n")
     flags = ["--config", str(settings)]
@@ -167,6 +178,7 @@ def _two_daemons(folder: Path) -> None:
         wait_until(lambda: _has_finished(first) and _has_finished(second), TRAINING_S, "training")
         if not any(row["mixed"] for row in second.call("metrics.get")["history"]):
             raise TrialFailed("they have trained, but exchanged no model")
+        # Crash the second daemon. Its learner is the child process that trains.
         learner = second.call("train.status")["learner_pid"]
         second.kill()
         wait_until(lambda: bool(first.events("member.dead")), WAIT_S, "a crash is noticed")
@@ -174,13 +186,15 @@ def _two_daemons(folder: Path) -> None:
             lambda: not processes.is_alive(learner), WAIT_S, "a learner ends with its daemon"
         )
 
-        # Windows may keep a port taken while its old connections linger.
+        # Start the daemon again on the same port. This is tested because Windows may keep a port
+        # taken while its old connections linger.
         flags += ["--no-learner", "--listen", second.address.removeprefix("wss://")]
         second = stack.enter_context(local_peer("second", folder / "b", flags))
         wait_until(lambda: bool(second.call("node.status")["neighbours"]), WAIT_S, "a new link")
 
 
 def _has_finished(peer: LocalPeer) -> bool:
+    """Return whether a daemon has finished the job. Raises TrialFailed if the job has failed."""
     status = peer.call("train.status")
     if status["state"] == State.FAILED:
         raise TrialFailed(status["reason"])

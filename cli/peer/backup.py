@@ -3,6 +3,11 @@ directory.
 
 When an update converts the data directory to a new format, a copy of the old data is *kept*.
 `downgrade` returns to that copy.
+
+Each command is a function that gets the arguments and the data directory, and returns the text to
+print. Older data may be out of date in ways that matter for security. For example, they lack a
+later *revocation*, which excludes a member from the network. So `restore` and `downgrade` tell the
+owner what to check.
 """
 
 from __future__ import annotations
@@ -21,6 +26,9 @@ from cli.tables import pairs, size
 from cli.terminal import elapsed
 from gossipd.system.shell import quote
 
+# The texts that the commands print. {0} is the data directory, and {2} the table of `_listed`. {1}
+# is the quoted data directory, or in DOWNGRADED the folder that keeps the newer data. {3} names the
+# earlier releases.
 RESTORED = """restored into {0}
 
 A backup does not know what has changed since it was made:
@@ -99,6 +107,7 @@ def _reporting(run: Callable[[argparse.Namespace, Path], str]) -> Any:
 
 
 def _back_up(arguments: argparse.Namespace, data_dir: Path) -> str:
+    """Run `gossipd backup`, and return the text for the user."""
     from daemon.storage.backup import back_up
 
     with elapsed("copying"):
@@ -109,6 +118,7 @@ def _back_up(arguments: argparse.Namespace, data_dir: Path) -> str:
 
 
 def _restore(arguments: argparse.Namespace, data_dir: Path) -> str:
+    """Run `gossipd restore`, and return the text for the user."""
     from daemon.storage.backup import restore
 
     with elapsed("unpacking"):
@@ -122,11 +132,13 @@ def _listed(distrusted: dict[str, str]) -> str:
     """Format a table of what the older data may have wrong: what was dropped, and what the owner
     must check or do again.
     """
+    # `distrusted` has one sentence for each subject on which the older data are not trusted.
     rows = [(name, printable(sentence)) for name, sentence in distrusted.items()]
     return pairs([("revocations", REVOKE_AGAIN), *rows, ("the rest", NOT_KNOWN)])
 
 
 def _downgrade(_: argparse.Namespace, data_dir: Path) -> str:
+    """Run `gossipd downgrade`. While a daemon still runs in the directory, retry for STOPS_S."""
     from daemon.storage.lock import AlreadyRunning
 
     until = time.monotonic() + STOPS_S
@@ -149,6 +161,7 @@ def _go_back(data_dir: Path) -> str:
     if not (data_dir / "state.db").exists():
         raise NothingKept(f"{data_dir} is no data directory of gossipd; name it with --data-dir")
     with locked(data_dir):
+        # Record the downgrade in the audit log, the peer's list of important actions.
         if kept_copies(data_dir):
             audit.note(data_dir, "downgrade")
         went_back = go_back(data_dir)
@@ -158,6 +171,8 @@ def _go_back(data_dir: Path) -> str:
                 " copy was deleted. The version that has last run in it opens it as it is. For an"
                 " earlier one, use a backup of that time: gossipd restore"
             )
+        # Tell the user where the newer data are now kept, and which releases use the restored
+        # format.
         folder = kept_copies(data_dir)[0].folder
         version = data_version(data_dir / "state.db")
         releases = " or ".join(name for name in DATA_VERSIONS if DATA_VERSIONS[name] == version)

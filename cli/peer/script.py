@@ -53,6 +53,8 @@ def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
     with open_launcher("gossipd run") as launcher:
         signals = launcher.signals
         display = launcher.display
+        # `signals` is a list that grows: it has the numbers of the signals that have told this
+        # command to stop. `display` prints lines for the user.
         try:
             code = _run_with_daemon(arguments, job, launcher)
         except ControlError as error:
@@ -75,20 +77,26 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
     for flag in ("--set", "--fresh"):
         if any(word.partition("=")[0] == flag for word in command):
             display.say(f"{flag} goes to the script here; for gossipd, write it before the script")
+    # Start a daemon, or use the one that runs already. `running.is_new` is true if this command has
+    # started it. That daemon then ends with this command.
     with running_daemon(arguments, signals, display) as running:
         daemon = running.daemon
+        # `watching` shows the daemon's progress while the script runs.
         with watching(daemon.target, display, running.log):
             with _expecting_script(daemon.target):
+                # A peer that joins a network gets the job from there, and does not submit one.
                 if not arguments.join:
                     submit_job(daemon, job)
                 flags = _flag_variables(arguments, daemon)
                 if signals:
                     raise Interrupted
                 code = run_command(command, daemon.target.socket_path, flags, launcher)
+            # The script has ended well. Keep a new daemon running while other peers need it.
             if code == 0 and not signals:
                 is_done = _end_totals(daemon, signals, display, waits=running.is_new)
                 if running.is_new and not is_done:
                     _let_others_finish(daemon, signals, display)
+        # After Ctrl-C, tell the user how to go on.
         if signal.SIGINT in (*launcher.interrupts, *signals):
             is_kept = not running.is_new
             if text := after_interrupt(daemon, is_fresh=arguments.fresh, keeps_daemon=is_kept):
@@ -133,7 +141,8 @@ def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: 
 
     Returns whether the job has nothing else to do, because it computes only totals.
     """
-    # The job's section [statistics].
+    # The job's section [statistics]. Its key "script" says that the script computes totals, and
+    # "only" that the job trains no model.
     asked = {}
     try:
         asked = (daemon.call("job.show")["job"] or {}).get("statistics", {})

@@ -1,5 +1,8 @@
 """Reads the pyproject.toml of a Flower app, and makes all peers use the same values for the app's
 run config. Flower itself is not imported.
+
+The *run config* is Flower's name for an app's hyperparameters. gossipd shares them as the config of
+an *experiment*, which is all runs with one set of values (`gossipd.script.config`).
 """
 
 from __future__ import annotations
@@ -60,6 +63,7 @@ class AppFolder:
             )
             raise
         try:
+            # The part after the colon may be a dotted path of attributes.
             return functools.reduce(getattr, attributes.split("."), module)
         except AttributeError:
             raise Refused(
@@ -93,6 +97,8 @@ def shared_run_config(defaults: Config) -> Config:
     The leader, the peer that has submitted the job, uses its `defaults` and its flags `--set`.
     Every other peer gets the leader's values through `gossipd.config`.
     """
+    # `gossipd.config` restricts its keys and values. So convert each of Flower's names to a key,
+    # and declare only those values that it accepts. The others keep their local defaults.
     declared: Config = {}
     names: dict[str, str] = {}  # Flower's name of each declared key
     for name, value in defaults.items():
@@ -113,6 +119,7 @@ def shared_run_config(defaults: Config) -> Config:
 
 
 def _table(project: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+    """Return the nested TOML table with this dotted name, or an empty one if there is none."""
     table: Any = project
     for key in name.split("."):
         table = table.get(key)

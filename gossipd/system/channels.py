@@ -63,8 +63,10 @@ def _pair_through(listener: socket.socket) -> tuple[socket.socket, socket.socket
     each other and not to another program. Raises OSError.
     """
     listener.settimeout(CONNECT_S)
+    # The stack closes both sockets, unless `pop_all` is reached.
     with contextlib.ExitStack() as on_error:
         first = on_error.enter_context(socket.create_connection(listener.getsockname(), CONNECT_S))
+        # Accept until the connection from `first` arrives, and close those of other programs.
         for _ in range(MAX_STRANGERS):
             second, address = listener.accept()
             if address == first.getsockname():
@@ -74,6 +76,7 @@ def _pair_through(listener: socket.socket) -> tuple[socket.socket, socket.socket
             raise ConnectionError("other programs keep connecting to a private channel")
         on_error.enter_context(second)
         second.settimeout(CONNECT_S)
+        # Prove the pair in both directions: a random secret must arrive at the other end.
         for sender, receiver in ((first, second), (second, first)):
             sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             secret = os.urandom(SECRET_BYTES)
@@ -125,10 +128,13 @@ def passing_files(
     if sys.platform == "win32":
         import msvcrt
 
+        # The child inherits Windows handles, but not their descriptor numbers. So the variable
+        # PASSED_FILES lists "descriptor:handle" for each file.
         handles = {number: msvcrt.get_osfhandle(number) for number in descriptors}
         listed = " ".join(f"{number}:{handle}" for number, handle in handles.items())
         startup = subprocess.STARTUPINFO(lpAttributeList={"handle_list": [*handles.values()]})
         with contextlib.ExitStack() as stack:
+            # The files are inheritable only during the block.
             for number in descriptors:
                 stack.callback(os.set_inheritable, number, os.get_inheritable(number))
                 os.set_inheritable(number, True)
@@ -144,6 +150,7 @@ def open_passed_files() -> None:
         for entry in os.environ.pop(PASSED_FILES, "").split():
             number, handle = map(int, entry.split(":"))
             (descriptor,) = take_handles([handle])
+            # Move the file to the descriptor number that it has in the parent.
             if descriptor != number:
                 os.dup2(descriptor, number, inheritable=False)
                 os.close(descriptor)
@@ -206,6 +213,7 @@ def wait_readable(sources: Sequence[S], timeout_s: float | None = None) -> list[
     is empty after the timeout.
     """
     if sys.platform == "win32":
+        # Wait in short slices, because Ctrl-C does not interrupt `select` on Windows.
         deadline = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
         while True:
             left_s = max(0.0, deadline - time.monotonic())

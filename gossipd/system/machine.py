@@ -1,5 +1,9 @@
 """Finds out how much memory and how many cores this process may use, also inside a container, and
 sets the process's own limits.
+
+On Linux, a container or a service gets its limits from *control groups* (cgroups). These form a
+tree of folders, and the limits of all parent groups apply too. There are two versions, whose files
+have different names.
 """
 
 from __future__ import annotations
@@ -58,11 +62,14 @@ def usable_memory_bytes() -> int:
 def free_memory_bytes() -> int:
     """Return how much more memory this process can take without swapping or being throttled."""
     if sys.platform == "linux":
+        # Take the smallest of: the usable memory, the machine's available memory, and what is left
+        # under the limit of each control group.
         free = [usable_memory_bytes()]
         if (available_kb := _read_counters(MEMINFO).get("MemAvailable:")) is not None:
             free.append(available_kb << 10)
         for group, limit in _memory_limits((*CGROUPS, *THROTTLING_CGROUPS)):
             counters = _read_counters(group / "memory.stat")
+            # A group has only the keys of its own version, so the other version's sum is 0.
             held = max(sum(counters.get(key, 0) for key in keys) for keys in HELD_MEMORY)
             free.append(max(0, limit - held))
         return min(free)
@@ -184,6 +191,7 @@ def _memory_limits(files: Sequence[tuple[str, str]]) -> list[tuple[Path, int]]:
     """Return (folder, limit in bytes) for this process's control groups and their parents. `files`
     has pairs of a cgroup root and the name of the file with the limit.
     """
+    # A line of /proc/self/cgroup is "id:controllers:path". Version 2 names no controllers.
     groups = {PurePosixPath("/")}
     with contextlib.suppress(OSError):
         for line in os.fsdecode((OWN_PROCESS / "cgroup").read_bytes()).splitlines():
@@ -191,6 +199,7 @@ def _memory_limits(files: Sequence[tuple[str, str]]) -> list[tuple[Path, int]]:
             if controllers in ("", "memory"):
                 groups |= {PurePosixPath(name), *PurePosixPath(name).parents}
     limits = []
+    # Try each group under each root. Only some of these files exist.
     for root, file in files:
         for group in groups:
             with contextlib.suppress(OSError, ValueError):  # no such group, or "max"
@@ -201,6 +210,7 @@ def _memory_limits(files: Sequence[tuple[str, str]]) -> list[tuple[Path, int]]:
 
 def _control_groups() -> Iterator[Path]:
     """Yield the folders of this process's CPU control groups, and of all their visible parents."""
+    # First find this process's groups, from lines of the form "id:controllers:path".
     group_by_file_system = {}  # the key is "cgroup" or "cgroup2"
     for line in os.fsdecode((OWN_PROCESS / "cgroup").read_bytes()).splitlines():
         _, controllers, name = line.split(":", 2)
@@ -208,6 +218,8 @@ def _control_groups() -> Iterator[Path]:
             group_by_file_system["cgroup2"] = Path(name)
         elif "cpu" in controllers.split(","):
             group_by_file_system["cgroup"] = Path(name)
+    # Then find where they are mounted. A line's fourth and fifth fields are the mounted group and
+    # the mount point. The type of the file system follows " - ".
     for line in os.fsdecode((OWN_PROCESS / "mountinfo").read_bytes()).splitlines():
         mount, _, file_system = line.partition(" - ")
         # In a container, the mount's root may be the container's own group.

@@ -3,6 +3,8 @@ logits. `gossipd.tasks.task.Task` documents the methods.
 
 With two classes, the *event* is the positive class, to which sensitivity and a threshold refer. An
 *answer* is a prediction as the user sees it, here the probability of each class.
+
+A record's *truth* is its true class, by name. A `Scoring` has the event and the threshold.
 """
 
 from __future__ import annotations
@@ -37,9 +39,11 @@ class Classification(Task):
     drafted_penalty = 40.0
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
+        """Accept one predicted column of a table, unless it is numeric."""
         return len(kinds) == 1 and kinds[0] not in ("number", "amount")
 
     def targets(self, y: Tensor) -> Tensor:
+        """Check that y has class numbers from 0, and convert them to int64. Raises ValueError."""
         if y.ndim != 1:
             raise ValueError(f"y must be [n] class numbers, not {tuple(y.shape)}")
         are_integers = y.isfinite().all() and y.equal(y.round() if y.is_floating_point() else y)
@@ -57,6 +61,9 @@ class Classification(Task):
         return y
 
     def width(self, y: Tensor, y_test: Tensor, names: Sequence[str]) -> int:
+        """Return the number of classes, which is the number of the model's outputs. The job's class
+        `names` decide it, or else the highest label. Raises ValueError.
+        """
         classes = int(max(y.max(), y_test.max())) + 1
         if max(classes, len(names)) < 2:  # an owner may have only one of the job's classes
             raise ValueError("all labels are 0; at least two classes are needed")
@@ -68,9 +75,11 @@ class Classification(Task):
         return len(names) or classes
 
     def strata(self, y: Tensor) -> Tensor:
+        """Group the records by class, so that the same fraction of each class is held out."""
         return y
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
+        """Return each record's cross-entropy. PyTorch expects the classes in dimension 1."""
         from torch.nn import functional
 
         return functional.cross_entropy(outputs.movedim(-1, 1), y, reduction="none")
@@ -82,9 +91,11 @@ class Classification(Task):
         return functional.cross_entropy(outputs, y, reduction=reduction)
 
     def correct(self, outputs: Tensor, y: Tensor) -> Tensor:
+        """Return for each record whether its largest logit is that of its class."""
         return outputs.argmax(-1) == y
 
     def main_figure(self, width: int) -> str:
+        """Name the metric that matters most for a model with `width` classes."""
         return "auroc" if width == 2 else "accuracy"
 
     def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
@@ -100,8 +111,14 @@ class Classification(Task):
         return (counts / counts.sum()).log()
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
+        """Return scores and targets whose columns correlate if the model has learnt something.
+        `gossipd.tasks.lead` tests that correlation.
+        """
+        # Two classes give one column: the log odds of class 1, against the label.
         if outputs.shape[1] == 2:
             return outputs[:, 1:] - outputs[:, :1], y[:, None]
+        # More classes give one column for each class that occurs: its log probability, against
+        # whether the record has that class.
         present = y.bincount().nonzero()[:, 0]
         return outputs.log_softmax(1)[:, present], (y[:, None] == present).float()
 
@@ -112,9 +129,14 @@ class Classification(Task):
         return classes
 
     def decisions(self, answers: Answers, scoring: Scoring) -> list[str]:
+        """Return the name of each record's predicted class.
+
+        `answers` has the records' probabilities by class name.
+        """
         import torch
 
         names = [*answers]
+        # Choose the most probable class, unless there are two classes and a special threshold.
         if len(names) != 2 or scoring.threshold == 0.5:
             chosen = torch.stack([*answers.values()], 1).argmax(1)
         else:
@@ -123,11 +145,13 @@ class Classification(Task):
         return [names[number] for number in chosen.tolist()]
 
     def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
+        """Return each record's class by name, or its number as text if it has no name."""
         return [names[label] if label < len(names) else str(label) for label in y.tolist()]
 
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor] | None:
+        """Return the outputs, and the `truths` as class numbers, for the metrics."""
         numbers = {name: number for number, name in enumerate(answers)}
         if not numbers.keys() >= set(truths):  # a class that the model does not have
             return None
@@ -136,4 +160,8 @@ class Classification(Task):
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring
     ) -> dict[tuple[str, str], float]:
+        """Count the records whose predicted class is the true one.
+
+        The empty name in the key says that the count is about whole records.
+        """
         return {("", "accuracy"): sum(map(operator.eq, self.decisions(answers, scoring), truths))}

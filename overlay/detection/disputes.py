@@ -7,6 +7,12 @@ as *votes*. But after a large failure, a long network split or a restart with an
 disagree about who observes whom. Then the same accusations convince one peer and not the next, and
 each comparison of their tables shows the difference again.
 
+A member *refutes* a fate by raising its *incarnation*, a counter in its signed *record*. A
+*verdict* is a death in this peer's table, and to *acquit* a member is to withdraw the verdict. A
+*look* is a dial that checks whether a member is alive. The caller reports differences with
+`dead_elsewhere` and `live_elsewhere`, dials the members of `take_looks`, and reports each result
+with `found` or `not_found`.
+
 Rules kept here:
 - a dispute is first left alone for the longest suspicion timeout, in which new accusations or a
   refutation may end it. After that time it is *overdue*, and this peer dials the member;
@@ -18,7 +24,7 @@ Rules kept here:
   withdraws all its verdicts that a neighbour's table contradicts. Otherwise each of those members
   would need a dial, or would flood the network with a refutation.
 
-Pure: time is an argument.
+The class does no I/O and reads no clock: the time is the argument `now`.
 """
 
 from __future__ import annotations
@@ -49,19 +55,23 @@ class Disputes:
         self._since: dict[str, float] = {}  # by member: when its dispute began
         # The members to dial.
         self._looks: list[str] = []
+        # Until this time, the neighbours' tables overrule this peer's verdicts (the last rule).
         self._overruled_until = -math.inf
 
     def dead_elsewhere(self, fate: Fate, now: float) -> None:
         """Note that a neighbour's table has a member as dead."""
         peer = fate.peer_id
         record = self._table.live_record(peer)
+        # There is no dispute if the member is not live here, or has refuted this fate since.
         if record is None or fate.incarnation < record.incarnation:
             return
+        # Collect the votes from all neighbours' tables, one for each observer.
         earlier = self._deaths[peer].votes if peer in self._deaths else ()
         votes = {vote.observer: vote for vote in (*earlier, *fate.votes)}
         self._deaths[peer] = Fate(
             peer, fate.incarnation, State.DEAD, tuple(votes.values())[:MAX_VOTES]
         )
+        # A death with fewer than two signatures is never accepted, so it needs no dial.
         if len(votes) >= AGREEING:
             self._dial_if_overdue(peer, now)
 
@@ -69,6 +79,7 @@ class Disputes:
         """Note that a neighbour's table has a member as live."""
         peer = record.peer_id
         fate = self._table.fate(peer)
+        # There is a dispute only if the member is dead here, in the same incarnation.
         if fate is None or fate.state is not State.DEAD or record.incarnation != fate.incarnation:
             return
         if now < self._overruled_until:
@@ -86,12 +97,14 @@ class Disputes:
         """Note that a dial of a member has failed. If its dispute is overdue and two members have
         signed its death, accept that death.
         """
+        # The member has been dialled now, so it no longer waits for a check.
         self._table.unchecked.discard(peer)
         if not self._is_overdue(peer, now):
             return
         del self._since[peer]
         fate = self._deaths.get(peer)
         if fate is not None and len(fate.votes) >= AGREEING:
+            # Enter the death into this peer's table, without spreading it to others.
             self._known.judge([fate], "", now, tell=False)
 
     def found(self, peer: str, now: float) -> Fate | None:
@@ -102,13 +115,17 @@ class Disputes:
         at once. This peer withdraws a fate by itself only if it has too few signatures for that, or
         if the refutation is overdue.
         """
+        # The member's fate in this peer's table, and its death in the neighbours' tables.
         here = self._table.fate(peer)
         elsewhere = self._deaths.get(peer)
         is_overdue = self._is_overdue(peer, now)
         self._end(peer)
+        # The member is alive here. It only has to refute a death in other tables, if there is one.
         if here is None:
             return elsewhere
+        # This peer's own vote does not count among the two signatures.
         is_refutable = len({vote.observer for vote in here.votes} - {self._table.my_id}) >= AGREEING
+        # The last rule: a wrong verdict of this kind suggests that this peer was cut off.
         if here.state is State.DEAD and (not is_refutable or self._are_most_dead()):
             self._overruled_until = now + OVERRULED_BEATS * self._profile.heartbeat_s
         if not is_refutable or is_overdue:
@@ -123,10 +140,12 @@ class Disputes:
                     self._end(change.record.peer_id)
 
     def _end(self, peer: str) -> None:
+        """Forget the dispute about a member."""
         self._deaths.pop(peer, None)
         self._since.pop(peer, None)
 
     def _dial_if_overdue(self, peer: str, now: float) -> None:
+        """Start the dispute's clock, unless it runs already. Ask for a dial if it is overdue."""
         self._since.setdefault(peer, now)
         if self._is_overdue(peer, now):
             self._looks.append(peer)
@@ -135,5 +154,6 @@ class Disputes:
         return now - self._since.get(peer, now) > self._profile.suspicion_longest_s
 
     def _are_most_dead(self) -> bool:
+        """Return whether this peer's table has more dead members than live ones."""
         dead = sum(fate.state is State.DEAD for fate in self._table.fates.values())
         return dead > self._table.live_count

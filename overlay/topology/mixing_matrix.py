@@ -137,8 +137,12 @@ def period_gap(matrices: Sequence[Matrix]) -> float:
     if not matrices or len(matrices[0]) < 2:
         return 1.0
     n = len(matrices[0])
+    # `disagreement` starts as I − J/n, and after t rounds is W_t ⋯ W₁ − J/n, divided by a scale.
+    # `log_scale` is the logarithm of that scale, which could underflow as a plain number.
     disagreement = np.eye(n) - 1.0 / n
     log_scale = 0.0
+    # If all columns sum to 1, mixing keeps the mean, so any mean in `disagreement` is a rounding
+    # error.
     keeps_average = all(np.allclose(matrix.sum(axis=0), 1.0) for matrix in matrices)
     for matrix in matrices:
         before = np.linalg.norm(disagreement)
@@ -165,11 +169,13 @@ def estimated_gap(graph: nx.Graph, rule: Rule = "metropolis") -> float:
     from scipy.sparse.linalg import LinearOperator, eigsh
 
     n = len(graph)
+    # Build W as a sparse matrix from rows of (row, column, weight). The diagonal is added below.
     entries = np.array([*_entries(graph, rule)]).reshape(-1, 3)
     sparse = csr_array((entries[:, 2], entries[:, :2].T.astype(int)), shape=(n, n))
     if abs(sparse - sparse.T).max() > 1e-12:
         raise ValueError("the mixing matrix is not symmetric; use spectral_gap on the dense one")
     sparse += diags_array(1.0 - sparse.sum(axis=1))
+    # Subtracting J/n removes the eigenvalue 1. So the largest remaining absolute value is |λ₂|.
     centred = LinearOperator((n, n), matvec=lambda x: sparse @ x - x.mean(), dtype=np.float64)
     (value,) = eigsh(
         centred,
@@ -201,6 +207,9 @@ def analyse(graph: nx.Graph, rule: Rule = "metropolis") -> Analysis:
 
 
 def _gap(graph: nx.Graph, rule: Rule) -> float | None:
+    """Compute the spectral gap of a small graph, and estimate that of a large one. Returns None in
+    the cases that `Analysis` lists.
+    """
     if 0 < len(graph) <= MAX_DENSE:
         return spectral_gap(mixing_matrix(graph, rule))
     if not len(graph) or graph.is_directed() or rule == "uniform":
@@ -229,6 +238,9 @@ def _entries(graph: nx.Graph, rule: Rule) -> Iterator[tuple[int, int, float]]:
 def _row(
     graph: nx.Graph, rule: Rule, node: Peer, own_degree: int, degrees: Mapping[Peer, int]
 ) -> dict[Peer, float]:
+    """Return the weight that `node` gives to each of its senders, under the rule. `degrees` has
+    each sender's out-degree. Raises ValueError.
+    """
     match rule:
         case "metropolis":
             return metropolis_row(own_degree, degrees)

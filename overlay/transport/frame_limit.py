@@ -28,6 +28,9 @@ FRAMES_A_MESSAGE = 4
 # The blank line that ends the HTTP handshake. As lenient as h11, the library that parses the
 # handshake.
 BLANK_LINE = re.compile(rb"\n\r?\n")
+# A frame's layout. Byte 0 has the bit FINAL (the last fragment of a message) and the OPCODE. Byte 1
+# has the bit MASKED and a 7-bit LENGTH. Then follow an extended length of 0, 2 or 8 bytes, a mask
+# of 4 bytes if MASKED is set, and the payload.
 FINAL = 0x80
 OPCODE = 0x0F
 MASKED = 0x80
@@ -45,7 +48,7 @@ class FrameCount:
     """
 
     def __init__(self) -> None:
-        self._begun = False
+        self._begun = False  # whether the HTTP handshake is over
         self._idle = 0  # frames that completed no message, minus FRAMES_A_MESSAGE per message
         self._skip = 0  # bytes until the next frame
         self._head = b""  # an incomplete header
@@ -58,22 +61,28 @@ class FrameCount:
 
     def feed(self, data: bytes | bytearray) -> bool:
         """Count the frames in the received bytes. Returns False if too many frames are idle."""
+        # During the handshake, only look for the blank line. It may be split over two reads, so
+        # `_head` keeps the last two bytes. The bytes after the blank line are frames.
         if not self._begun:
             data = self._head + data
             blank = BLANK_LINE.search(data)
             self._begun = blank is not None
             self._head = b"" if blank else bytes(data[-2:])
             return blank is None or self.feed(data[blank.end() :])
+        # Skip the rest of a frame that was counted in an earlier call, or continue its header.
         frames = self._head + data[self._skip :]
         at = 0
         self._skip = max(0, self._skip - len(data))
+        # Jump from header to header. `at` is the position of the next header in `frames`.
         while (size := _frame_bytes(frames, at)) is not None:
             first = frames[at]
+            # A frame completes a message if it is final, and is a data frame and no control frame.
             completes = first & FINAL and first & OPCODE < FIRST_CONTROL_OPCODE
             self._idle = max(0, self._idle - FRAMES_A_MESSAGE) if completes else self._idle + 1
             if self._idle > MAX_IDLE_FRAMES:
                 return False
             at += size
+        # The last frame reaches beyond these bytes: its rest is skipped in the next call.
         if at > len(frames):
             self._skip = at - len(frames)
             at = len(frames)

@@ -3,6 +3,9 @@ the ICC profile, scales values of more than 8 bits, and puts a transparent pictu
 (the *ground*). `gossipd.inputs.pictures` uses this to prepare a model's inputs.
 
 The ground is white. It is black if the visible pixels are light, such as white strokes.
+
+A *mode* is Pillow's name for a pixel format: "L" is 8-bit grey, "LA" and "RGBA" have an alpha
+channel, and the modes "I…" and "F" are grey with more than 8 bits.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
 
 # The value that stands for white in pictures of more than 8 bits, by Pillow's mode.
 WHITE = {"I;16": 65535.0, "I;16B": 65535.0, "I;16L": 65535.0, "I": 65535.0, "F": 1.0}
+# All modes without colour.
 GREY = (*WHITE, "1", "L", "LA")
 # The pixels of a large picture that are converted at a time.
 STRIP_PIXELS = 1 << 18
@@ -46,7 +50,9 @@ class Colours:
     @classmethod
     def of(cls, image: Image, white: float) -> Colours:
         """Choose the conversion for a picture. For a transparent picture, this reads all pixels."""
-        if image.mode in WHITE:  # Pillow inverts only TIFF files of up to 8 bits
+        # In a TIFF file, the tag PHOTOMETRIC = 0 says that the value 0 is white. Pillow inverts
+        # such a file itself only if it has up to 8 bits.
+        if image.mode in WHITE:
             return cls(white, is_negative=tiff_tags(image).get(PHOTOMETRIC) == 0)
         profile = image.info.get("icc_profile")
         transform = _to_srgb(profile, _opaque_mode(image)) if isinstance(profile, bytes) else None
@@ -63,16 +69,19 @@ class Colours:
         """Convert the picture, or a part of it, to RGB or L."""
         from PIL import Image
 
+        # A grey picture of more than 8 bits is only scaled to the range 0 to 255.
         if part.mode in WHITE:
             grey = numpy.asarray(part, numpy.float32) * (255 / (self.white or WHITE[part.mode]))
             grey = numpy.nan_to_num(grey, copy=False).clip(0, 255).round().astype(numpy.uint8)
             return Image.fromarray(255 - grey if self.is_negative else grey)
+        # For any other picture, take the colours without the alpha channel, and apply the profile.
         mode = "L" if part.mode in GREY else "RGB"
         opaque_mode = _opaque_mode(part)
         if part.has_transparency_data:
             part = _in_mode(part, "RGBA")
         opaque = _in_mode(part, opaque_mode)
         opaque = _in_mode(opaque if self.profile is None else self.profile.apply(opaque), mode)
+        # Then blend the colours with the ground, by the alpha channel.
         if self.ground is None:
             return opaque
         ground = Image.new("L", part.size, self.ground).convert(mode)
@@ -93,6 +102,7 @@ def _in_mode(image: Image, mode: str) -> Image:
 
 
 def _opaque_mode(image: Image) -> str:
+    """Return the mode for a picture's colours without alpha, to which its ICC profile applies."""
     return "L" if image.mode in GREY else "CMYK" if image.mode == "CMYK" else "RGB"
 
 
@@ -102,6 +112,8 @@ def _ground(image: Image) -> int | None:
     """
     if not image.has_transparency_data:
         return None
+    # Compute the mean grey level of the visible pixels, each weighted by its alpha. That mean is
+    # weighted_grey_sum / alpha_sum.
     alpha_sum = 0
     weighted_grey_sum = 0
     for _, strip in strips(image):
@@ -110,6 +122,7 @@ def _ground(image: Image) -> int | None:
         )
         alpha_sum += int(alpha.sum(dtype=numpy.uint64))
         weighted_grey_sum += int((grey.astype(numpy.uint16) * alpha).sum(dtype=numpy.uint64))
+    # All pixels are invisible, or all are opaque.
     if alpha_sum in (0, 255 * image.width * image.height):
         return None
     return 0 if weighted_grey_sum > LIGHT * alpha_sum else 255
