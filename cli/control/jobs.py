@@ -210,8 +210,10 @@ def _confirm(text: str, question: str, arguments: Arguments) -> None:
 def figures(answer: OwnScales) -> str:
     """Format a table of each column's scale in this owner's data and in the job."""
     shown = printable_answer(answer)
-    rows = [(_column(name, shown), _scale(own), _scale(shown["in_job"][name]))
-            for name, own in shown["figures"].items()]  # fmt: skip
+    rows = [
+        (_column(name, shown), _scale(own), _scale(shown["in_job"][name]))
+        for name, own in shown["figures"].items()
+    ]
     text = table(("COLUMN", "YOURS", "THE JOB'S"), rows)
     if withheld := shown.get("withheld"):
         few = f"fewer than {shown['least']} rows (or groups) have numbers"
@@ -222,8 +224,10 @@ def figures(answer: OwnScales) -> str:
 def scales(answer: AgreedScales) -> str:
     """Format a table of the scales that would change: the job's current one, and the pooled one."""
     shown = printable_answer(answer)
-    rows = [(_column(name, shown), _scale(both["job"]), _scale(both["agreed"]))
-            for name, both in shown["changed"].items()]  # fmt: skip
+    rows = [
+        (_column(name, shown), _scale(both["job"]), _scale(both["agreed"]))
+        for name, both in shown["changed"].items()
+    ]
     head = f"Figures of {len(shown['owners'])} owners:"
     return f"{head}\n{table(('COLUMN', 'NOW', 'AGREED'), rows)}"
 
