@@ -145,8 +145,9 @@ class Watcher:
         elif kind == "train.round" and data.get("merged") is None:
             # A round of training has ended; the rounds of the merge are ignored.
             self._round_began_at = time.monotonic()
-            # The round number went back: a new run.
-            if data["round"] <= self._partners.round:
+            # A lower number means a new run. The same number does not: a peer that has lost its
+            # partners repeats its round.
+            if data["round"] < self._partners.round:
                 self._partners = Partners()
             for peer in self._partners.add_round(data):  # type: ignore[arg-type]
                 self._display.say(f"{self._name_of(peer)} takes part from round {data['round']}")

@@ -9,6 +9,7 @@ from cli import gossipd
 from cli.launcher.daemon_warnings import logged_warnings, warning_of
 from cli.launcher.display import Display, Progress
 from cli.launcher.partners import Partners
+from cli.launcher.watching import Watcher
 from cli.logs import TextFormatter
 from daemon.events import EventLog
 from gossipd.api.events import WARNINGS
@@ -99,6 +100,33 @@ def test_a_partner_joins_leaves_and_returns():
     assert partners.remove({"carol"}, is_waiting=False) == {"carol": 2}
     assert partners.add_round(exchange(4, "bob", "carol")) == ["carol"]
     assert partners.remove({"bob"}, is_waiting=True) == {"bob": 4}
+
+
+class Replies:
+    """A daemon that trains alone now, and has these events."""
+
+    def __init__(self, events):
+        listed = [
+            {"seq": seq, "kind": kind, "data": data} for seq, (kind, data) in enumerate(events, 1)
+        ]
+        status = {"state": "training", "round": 2, "rounds": 9, "job": None}
+        self._replies = {
+            "events.list": {"events": listed},
+            "overlay.members": [{"peer": "b", "name": "bob"}],
+            "train.status": status | {"neighbour_states": {}, "waiting": {"now": []}},
+        }
+
+    def call(self, method, **_):
+        return self._replies[method]
+
+
+def test_a_departure_is_shown_although_the_round_is_repeated_before_the_next_poll():
+    together = ("train.round", {"round": 1, "weights": {"b": 0.5}, "neighbours": 1})
+    alone = ("train.round", {"round": 2, "weights": {}, "neighbours": 0})
+    pipe = Pipe()
+    daemon = Replies([together, ("member.left", {"peer": "b"}), alone, alone])
+    Watcher(daemon, pipe.display, None).update()
+    assert pipe.lines == ["run: bob takes no part after round 1"]
 
 
 def test_changing_partners_have_not_joined():
