@@ -3,14 +3,7 @@
 Each uses the change of the mixed model to reduce a peer's bias towards its own data. In the
 formulas, x is the model, g its gradient, η the learning rate, and W the mixing matrix: Wx is each
 peer's weighted average with its neighbours. `learner.algorithms.base` explains `local` and `mix`.
-With *fragments*, each round exchanges only one of F parts of the model.
-
-The memory of `QGDSGDm` has these entries:
-- "momentum": m;
-- "local": m̂;
-- "before": the model after its last exchange;
-- "moved": the sum of η since that exchange, for each fragment;
-- "ahead.…": the results of steps that were taken during an exchange.
+An algorithm keeps its state between rounds in the dictionary `memory`, which checkpoints store.
 """
 
 from __future__ import annotations
@@ -21,58 +14,83 @@ from torch import Tensor
 from learner.algorithms.base import Algorithm, Memory, mixing_device
 from learner.model.fragments import replaced, take
 
+# The keys in the memory of `QGDSGDm`. Only m is always there. The next three exist from the first
+# step after an exchange until the whole model has been exchanged again.
+GLOBAL_MOMENTUM = "momentum"  # m
+LOCAL_MOMENTUM = "local"  # m̂; while it is absent, it equals m
+MODEL_BEFORE = "before"  # the model after its last exchange
+LR_SUMS = "moved"  # the sum of η since that exchange, [n, number of fragments]
+AHEAD = "ahead."  # begins the keys that `steps_ahead` writes
+
 
 class QGDSGDm(Algorithm):
     """m̂ = βm + g, x⁺ = W(x − η(g + βm̂)), m ← (1−μ)m + μ(x − x⁺)/η (Lin, Karimireddy, Stich &
     Jaggi, "Quasi-Global Momentum", ICML 2021, Algorithm 1, Nesterov's form).
 
-    The momentum follows the change of the mixed model instead of the local gradients, so it is not
-    biased towards the local data. With h local steps per round, m̂ is carried from step to step, and
-    (x − x⁺) / (ηh) is the average step. β is optimizer.momentum, μ algorithm.mu.
+    The momentum m follows the change of the mixed model instead of the local gradients, so it is
+    not biased towards the local data. With several local steps per round, m̂ is carried from step to
+    step, and x − x⁺ is divided by the sum of their η. β is optimizer.momentum, μ algorithm.mu.
 
-    With fragments, all of this counts from a fragment's last exchange to its next one: m̂ and the
-    sum of η go on in between. Divided by the steps of one round, the change that F rounds of local
-    steps cause at an exchange would be F times too large, and models diverge.
+    Three settings complicate this:
+    - With `gossip.fragments` = F, each round exchanges only one of F parts (*fragments*) of the
+      model. A fragment gets F rounds of steps between its exchanges, so each has its own sum of η.
+      The sum of a single round would make m about F times too large, and the models would diverge.
+    - With `training.delay`, a round's first steps are taken *ahead*, while the last exchange is
+      still under way. They must use the old m. Steps are linear in m, so their result is corrected
+      when the new m is known. Their gradients remain those at the unmixed model.
+    - With `training.round_s`, a round lasts a fixed time. `self.clock` then decides the number of
+      steps, and rescales their change as if all peers had taken equally many.
 
-    With `training.delay`, a round's first steps are taken before its m is known, with the old one.
-    Steps are linear in m, so x and m̂ are corrected when it is known. Then only the gradients of
-    these steps are those of the unmixed model.
-
-    Only m̂ (`local`) is on the models' device, during the steps; the rest is on the `mixing_device`.
+    To save GPU memory, only m̂ is on the models' device. The rest is on the `mixing_device`.
     """
 
-    takes_over = True
-    only_averages = True
+    takes_over = True  # `mix` replaces the model by the mixed one
+    only_averages = True  # `mix` needs only the fragment that was exchanged
 
     def local(self, round: int) -> Tensor:
         device = mixing_device(self)
-        momentum = self.memory["momentum"] if self.memory else self.zeros().to(device)
+        momentum = self.memory[GLOBAL_MOMENTUM] if self.memory else self.zeros().to(device)
         ahead = self._pop_ahead()
-        if "moved" not in self.memory:  # otherwise some fragments still wait for their exchange
-            moved = momentum.new_zeros(len(self.x), self.fragments.count)
-            before = self.x.to(device, copy=True)
-            if ahead:
-                before -= ahead["ahead.change"]
-            self.memory = {"momentum": momentum, "before": before, "moved": moved}
+        has_unexchanged_steps = LR_SUMS in self.memory
+        if not has_unexchanged_steps:
+            self._begin_sums(momentum, ahead)
         if ahead:
             self._correct(ahead)
-        for _ in range(self.trainer.steps_left) if self.clock is None else self.clock.steps():
-            self._step()
-        if self.clock is not None:
+        if self.clock is None:
+            for _ in range(self.trainer.steps_left):
+                self._step()
+        else:
+            for _ in self.clock.steps():
+                self._step()
+            # The change is rescaled to `counted` steps, so the sum of η must be theirs too.
             self.clock.normalise(momentum)
-            moved = momentum.new_full((len(self.x), 1), self.clock.counted * self.trainer.lr)
-            self.memory |= {"moved": moved}
+            lr_sum = self.clock.counted * self.trainer.lr
+            self.memory |= {LR_SUMS: momentum.new_full((len(self.x), 1), lr_sum)}
         return self.take_fragment(round)
 
+    def _begin_sums(self, momentum: Tensor, ahead: Memory) -> None:
+        """Remember the model as it was after the exchange, and set the sums of η to zero."""
+        lr_sums = momentum.new_zeros(len(self.x), self.fragments.count)
+        before = self.x.to(mixing_device(self), copy=True)
+        if ahead:
+            before -= ahead["ahead.change"]
+        self.memory = {GLOBAL_MOMENTUM: momentum, MODEL_BEFORE: before, LR_SUMS: lr_sums}
+
+    @property
+    def _local_momentum(self) -> Tensor:
+        return self.memory.get(LOCAL_MOMENTUM, self.memory[GLOBAL_MOMENTUM])
+
     def _step(self) -> float:
-        """One local step. Returns its η."""
+        """Take one local step. Returns its η."""
         beta = self.settings.optimizer.momentum
         lr = self.trainer.lr
         gradients = self.trainer.gradients(batches=1)
-        local = self.memory.get("local", self.memory["momentum"]).to(gradients.device)
-        local = (beta * local).add_(gradients)
-        self.memory |= {"local": local, "moved": self.memory["moved"] + lr}  # frees the old m̂
-        step = gradients.add_(beta * local).mul_(lr)
+        momentum = self._local_momentum.to(gradients.device)
+        momentum = (beta * momentum).add_(gradients)
+        # Storing the new m̂ now frees the old one before the step needs more memory.
+        self.memory |= {LOCAL_MOMENTUM: momentum, LR_SUMS: self.memory[LR_SUMS] + lr}
+        step = gradients.add_(beta * momentum).mul_(lr)
+        # Buffers, such as BatchNorm statistics, keep their values: they have no momentum.
         self.trainer.put(self.with_own_buffers(torch.sub(self.x, step, out=step)))
         return lr
 
@@ -84,42 +102,42 @@ class QGDSGDm(Algorithm):
         device = mixing_device(self)
         memory = {name: kept.to(device) for name, kept in self.memory.items()}
         sent = self.x.to(device, copy=True)
-        start = memory["momentum" if self.fragments.count == 1 else "local"]
-        # A checkpoint must not have a tensor twice.
-        self.memory = {**memory, "local": start.clone()}
+        # An exchange of the whole model restarts m̂ from m. With fragments, most of m̂ goes on.
+        start = memory[GLOBAL_MOMENTUM if self.fragments.count == 1 else LOCAL_MOMENTUM]
+        # It is copied, because a checkpoint must not have one tensor under two keys.
+        self.memory = {**memory, LOCAL_MOMENTUM: start.clone()}
         lr_sum = 0.0
-        factor_in_local = 1.0  # the factor of `start` in m̂
-        factor_in_x = 0.0  # the factor of `start` in x
+        factor_in_momentum = 1.0  # the factor with which `start` enters m̂
+        factor_in_x = 0.0  # the factor with which `start` enters x
         for _ in range(steps):
             lr = self._step()
             lr_sum = lr_sum + lr
-            factor_in_local = factor_in_local * beta
-            factor_in_x -= lr * beta * factor_in_local
+            factor_in_momentum = factor_in_momentum * beta
+            factor_in_x -= lr * beta * factor_in_momentum
+        factors = sent.new_tensor([lr_sum, factor_in_momentum, factor_in_x])
+        # `mix` needs the memory from before these steps, so their results get keys of their own.
         self.memory = memory | {
             "ahead.start": start.clone(),
-            "ahead.local": self.memory["local"].to(device),
+            "ahead.local": self.memory[LOCAL_MOMENTUM].to(device),
             "ahead.change": self.x.to(device) - sent,
-            "ahead.factors": sent.new_tensor([lr_sum, factor_in_local, factor_in_x]).repeat(
-                len(sent), 1
-            ),
+            "ahead.factors": factors.repeat(len(sent), 1),
         }
 
     def _pop_ahead(self) -> Memory:
         """Remove the entries that `steps_ahead` has written from the memory, and return them."""
-        ahead = {key: kept for key, kept in self.memory.items() if key.startswith("ahead.")}
+        ahead = {key: kept for key, kept in self.memory.items() if key.startswith(AHEAD)}
         self.memory = {key: kept for key, kept in self.memory.items() if key not in ahead}
         return ahead
 
     def _correct(self, ahead: Memory) -> None:
-        """Go on as if the steps `ahead` had begun with the momentum that is known now."""
-        lr_sum, factor_in_local, factor_in_x = torch.split(ahead["ahead.factors"], 1, dim=1)
-        known = self.memory.get("local", self.memory["momentum"])
-        error = known.to(factor_in_x.device) - ahead["ahead.start"]
+        """Change x and m̂ as if the steps `ahead` had begun with the momentum that is known now."""
+        lr_sum, factor_in_momentum, factor_in_x = torch.split(ahead["ahead.factors"], 1, dim=1)
+        error = self._local_momentum.to(factor_in_x.device) - ahead["ahead.start"]
         self.trainer.put(
             self.with_own_buffers((factor_in_x * error).to(self.x.device).add_(self.x))
         )
-        local = ahead["ahead.local"] + factor_in_local * error
-        self.memory |= {"local": local, "moved": self.memory["moved"] + lr_sum}
+        momentum = ahead["ahead.local"] + factor_in_momentum * error
+        self.memory |= {LOCAL_MOMENTUM: momentum, LR_SUMS: self.memory[LR_SUMS] + lr_sum}
 
     def mix(self, mixed: Tensor) -> None:
         ahead = self._pop_ahead()
@@ -127,31 +145,38 @@ class QGDSGDm(Algorithm):
         self.memory |= ahead
 
     def _mix(self, mixed: Tensor) -> None:
+        """Put the mixed fragment into the model, and update m for that fragment."""
         mu = self.settings.algorithm.mu
         memory = self.memory
         ranges = self.exchanged_ranges
         self.put_fragment(mixed)
-        if self.fragments.personal:  # personal layers have a momentum as well
+        if self.fragments.personal:
+            # Personal layers are never exchanged, but need a momentum too. So update all of m.
             mixed = self.x.to(mixed.device)
             ranges = (slice(0, self.dimension),)
         fragment_index = (self._round - 1) % self.fragments.count
-        momentum = take(memory["momentum"], ranges)
-        lr_sum = float(memory["moved"][0, fragment_index])
-        if lr_sum:
-            momentum = (1 - mu) * momentum + mu * (take(memory["before"], ranges) - mixed) / lr_sum
+        momentum = take(memory[GLOBAL_MOMENTUM], ranges)
+        before = memory[MODEL_BEFORE]
+        lr_sum = float(memory[LR_SUMS][0, fragment_index])
+        if lr_sum:  # else the round had no steps
+            momentum = (1 - mu) * momentum + mu * (take(before, ranges) - mixed) / lr_sum
+
         if self.fragments.count == 1:
-            if momentum.shape != memory["momentum"].shape:
-                momentum = replaced(memory["momentum"], ranges, momentum)
-            self.memory = {"momentum": momentum}
+            # The whole model was exchanged, so only m is kept. `ranges` may still have left out
+            # tensors that are not trained; these keep their part of m.
+            if momentum.shape != memory[GLOBAL_MOMENTUM].shape:
+                momentum = replaced(memory[GLOBAL_MOMENTUM], ranges, momentum)
+            self.memory = {GLOBAL_MOMENTUM: momentum}
             return
-        moved = memory["moved"].clone()
-        moved[:, fragment_index] = 0
-        local = memory.get("local", memory["momentum"]).to(mixed.device)
+        # Only this fragment begins anew. The others keep their m̂, their old model and their sum.
+        lr_sums = memory[LR_SUMS].clone()
+        lr_sums[:, fragment_index] = 0
+        local_momentum = memory.get(LOCAL_MOMENTUM, memory[GLOBAL_MOMENTUM]).to(mixed.device)
         self.memory = {
-            "momentum": replaced(memory["momentum"], ranges, momentum),
-            "local": replaced(local, ranges, momentum),
-            "before": replaced(memory["before"], ranges, mixed),
-            "moved": moved,
+            GLOBAL_MOMENTUM: replaced(memory[GLOBAL_MOMENTUM], ranges, momentum),
+            LOCAL_MOMENTUM: replaced(local_momentum, ranges, momentum),
+            MODEL_BEFORE: replaced(before, ranges, mixed),
+            LR_SUMS: lr_sums,
         }
 
 

@@ -17,9 +17,10 @@ The messages of one turn:
     write    ------------------> copies its weights to `x`, and answers `written`
     or undo  ------------------> loads `x` again, and answers `undone` (the guard's decision)
 
-A round *rests* if it has no steps, so that the peer only mixes (averages) its model with others. An
-*unmixed* turn is in `x` already, but its round has not been mixed yet. A *correction* is what the
-algorithm `scaffold` adds to the script's gradients.
+A round *rests* if it has no steps, so that the peer only mixes (averages) its model with others. A
+job may end with such rounds, in which the models *settle*. An *unmixed* turn is in `x` already, but
+its round has not been mixed yet. A *correction* is what the algorithm `scaffold` adds to the
+script's gradients.
 
 Rules kept here:
 - the model `x` does not change while the script works. So snapshots, exports and checkpoints during
@@ -83,13 +84,19 @@ INCOMPLETE_ROUNDS = 3
 # A checkpoint's tensors.
 SAMPLES_KEY = "script.samples"
 ENDED_KEY = "script.ended"
+NO_PLAN = 0  # as the span in the message `turn`
 EVALUATION_S = 600.0  # after this time, a round has no evaluation
 
 
 class ScriptTrainer:
-    """Lets a training script do the local steps of one peer (n = 1)."""
+    """Lets a training script do the local steps of one peer.
 
-    # A `run` that fails leaves `x` as it was, so the caller needs no copy to undo it.
+    It has the interface of the built-in trainer (`LocalTraining`), which can hold n models at once.
+    So tensors have a first dimension of length 1 here.
+    """
+
+    # The caller needs no copy of `x` to undo a `run` that fails, because the steps change only the
+    # script's own weights. (An interrupted `write` is accepted: see the rules above.)
     fails_unchanged = True
 
     def __init__(
@@ -102,9 +109,10 @@ class ScriptTrainer:
         known: Layout | None,
         wait: Callable[[str], None],
     ) -> None:
-        """Listen for scripts at the socket `path`; `run` is the folder of the checkpoints. `known`
-        is the layout of an earlier script; without it, wait for the first one. `wait` is called
-        regularly meanwhile, with the reason. Raises LearnerError."""
+        """Listen for scripts at the socket `path`; `run` is the folder of the checkpoints, and
+        `part` the index of this peer's share if the job splits one data set. `known` is the layout
+        of an earlier script; without it, wait for the first one. `wait` is called regularly
+        meanwhile, with the reason. Raises LearnerError."""
         self.model = RunModel(job, known)  # owns the shared memory with `x`
         # With training.round_s, turns end after a fixed time, and the clock scales their changes.
         self.clock = TurnClock() if job.training.round_s else None
@@ -127,8 +135,9 @@ class ScriptTrainer:
         self._unmixed: UnmixedTurn | None = None
         self._is_working = False  # whether a turn is under way
         self._rests = False  # whether this round has no steps
-        self._given_steps = 0  # the steps that `run` has asked for in this round
-        self._steps_of_turns = 0  # how many of them the script has taken
+        # A round usually has one call of `run`, and so one turn. A user's algorithm may make more.
+        self._requested_steps = 0  # the sum of the arguments of `run` in this round
+        self._finished_steps = 0  # the steps that the script took in this round's finished turns
         self._last_turn_s = 0.0  # the duration of the last turn, in seconds
         self._noise = 0.0  # the noise multiplier of a private script
         self._planned_rate = 0.0  # the sampling rate for which the noise was chosen
@@ -220,7 +229,7 @@ class ScriptTrainer:
     @property
     def steps_done(self) -> int:
         """The number of steps done in this round."""
-        return self._steps_of_turns + (self._server.steps if self._is_working else 0)
+        return self._finished_steps + (self._server.steps if self._is_working else 0)
 
     @property
     def drawn(self) -> int:
@@ -234,14 +243,22 @@ class ScriptTrainer:
 
     @property
     def steps_left(self) -> int:
-        """The round's steps that `run` has not asked for yet.
-        A script repeats an interrupted turn."""
-        return 0 if self._rests else max(0, self._job.training.local_steps - self._given_steps)
+        """The part of training.local_steps that `run` has not asked for yet.
+
+        The steps of an interrupted turn do not count, because the script takes them again. The span
+        is left out: `turn` names it, and the script multiplies by it.
+        """
+        return 0 if self._rests else max(0, self._job.training.local_steps - self._requested_steps)
 
     @property
     def rate(self) -> float:
         """In a private job, the probability that a record is in a step's batch; 0 if unknown."""
         return self._script.hello.sampling_rate
+
+    @property
+    def _is_private(self) -> bool:
+        """Whether the script takes private steps. Only such a script states a sampling rate."""
+        return bool(self.rate)
 
     def use_noise(self, noise: float) -> None:
         """Set the noise multiplier for a private script's next turns."""
@@ -268,8 +285,8 @@ class ScriptTrainer:
             self.tell("say", ONLY_MIXING)
         self._round = round - self._command.span + 1
         self._rests = rests
-        self._given_steps = 0
-        self._steps_of_turns = 0
+        self._requested_steps = 0
+        self._finished_steps = 0
         self.is_held_back = False
         if self.clock is not None:
             self.clock.begin_round()
@@ -282,7 +299,7 @@ class ScriptTrainer:
         """Let the script take one turn. Raises LearnerError (script) if it is absent or ends."""
         if steps:
             self._run_turn(steps)
-            self._given_steps += steps
+            self._requested_steps += steps
 
     def _run_turn(self, steps: int) -> None:
         """Give the script a turn, unless the round rests, the script has ended, or a restored
@@ -357,17 +374,7 @@ class ScriptTrainer:
     def _send_turn(self, steps: int) -> None:
         """Send the message `turn`, which makes the script take `steps` steps."""
         training = self._job.training
-        # Only a private script has a sampling rate. It takes no steps during the exchange.
-        delay = 0 if self.rate else training.delay
-        span = 0  # tells the script that this turn follows no plan
-        # If the script was replaced by one that cannot follow the plan, it takes only the steps of
-        # the span's last round.
-        first_round = self._round + self._command.span - 1
-        # A plan sets the span and the overlap, unless the job has a fixed delay.
-        if self._command.is_planned and self.follows_plans and not delay:
-            span = self._command.span
-            delay = self._command.overlap
-            first_round = self._round
+        first_round, span, overlap = self._extent_of_turn()
         # The script has a guard of its own, which may discard steps within the turn. A private job
         # does not use it.
         script_guards_steps = self.guard is not None and not self._job.privacy.active
@@ -382,7 +389,7 @@ class ScriptTrainer:
             round=first_round,
             rounds=training.rounds,
             steps=steps,
-            delay=delay,
+            delay=overlap,
             span=span,
             noise=self._noise,
             clip=self._job.privacy.clip,
@@ -396,6 +403,18 @@ class ScriptTrainer:
         )
         self._drops_momentum = False
 
+    def _extent_of_turn(self) -> tuple[int, int, int]:
+        """Return the first round that the script trains, the turn's span, and its overlap."""
+        command = self._command
+        # A private script takes no steps during the exchange.
+        fixed_overlap = 0 if self._is_private else self._job.training.delay
+        if command.is_planned and self.follows_plans and not fixed_overlap:
+            return self._round, command.span, command.overlap
+        # Without a plan, the script trains one round. The command may still span several, if the
+        # script has replaced one that followed a plan. It then trains only the last of them.
+        last_round = self._round + command.span - 1
+        return last_round, NO_PLAN, fixed_overlap
+
     def _check_turn(self, done: Message, counted_steps: int) -> None:
         """Refuse a script that has diverged, or has taken private steps that were not counted.
 
@@ -403,7 +422,7 @@ class ScriptTrainer:
         the turn has `sizes`, the guard decides instead."""
         if not done["finite"] and not done.get("sizes"):
             self._script.refuse(NOT_FINITE)
-        if self.rate and done["steps"] > counted_steps:
+        if self._is_private and done["steps"] > counted_steps:
             self._script.refuse(TOO_MANY_STEPS.format(done["steps"], counted_steps))
 
     def _note_progress(self, done: Message) -> None:
@@ -430,8 +449,8 @@ class ScriptTrainer:
             step_s=done.get("step_s", 0.0),
         )
         # A user's own algorithm may call `run` several times in a round. Then add up the turns.
-        self._progress = self._progress.followed_by(progress) if self._given_steps else progress
-        self._steps_of_turns += done["steps"]
+        self._progress = self._progress.followed_by(progress) if self._requested_steps else progress
+        self._finished_steps += done["steps"]
 
     def _take_turn(self, done: Message) -> bool:
         """Accept the script's weights. Return False if the guard holds them back."""
@@ -562,16 +581,18 @@ class ScriptTrainer:
         self._unmixed = None
 
     def reset_optimizer(self) -> None:
-        """Let the script drop the steps that it has taken since its last turn."""
+        """The model was replaced from outside. The optimizer is the script's and keeps its state,
+        but the script drops the overlap: the steps that it has taken since its last turn.
+        """
         self._script.drop_own_steps()
 
     def discard_steps(self) -> None:
-        """Make the script load the whole model, and drop its optimizer's momentum."""
+        """Undo this round's steps in the script: it loads `x`, and drops their momentum."""
         self._script.reload_model()
         self._drops_momentum = True
         self._progress = Progress(None, 0)
-        self._given_steps = 0
-        self._steps_of_turns = 0
+        self._requested_steps = 0
+        self._finished_steps = 0
 
     def take_progress(self) -> Progress:
         """The loss and the metrics that the script reported in its last turn."""
@@ -638,7 +659,9 @@ class ScriptTrainer:
         return NamedTensors(self.model.memory)
 
     def evaluate(self, data: Dataset, *, keeps: bool = False) -> list[Evaluation]:
-        """What the script's `evaluate` returns for the current model; empty without a script."""
+        """What the script's `evaluate` returns for the current model; empty without a script.
+        `data` and `keeps` are for the built-in trainer, and are ignored.
+        """
         if not self._script.hello.evaluates or not self._server.is_attached:
             return []
         if self._is_working and self._script.hello.processes > 1:

@@ -3,19 +3,14 @@
 Training can make a model worse, for example if another owner's labels are wrong. The best model is
 saved next to the checkpoints, in the format of `gossipctl model export`.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- *held-out* records are used for evaluation, and not for training;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *store* is the daemon's database on disk.
+A model looks too good on the records that chose it. So `chosen_on` says which records those were:
+- OTHER: one half of the held-out records, while the reported metrics come from the other half;
+- SAME: the records of the reported metrics. That is unavoidable if a *script*, a user's own
+  training program, computes the metric. Earlier releases always chose in this way.
 
 Rules kept here:
-- the best model is chosen on one half of the held-out records, and its reported metrics come from
-  the other half. If there are too few records, no best model is chosen (`choice`);
-- a run keeps the way in which its best model was first chosen, so that scores compare. A best model
-  from an earlier release is marked as chosen on the SAME records that its metrics come from;
+- if there are too few held-out records to split, no best model is chosen (`Choice`);
+- a run keeps the `chosen_on` of its first best model, so that scores compare;
 - when the data have changed, the choice begins anew. The earlier file is set aside, not deleted;
 - a script's finished run keeps its best model, even if the script then evaluates in another way.
 """
@@ -36,11 +31,11 @@ from daemon.job.state.round_result import RoundResult
 from daemon.job.state.run_table import outcome_of
 from gossipd.api.metrics import BestFigures
 from gossipd.system import files
-from learner.metadata.model_figures import SAME, model_figures
+from learner.metadata.model_figures import SAME, Figures, model_figures
 from learner.protocol.messages import Evaluated, Export, Exported
 
 FILE = "best.safetensors"
-STORED = "best_model"
+STORED = "best_model"  # the key of its metrics in the daemon's database
 SET_ASIDE = "best-on-earlier-data.safetensors"
 # Writing the file takes at most this fraction of the time, so a large model may miss a better
 # round.
@@ -59,7 +54,7 @@ class BestModel:
         self._local = local
         self._learner = learner
         self._path = folder / FILE
-        self._next_at = -math.inf
+        self._next_at = -math.inf  # the file is not written again before this time
         local.progress.results.best = self._stored() if self._path.exists() else None
 
     def _stored(self) -> BestFigures | None:
@@ -69,42 +64,39 @@ class BestModel:
         stored: dict[str, Any] = json.loads(self._local.store.get(STORED, "{}"))
         if stored.get("run") != progress.run:
             return None
-        is_same_data = (
-            stored.pop("fingerprint", progress.data.fingerprint) == progress.data.fingerprint
-        )
-        if not is_same_data or (
-            "chosen_on" not in stored and stored["round"] <= progress.data.since
-        ):
+        fingerprint = stored.pop("fingerprint", progress.data.fingerprint)  # a hash of the data
+        # Entries of earlier releases may have no fingerprint. For them, `data.since` decides: the
+        # last round that was evaluated before the data changed.
+        is_old_format = "chosen_on" not in stored
+        is_before_change = is_old_format and stored["round"] <= progress.data.since
+        if fingerprint != progress.data.fingerprint or is_before_change:
             try:
                 files.replace(self._path, self._path.with_name(SET_ASIDE))
             except OSError as error:
                 self._fail(error)
             return None
-        if "chosen_on" in stored:
-            return cast("BestFigures", stored)
-        # This entry was stored before jobs could name another metric than the loss.
-        if "score" not in stored:
-            stored["score"] = -stored["test_loss"]
-        metrics = {"accuracy": stored.get("accuracy"), "loss": stored["test_loss"]}
-        return cast("BestFigures", model_figures(stored["round"], metrics, chosen_on=SAME) | stored)
+        return _from_old_format(stored) if is_old_format else cast("BestFigures", stored)
 
     async def see(self, result: RoundResult) -> None:
         """Save the model of a round if it is the best one so far."""
         progress = self._local.progress
-        choice = self._choice
-        choice.see(result)
-        chosen_on = (
-            choice.on if progress.results.best is None else progress.results.best["chosen_on"]
-        )
-        score = choice.score(result, chosen_on)
+        best = progress.results.best
+        self._choice.see(result)
+        chosen_on = self._choice.on if best is None else best["chosen_on"]
+        score = self._choice.score(result, chosen_on)  # higher is better
         if score is None or trio.current_time() < self._next_at:
             return
-        best_score = None if progress.results.best is None else progress.results.best["score"]
+        best_score = None if best is None else best["score"]
         if best_score is not None and score <= best_score:
             return
-        outcome = outcome_of(self._local.store, progress.run)
-        if outcome is not None and outcome.model_sha256:
+        outcome = outcome_of(self._local.store, progress.run)  # only a script's ended run has one
+        if outcome is not None and outcome.has_final_model:
             return
+        if (written := await self._write_file(chosen_on)) is not None:
+            self._remember(result, written.figures, score=score, chosen_on=chosen_on)
+
+    async def _write_file(self, chosen_on: str) -> Exported | None:
+        """Let the learner, the process that holds the model, export it. None if that fails."""
         began = trio.current_time()
         unfinished_file = self._path.with_suffix(".part")
         try:
@@ -113,28 +105,37 @@ class BestModel:
             files.replace(unfinished_file, self._path)
         except (LearnerFailed, OSError) as error:
             self._fail(error)
-            return
+            return None
         now = trio.current_time()
         self._next_at = now + (now - began) / SHARE
-        # A script may also be judged by a metric of its steps, without an evaluation.
-        reported = written.figures or model_figures(
-            result.round, result.reported or {}, chosen_on=SAME
-        )
-        metrics = reported["figures"]
+        return written
+
+    def _remember(
+        self, result: RoundResult, exported: Figures | None, *, score: float, chosen_on: str
+    ) -> None:
+        """Show the new best model in the status, and store its metrics. `exported` is the
+        evaluation that its file has, with the metrics under the key "figures".
+        """
+        progress = self._local.progress
+        # A script without an evaluation is judged by a metric that its training steps report.
+        evaluation = exported or model_figures(result.round, result.reported or {}, chosen_on=SAME)
         if chosen_on == SAME:
             metrics = {"loss": result.test_loss, "accuracy": result.accuracy_after}
-        progress.results.best = cast("BestFigures", reported) | {
+        else:
+            # The round's own metrics would include the half that has chosen the model.
+            metrics = evaluation["figures"]
+        progress.results.best = cast("BestFigures", evaluation) | {
             "run": progress.run,
             "round": result.round,
             "score": score,
-            "by": choice.name,
+            "by": self._choice.name,
             "test_loss": metrics.get("loss"),
             "accuracy": metrics.get("accuracy"),
         }
         stored = progress.results.best | {"fingerprint": progress.data.fingerprint}
         self._local.remember({STORED: json.dumps(stored)})
 
-    async def see_taken(self, evaluation: Evaluated) -> None:
+    async def see_final_model(self, evaluation: Evaluated) -> None:
         """Call `see` for a final model that is not the result of one of this peer's rounds."""
         result = RoundResult(
             evaluation.round,
@@ -149,3 +150,12 @@ class BestModel:
         """Report that the best model cannot be written, and stop trying."""
         self._local.report("checkpoint.failed", {"reason": f"the best model: {error}"})
         self._next_at = math.inf
+
+
+def _from_old_format(stored: dict[str, Any]) -> BestFigures:
+    """Complete an entry of a release that chose and reported on the same records."""
+    # This entry was stored before jobs could name another metric than the loss.
+    if "score" not in stored:
+        stored["score"] = -stored["test_loss"]
+    metrics = {"accuracy": stored.get("accuracy"), "loss": stored["test_loss"]}
+    return cast("BestFigures", model_figures(stored["round"], metrics, chosen_on=SAME) | stored)

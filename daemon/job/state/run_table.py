@@ -1,17 +1,18 @@
 """Stores the table of the runs that training scripts have trained at this peer in one job.
 
-A *script* is a user's own PyTorch program that trains through gossipd. A *run* is one training by
-that script, such as one fold. Each submission of the job is a *version*. A run usually has one
-version, but an unfinished run can go on under a later version. Parameters called `run` hold the id
-of a version. An *owner* is the person who runs a peer, and the *store* is the daemon's database.
+A *script* is a user's own PyTorch program that trains through gossipd. Each row of the table is one
+training by that script, such as one fold, and is called a *run* here. Each submission of the job is
+a *version*, with an id. A run usually has one version, but an unfinished run can go on under later
+ones. (The API and other modules say `run` for a version's id.)
 
-Rules kept here:
-- a run gets the next row when it first trains here. No row is ever deleted, so its number stays;
-- an unfinished run that goes on as a later version of the job stays in its row;
-- each run is stored once: its job, and after its end its `Outcome`. All commands, API methods and
-  web pages read these entries. They outlive the run's checkpoints;
-- values that could not be written because the disk was full are kept in memory, and written as soon
-  as there is room.
+The daemon's database, the *store*, has three kinds of entries for this:
+- the list of all `Row`s. Rows are only appended, so a run's number stays;
+- the job of each version, under its id;
+- each ended run's `Outcome`, under the id of its first version.
+
+All commands, API methods and web pages read these entries, which outlive the run's checkpoints.
+Values that could not be written because the disk was full are kept in memory, and written as soon
+as there is room.
 """
 
 from __future__ import annotations
@@ -68,7 +69,9 @@ class Owner(msgspec.Struct, kw_only=True):
 
 
 class Outcome(msgspec.Struct, kw_only=True):
-    """How a run has ended at this peer. Release 0.5.0 has the fields up to `model_sha256`."""
+    """How a run has ended at this peer. Stored outcomes of release 0.5.0 lack the fields after
+    `model_sha256`, so these need defaults.
+    """
 
     at: float  # Unix time
     round: int
@@ -92,6 +95,11 @@ class Outcome(msgspec.Struct, kw_only=True):
     earlier_metrics: dict[str, int] = {}
     owners: list[Owner] = []
     last_complete_round: int | None = None  # see `daemon.job.scripts.last_complete`
+
+    @property
+    def has_final_model(self) -> bool:
+        """Whether the model with which the run has ended is recorded."""
+        return bool(self.model_sha256)
 
     @property
     def scores(self) -> dict[str, float]:
@@ -141,23 +149,23 @@ class RunTable:
                 self._store.put(self._unwritten)
                 self._unwritten = {}
 
-    def outcome_of(self, run: str) -> Outcome | None:
+    def outcome_of(self, version: str) -> Outcome | None:
         """Read how a version has ended; None if it has not ended, or has no row."""
-        return outcome_of(self, run)
+        return outcome_of(self, version)
 
-    def final_outcome_of(self, run: str) -> Outcome | None:
+    def final_outcome_of(self, version: str) -> Outcome | None:
         """Return a version's outcome, but only if its hashes still describe the stored model. They
         do not after the owner has imported another model.
         """
-        outcome = self.outcome_of(run)
+        outcome = self.outcome_of(version)
         if outcome is None or not outcome.shared_sha256:
             return None
-        tally = read_tally(self._store, run)
+        tally = read_tally(self._store, version)
         return None if tally is not None and tally.is_replaced else outcome
 
-    def change_outcome(self, run: str, **changes: Any) -> None:
-        """Change some fields of a version's outcome, if it has one."""
-        row = row_of(read_rows(self), run)
+    def change_outcome(self, version: str, **changes: Any) -> None:
+        """Change some fields of the outcome of the run that has this version, if it has ended."""
+        row = row_of(read_rows(self), version)
         if row is not None and (outcome := read_outcome(self, row)) is not None:
             changed = msgspec.structs.replace(outcome, **changes)
             if changed != outcome:
@@ -179,16 +187,16 @@ def identity_of(experiment: Experiment) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
-def job_key(run: str) -> str:
-    """Return the store's key for a run's job. The job is stored because the run may have no
+def job_key(version: str) -> str:
+    """Return the store's key for a version's job. The job is stored because the run may have no
     checkpoint that holds it.
     """
-    return f"record job {run}"
+    return f"record job {version}"
 
 
-def outcome_key(run: str) -> str:
-    """Return the store's key for the `Outcome` of the run whose first version is `run`."""
-    return f"record outcome {run}"
+def outcome_key(version: str) -> str:
+    """Return the store's key for the `Outcome` of the run with this first version."""
+    return f"record outcome {version}"
 
 
 def read_rows(store: Readable) -> list[Row]:
@@ -202,10 +210,13 @@ def read_outcome(store: Readable, row: Row) -> Outcome | None:
     return msgspec.json.decode(text, type=Outcome) if text else None
 
 
-def outcome_of(store: Readable, run: str) -> Outcome | None:
+def outcome_of(store: Readable, version: str) -> Outcome | None:
     """Read how a version has ended; None if it has not, or if it has no row."""
-    row = row_of(read_rows(store), run)
-    return read_outcome(store, row) if row is not None and row.versions[-1] == run else None
+    row = row_of(read_rows(store), version)
+    # The run's earlier versions were interrupted, so the outcome is only that of its last one.
+    if row is None or row.versions[-1] != version:
+        return None
+    return read_outcome(store, row)
 
 
 def last_owners(store: Readable) -> list[Owner]:
@@ -219,9 +230,9 @@ def encoded(value: list[Row] | Outcome) -> str:
     return msgspec.json.encode(value).decode()
 
 
-def row_of(rows: list[Row], run: str) -> Row | None:
+def row_of(rows: list[Row], version: str) -> Row | None:
     """Find the row of a version that has trained here."""
-    return next((row for row in rows if run in row.versions), None)
+    return next((row for row in rows if version in row.versions), None)
 
 
 def last_row_like(rows: list[Row], job: Job) -> Row | None:

@@ -114,7 +114,7 @@ class Conclusion:
         is_alone = self._monitors.is_alone or bool(self._counter.repeats)
         final_figures.finish(evaluation, is_alone=is_alone)
         if is_new_model and evaluation is not None:
-            await self._best.see_taken(evaluation)
+            await self._best.see_final_model(evaluation)
         self._monitors.on_finished(evaluation.scores if evaluation else None)
         # Step 2: save the model. Then reduce the runs that this run supersedes to their models, but
         # only at this run's first end (it can end again after a restart), and only if saving has
