@@ -153,9 +153,19 @@ def imports_study(file):
     return False
 
 
-def pytest_ignore_collect(collection_path):
-    """Without the study (.ci/without-study), leave out the files that import it."""
-    if collection_path.suffix == ".py" and not has_study() and imports_study(collection_path):
+def has_only_long_tests(file):
+    marks = re.search(r"^pytestmark = (\[\s*)?pytest\.mark\.long\b", file.read_text("utf-8"), re.M)
+    return marks is not None
+
+
+def pytest_ignore_collect(collection_path, config):
+    """Without the study (.ci/without-study), leave out the files that import it. Without the long
+    tests, do not import their files, which load large libraries."""
+    if collection_path.suffix != ".py":
+        return None
+    if not has_study() and imports_study(collection_path):
+        return True
+    if config.option.markexpr == "not long" and has_only_long_tests(collection_path):
         return True
     return None
 

@@ -14,6 +14,7 @@ from docs.programs import surface
 ROOT = Path(__file__).parents[1]
 
 
+@pytest.mark.long
 def test_the_reference_is_up_to_date():
     done = subprocess.run(
         [sys.executable, "-m", "docs.programs.generate", "--check"],

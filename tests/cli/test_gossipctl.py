@@ -148,6 +148,7 @@ def test_every_command_calls_its_method_and_shows_the_answer(
     assert shown in out
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("command", "method", "params", "shown"), COMMANDS)
 def test_json_may_stand_before_or_after_the_command(
     ctl, answers, data_dir, command, method, params, shown
@@ -203,6 +204,7 @@ def altered(answer, tail):
     return answer
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", [command for command, *_ in COMMANDS])
 def test_no_text_of_a_peer_moves_the_terminal_or_makes_a_line(ctl, answers, data_dir, command):
     """Whatever the daemon answers, and however the command lays it out."""
@@ -229,6 +231,7 @@ def terminal(environment):
     return replace
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", [command for command, *_ in COMMANDS])
 def test_every_command_prints_on_a_terminal_without_its_characters(
     ctl, answers, data_dir, terminal, command

@@ -81,6 +81,7 @@ async def test_after_repeated_errors_the_delay_grows(peers, endless):
         assert waits == [0.5, 1, 2, 4, 8, 16, 32, 60, 60, 60]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["job", "model", "layout", "checkpoint"])
 async def test_a_job_that_cannot_start_here_waits_for_the_user(peers, endless, kind):
     async with peers() as start:
@@ -121,6 +122,7 @@ async def test_stopping_in_a_long_round_saves_after_the_current_batch(peers, end
         assert isinstance(one.learner.commands[-1], SaveCheckpoint)
 
 
+@pytest.mark.long
 async def test_a_learner_that_dies_in_a_long_round_loses_at_most_a_minute(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1000)

@@ -42,6 +42,7 @@ async def sent_to(peer, other):
     return [one for one in peer.store.sent(0, 100) if (one.peer, one.what) == (other.id, "round")]
 
 
+@pytest.mark.long
 async def test_a_round_waits_half_a_round_trip(peers, small_job):
     async with peers() as start:
         a, b = await begin(start, "ab", small_job)
@@ -50,6 +51,7 @@ async def test_a_round_waits_half_a_round_trip(peers, small_job):
         assert sum(one.messages for one in await sent_to(a, b)) == ROUNDS
 
 
+@pytest.mark.long
 async def test_a_message_counts_in_its_own_round_whenever_it_travels(peers, small_job):
     """The slower peer has the other's message early, and ends a round as soon as it has its own."""
     async with peers() as start:

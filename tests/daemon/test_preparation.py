@@ -65,6 +65,7 @@ async def trained_by_releases(peers, job, *, saved_by, rounds_by):
     return a.progress.run
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("saved_by", "rounds_by", "version"),
     [
@@ -102,6 +103,7 @@ async def test_the_owner_is_not_asked_if_the_answer_makes_no_difference(peers, s
         await (await start("a")).until_state("finished")
 
 
+@pytest.mark.long
 async def test_a_new_run_has_the_version_of_the_model_that_it_goes_on_with(peers, job):
     other_model = dataclasses.replace(job, model=dataclasses.replace(job.model, name="mlp"))
     async with peers() as start:
@@ -119,6 +121,7 @@ async def test_a_new_run_has_the_version_of_the_model_that_it_goes_on_with(peers
             assert any("data.preparation = 1" in note for note in a.progress.data.notes) == has_note
 
 
+@pytest.mark.long
 async def test_a_joiner_takes_the_version_of_the_run_and_another_one_is_not_mixed(peers, job):
     async with peers() as start:
         a = await start("a", **own_data(job))

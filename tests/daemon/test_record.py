@@ -143,6 +143,7 @@ async def exported(site, file, **parameters):
     return verify(file)
 
 
+@pytest.mark.long
 @pytest.mark.study
 async def test_a_site_that_comes_after_the_end_is_told_so_and_counts_nowhere(peers, tmp_path):
     async with peers() as start:
@@ -162,6 +163,7 @@ async def test_a_site_that_comes_after_the_end_is_told_so_and_counts_nowhere(pee
             assert found.record.to_json()["sites"] == before["sites"]
 
 
+@pytest.mark.long
 async def test_a_site_that_has_not_approved_by_the_end_is_told_so(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)

@@ -25,6 +25,7 @@ def watched_model(peer):
     return seen
 
 
+@pytest.mark.long
 async def test_the_same_training_with_more_rounds_continues(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=6))
@@ -69,6 +70,7 @@ async def test_a_finished_job_submitted_again_is_finished_and_says_how_to_contin
         assert one.saw("train.finished")[-1] == {"round": 6, "reason": str(one.progress.reason)}
 
 
+@pytest.mark.long
 async def test_if_the_earlier_runs_newest_checkpoint_is_damaged_the_older_one_is_used(
     peers, small_job
 ):
@@ -134,6 +136,7 @@ async def test_another_model_starts_from_its_initial_weights_and_later_finds_its
         assert await submitted(one, training(small_job, rounds=8)) == [7, 8]
 
 
+@pytest.mark.long
 async def test_a_job_can_request_a_fresh_start(peers, small_job):
     async with peers() as start:
         one = await start("a")
@@ -144,6 +147,7 @@ async def test_a_job_can_request_a_fresh_start(peers, small_job):
         assert seen[1][1].equal(seen[0][1])
 
 
+@pytest.mark.long
 async def test_every_run_keeps_its_last_checkpoint(peers, small_job, tmp_path):
     folder = tmp_path / "a" / "checkpoints"
     async with peers() as start:
@@ -160,6 +164,7 @@ async def test_every_run_keeps_its_last_checkpoint(peers, small_job, tmp_path):
 # What the owner sees of them, and does with them.
 
 
+@pytest.mark.long
 async def test_runs_are_listed_imported_and_deleted(peers, small_job):
     async with peers() as start:
         one = await start("a", job=dataclasses.replace(small_job, name="first"))
@@ -301,6 +306,7 @@ async def test_a_trained_model_is_not_replaced_by_a_less_trained_one(peers, smal
         assert again.progress.results.metrics["accuracy_after"] > 0.85
 
 
+@pytest.mark.long
 async def test_the_best_model_is_kept_and_exported(peers, small_job, tmp_path):
     """From round 4 on, the peer learns nothing but wrong labels."""
     job = dataclasses.replace(

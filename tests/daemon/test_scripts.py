@@ -87,6 +87,7 @@ async def test_a_run_goes_on_with_another_script_after_a_crash(peers):
         assert again[0].taken == 36  # the interrupted round again, from its beginning
 
 
+@pytest.mark.long
 async def test_of_two_models_that_begin_together_one_has_to_change(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -146,6 +147,7 @@ async def test_a_script_with_less_data_ends_early_and_nobody_waits_for_it(peers)
         assert one.model().tolist() == two.model().tolist()
 
 
+@pytest.mark.long
 async def test_the_job_ends_when_all_scripts_have_ended(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -222,6 +224,7 @@ async def test_layers_that_are_unfrozen_later_take_part_from_then_on(peers):
         assert len(one.model()) == 5
 
 
+@pytest.mark.long
 async def test_a_script_that_unfreezes_layers_alone_is_told(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")

@@ -426,6 +426,7 @@ async def test_with_a_full_database_claiming_a_part_and_training_continue(peers,
         one.store.put = put
 
 
+@pytest.mark.long
 async def test_a_job_that_cannot_be_stored_is_not_sent(peers, small_job):
     async with peers() as start:
         one, two = await start("a", job=small_job), await start("b")
@@ -444,6 +445,7 @@ async def test_a_job_that_cannot_be_stored_is_not_sent(peers, small_job):
         assert one.job.board.posted == before == two.job.board.posted
 
 
+@pytest.mark.long
 async def test_metrics_are_kept_until_the_disk_has_space(peers, small_job):
     async with peers() as start:
         one = await start("a")
@@ -465,6 +467,7 @@ async def test_metrics_are_kept_until_the_disk_has_space(peers, small_job):
         assert len(one.saw("disk.full")) == told
 
 
+@pytest.mark.long
 async def test_a_peer_with_another_layout_gets_an_error_and_the_others_continue(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=2000, checkpoint_every=10_000)
@@ -497,6 +500,7 @@ def odd_layout(peer):
 # Jobs.
 
 
+@pytest.mark.long
 async def test_a_submitted_job_replaces_the_job_everywhere(peers, small_job):
     async with peers() as start:
         three = await start_all(start, 3, training(small_job, rounds=100_000))
@@ -530,6 +534,7 @@ async def test_a_starting_learner_does_not_announce_the_last_jobs_layout(peers, 
         assert (heard[0].state, heard[0].layout, heard[0].layout_text) == ("starting", "", "")
 
 
+@pytest.mark.long
 async def test_a_job_with_code_is_refused_unless_the_owner_allows_it(peers, small_job):
     code = "sklearn.datasets:load_digits"
     job = dataclasses.replace(small_job, model=Model(code))
@@ -569,6 +574,7 @@ def weights_in(path):
     return data[8 + int.from_bytes(data[:8], "little") :]
 
 
+@pytest.mark.long
 async def test_an_imported_model_replaces_the_model_between_two_rounds(peers, small_job, tmp_path):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=12))
@@ -633,6 +639,7 @@ async def test_a_joining_peer_refuses_an_import_until_it_has_its_first_model(
             await run.import_model(str(tmp_path / "model.safetensors"))
 
 
+@pytest.mark.long
 async def test_an_import_restarts_the_sums_over_all_peers(peers, small_job, tmp_path):
     job = dataclasses.replace(training(small_job, rounds=20), algorithm=Algorithm("gt"))
     async with peers() as start:
@@ -712,6 +719,7 @@ async def test_a_job_with_a_lower_rank_is_not_requested(peers, small_job):
 # Parts.
 
 
+@pytest.mark.long
 async def test_peers_claim_different_parts(peers, small_job):
     async with peers() as start:
         five = await start_all(
@@ -779,6 +787,7 @@ async def test_requests_for_other_runs_and_unknown_streams_are_refused(peers, sm
         assert bytes(blob.data) == one.model().numpy().tobytes()
 
 
+@pytest.mark.long
 async def test_clients_may_send_commands_during_a_round_and_disconnect(peers, small_job):
     async with peers() as start:
         one = await start("a")

@@ -30,6 +30,7 @@ def as_a_program(monkeypatch):
     torch.set_num_threads(threads)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_a_script_needs_three_lines_for_gossipd_and_trains_without_a_network(
     name, as_a_program, capsys

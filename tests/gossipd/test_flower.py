@@ -191,6 +191,7 @@ def test_what_is_no_client_is_refused(given, words):
         alone(given)
 
 
+@pytest.mark.long
 @pytest.mark.process
 def test_neither_flower_nor_torch_is_imported():
     code = """

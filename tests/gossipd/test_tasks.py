@@ -201,6 +201,7 @@ def test_a_model_file_of_an_unknown_task_gives_no_answers(tmp_path, target):
     assert str(raised.value).isprintable()
 
 
+@pytest.mark.long
 def test_no_code_outside_the_tasks_compares_a_target_with_a_name():
     found = [
         f"{path.relative_to(ROOT)}: {ast.unparse(node)}"

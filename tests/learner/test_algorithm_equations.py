@@ -226,6 +226,7 @@ def optimizer(name, given):
     return Optimizer(lr=given.lr, momentum=momentum, clip_norm=0, weight_decay=given.decay)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("decay", [0.0, 0.2])
 @pytest.mark.parametrize("steps", [1, 3])
 @pytest.mark.parametrize("name", NAMES)
@@ -404,6 +405,7 @@ def test_local_work_can_be_repeated_before_mixing(name):
 # Convergence.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "exact"),
     [
@@ -437,6 +439,7 @@ PUSH = torch.tensor(
 FALLING = Optimizer(lr=0.05, momentum=0, clip_norm=0, schedule="linear")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("weighting", ["equal", "samples"])
 def test_push_sum_finds_the_right_optimum_on_a_directed_graph(weighting):
     assert torch.allclose(PUSH.sum(0), torch.ones(5, dtype=torch.float64))
@@ -547,6 +550,7 @@ def test_with_fragments_the_momentum_counts_from_exchange_to_exchange():
         torch.testing.assert_close(play(algorithm, PATH, [round]), torch.from_numpy(x))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", NAMES)
 def test_a_single_peer_finds_the_minimum_with_every_algorithm(name):
     problem = Quadratics.random(1)

@@ -382,6 +382,7 @@ def with_tensors(path, **changes):
     safetensors.torch.save_file({**tensors, **changes}, path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ALGORITHMS)
 def test_an_import_equals_a_bootstrap_from_the_same_model(ready, small_job, tmp_path, name):
     mode = "sync" if TRAITS[name].sync else "async"
@@ -487,6 +488,7 @@ def test_buffers_that_are_kept_are_not_exchanged(configure, small_job):
 # Algorithms.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", [name for name in LOCKSTEP if name != "scaffold"])
 def test_learners_equal_the_laboratory(ready, small_job, name):
     """Without a wire format. scaffold always has one: see

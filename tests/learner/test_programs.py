@@ -20,6 +20,7 @@ def test_what_the_code_of_a_job_prints_is_not_taken_for_the_answer():
     assert ask(brought("print('{'); os.write(1, b'[')")) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("code", "kind", "message"),
     [

@@ -162,6 +162,7 @@ def test_unequal_peers_come_much_closer_to_the_joint_optimum_than_with_dpsgd(opt
     assert errors["scaffold"] < errors["dpsgd"] / 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sample", [3, 4])
 def test_players_that_circle_lose_their_momentum(monkeypatch, sample):
     monkeypatch.setattr(scaffold, "SAMPLE_VALUES", sample)
@@ -196,6 +197,7 @@ def test_the_corrections_add_up_to_zero_beside_a_peer_without_gradients(monkeypa
     ).norm()
 
 
+@pytest.mark.long
 def test_the_others_forget_a_peer_that_has_left():
     problem = Quadratics.random(4)
     peers = peers_of(problem)
@@ -213,6 +215,7 @@ def test_an_old_correction_is_dropped(missed, is_kept):
     assert ("correction" in algorithm.memory) == is_kept
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bad_rounds", [(1,), (4,), (3, 4)])
 @pytest.mark.parametrize("count", [2, 5])
 def test_the_gradient_of_a_bad_record_reaches_no_correction(bad_rounds, count):

@@ -175,6 +175,7 @@ def test_a_scripts_outputs_and_targets_are_scored():
     assert "swap" in evaluated(x, y.flip(1))[1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("sign", "events", "verdict"),
     [(1, 500, messages.HELPS), (-1, 500, messages.HARMS), (-1, 2, messages.UNSURE), (-1, 0, None)],

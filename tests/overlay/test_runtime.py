@@ -94,6 +94,7 @@ async def ends(socket):
 # Joining.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [2, 5, 10])
 def test_peers_that_join_through_one_converge(run_cluster, count):
     async def scenario(cluster):
@@ -973,6 +974,7 @@ UPGRADE = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "opening",
     [

@@ -125,6 +125,7 @@ def test_reports_are_complete_and_reproducible(scenario):
     ) + str(report(2)["bytes_per_peer_s_during"])
 
 
+@pytest.mark.long
 def test_the_traffic_in_steady_state_is_as_documented():
     report = simulated("kill", fraction=0.1, peers=30)
     assert report["messages_per_peer_s"] == pytest.approx(6, rel=0.1)

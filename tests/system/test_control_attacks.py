@@ -65,6 +65,7 @@ def control(tmp_path_factory):
         yield Control(stack.enter_context(local_peer("a", folder, flags)))
 
 
+@pytest.mark.long
 def test_a_cross_site_post_is_refused(control):
     """What a page may send without asking, and what it may send after it rebound its name; with
     the right token, so that only the check in question stands in the way."""

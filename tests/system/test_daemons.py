@@ -194,6 +194,7 @@ def answer_to(peer, data, *, tls=None, most=1000):
     return said
 
 
+@pytest.mark.long
 def test_a_tracker_runs_where_torch_is_not_installed(tmp_path):
     code = (
         "import sys\n"

@@ -58,6 +58,7 @@ def source_of(words):
     return path / "__main__.py" if path.is_dir() else path.with_suffix(".py")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", sorted({c for text in TEXTS.values() for c in mentioned(text)}))
 def test_every_command_in_a_sentence_exists_with_its_options(command):
     """Many of them run for minutes: they are only asked for their help, and programs that load

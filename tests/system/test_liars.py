@@ -72,6 +72,7 @@ def test_four_daemons_learn_in_spite_of_a_fifth_that_lies(network):
     assert liar.peer_id in first.call("node.status")["neighbours"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("flags", "words"),
     [

@@ -88,6 +88,7 @@ def test_a_script_that_fails_before_its_first_turn_is_not_started_again(tmp_path
         wait_until(lambda: len(one.events("script.ended")) == 2, LIMIT_S, "it is tried again")
 
 
+@pytest.mark.long
 @pytest.mark.posix("SIGTERM")
 def test_gossipd_run_ends_with_its_script_and_takes_the_daemon_along(tmp_path):
     (tmp_path / "learner.py").write_text("raise SystemExit('this module is the user’s own')")

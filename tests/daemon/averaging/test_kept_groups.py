@@ -31,6 +31,7 @@ async def all_average(group, **parameters):
     return await together(*(average(peer, n, **parameters) for n, peer in enumerate(group)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("masking", [{}, {"masked": True, "peers": ABC}], ids=["plain", "masked"])
 @pytest.mark.parametrize("lag_s", [0, 1])
 async def test_a_repeated_call_takes_two_notes_a_member_and_two_round_trips(
@@ -54,6 +55,7 @@ async def test_a_repeated_call_takes_two_notes_a_member_and_two_round_trips(
     assert means[2].took_s < 0.21
 
 
+@pytest.mark.long
 async def test_members_that_do_not_call_cost_one_grace_period(peers):
     async with peers() as start:
         a, b, c, _ = await members(start, "abcd")
@@ -65,6 +67,7 @@ async def test_members_that_do_not_call_cost_one_grace_period(peers):
     assert (mean.number, mean.peers) == (5, ["a", "b"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("one_way_s", [0, 0.05])
 async def test_a_newcomer_gets_into_a_tight_loop(peers, one_way_s):
     async def loop(peer, *, after_s=0):
@@ -85,6 +88,7 @@ async def test_a_newcomer_gets_into_a_tight_loop(peers, one_way_s):
     assert max(mean.took_s for mean in first) < 1
 
 
+@pytest.mark.long
 async def test_two_groups_with_one_key_find_each_other_after_a_cut(peers):
     async with peers() as start:
         group = await members(start, "abcd")

@@ -25,6 +25,7 @@ def turn_of_the_first_job(monkeypatch):
     monkeypatch.setattr(Places, "turn", 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("job", "reason"), [(NEEDS_TWO, "at least 2"), (STUDY, "waits for b")])
 async def test_a_job_gives_way_until_its_partner_comes(peers, job, reason):
     async with peers() as start:

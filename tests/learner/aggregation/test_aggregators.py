@@ -113,6 +113,7 @@ FORMULAS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("small_chunks", [False, True])
 @pytest.mark.parametrize(("n", "f"), [(9, 2), (8, 3), (11, 4), (5, 1)])
 @pytest.mark.parametrize("name", RULES)
@@ -170,6 +171,7 @@ def test_equal_vectors_give_that_vector(name):
     torch.testing.assert_close(answer, expected, rtol=1e-6, atol=1e-6)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(set(AGGREGATORS) - {"MoNNA", "MDA"}))  # MDA's ties
 @settings(max_examples=10, deadline=None)
 @given(order=st.permutations(range(N)))
@@ -180,6 +182,7 @@ def test_the_order_of_the_vectors_does_not_matter(name, order):
     )
 
 
+@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(n=st.integers(1, 9), f=st.integers(0, 4), seed=st.integers(0, 10**6), points=st.booleans())
 def test_mda_finds_the_lexicographically_first_subset_of_least_diameter(n, f, seed, points):

@@ -70,6 +70,7 @@ def judged(labels, *, gossip=PLAIN, algorithm="dpsgd", rounds=10, samples=500):
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("gossip", [PLAIN, Gossip(wire="int8"), Gossip(fragments=2)])
 @pytest.mark.parametrize(("labels", "verdict"), [(lambda y, _: y, HELPS), (shuffled, HARMS)])
 def test_right_labels_help_and_wrong_ones_harm(labels, verdict, gossip):

@@ -44,6 +44,7 @@ def test_every_client_has_every_measure(measured):
         assert all(map(math.isfinite, measured[name])), name
 
 
+@pytest.mark.long
 def test_distances_of_labels(measured, evaluator):
     labels = evaluator.dataset.y_train
     everybody = torch.bincount(labels, minlength=10) / len(labels)

@@ -66,6 +66,7 @@ def as_before(results, column, *path):
     return key
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "setting",
     [

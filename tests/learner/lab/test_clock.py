@@ -45,6 +45,7 @@ def test_a_slow_peer_takes_part_once_in_each_of_its_rounds(make_values, asynchro
     assert peers.completed == [6, 6, 2]
 
 
+@pytest.mark.long
 def test_a_peer_ten_times_slower_does_not_delay_the_others(make_job, asynchronous):
     job = make_job(training=ASYNC, gossip={"topology": "complete"})
     peers = asynchronous(job, work=[1.0] * 5 + [10.0])
@@ -84,6 +85,7 @@ def test_asynchronous_peers_reach_consensus(make_values, asynchronous):
     assert peers.evaluate() == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["qg-dsgdm", "gossip-learning", "noloco", "gradient-gossip"])
 def test_asynchronous_runs_are_deterministic(make_job, asynchronous, name):
     job = make_job(algorithm=name, training=ASYNC)

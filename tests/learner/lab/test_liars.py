@@ -57,6 +57,7 @@ def played(job, liars, rounds, mixing):
     return x
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("topology", ["ring", "complete", "star"])
 @pytest.mark.parametrize("robust", [{}, {"liars": 2}])
 @pytest.mark.parametrize("who", [{"each": 2}, {"peers": (1, 4)}, {"each": 1, "peers": (3,)}])
@@ -208,6 +209,7 @@ def test_forged_messages_with_infinity_only_lose_their_weight(make_values, attac
     assert bool(torch.isfinite(run(robust, liars=Liars(attack, peers=(3,))).models).all())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("attack", ["SignFlipping", "Gaussian:sigma=3", "Equivocation"])
 def test_the_same_seed_gives_the_same_results(make_job, attack):
     job = make_job(gossip={"topology": "complete"}, robust={"liars": 1, "rule": "clipped-gossip"})

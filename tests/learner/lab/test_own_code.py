@@ -19,6 +19,7 @@ def own(name, **options):
     return {"name": f"tests.own_code:{name}", **options}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "changes",
     [

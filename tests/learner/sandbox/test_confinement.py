@@ -158,6 +158,7 @@ def test_the_attempts_work_without_confinement(tried):
     assert statements.keys() - tried(statements) <= {"read the memory of a process"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("level", [1, 2, 3, 5, 6])
 def test_every_version_of_landlock_allows_only_ordinary_work(tried, level, monkeypatch):
     statements = READING | MODES | EMPTYING | OF_FILE_SYSTEMS | OTHERS | ORDINARY

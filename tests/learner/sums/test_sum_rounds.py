@@ -155,6 +155,7 @@ def test_an_update_is_masked_once(members):
     assert group[0].train(1).key != terms[0].key
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["discard", "next RunLocal", "restore"])
 @pytest.mark.parametrize("name", ALGORITHMS)
 def test_after_a_failed_sum_nothing_of_the_own_steps_is_repeated(members, name, way):

@@ -29,6 +29,7 @@ def earlier(member, whole=False):
     return ((str(folder), member.trainer.layout.digest, whole),)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ALGORITHMS)
 def test_at_every_moment_of_a_round_all_ways_give_the_joint_model(
     members, name, monkeypatch, tmp_path

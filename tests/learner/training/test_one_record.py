@@ -148,6 +148,7 @@ def test_tables_with_numbers_categories_gaps_and_texts(tmp_path, model):
     assert_one_record_moves_the_sum_by_the_clip(job, table, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("augment", [(), *zip(AUGMENTATIONS), AUGMENTATIONS], ids="+".join)
 @pytest.mark.parametrize("write", [arrays, pictures])
 def test_arrays_and_pictures_with_every_augmentation(tmp_path, write, augment):
@@ -155,6 +156,7 @@ def test_arrays_and_pictures_with_every_augmentation(tmp_path, write, augment):
     assert_one_record_moves_the_sum_by_the_clip(job, write, tmp_path)
 
 
+@pytest.mark.long
 def test_pictures_that_stay_on_disk(tmp_path, monkeypatch):
     monkeypatch.setattr(readers, "IN_MEMORY_BYTES", 0)
     job = private_job({"augment": ["shift"], "image_size": 16}, {"name": "convnet"})

@@ -90,6 +90,7 @@ def trained_by_torch(model, x, y, settings, *, steps, total):
     return Layout.of(model).flatten(model)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "optimizer",
     [
@@ -256,6 +257,7 @@ def test_parts_have_different_batches(make_trainer):
 # Training.
 
 
+@pytest.mark.long
 @each_optimizer
 def test_training_lowers_the_loss(make_trainer, optimizer):
     trainer = make_trainer(optimizer)

@@ -53,6 +53,7 @@ def grown(make_world):
 # Joining.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(1, 0), (2, 1), (7, 2), (8, 3), (20, 4), (32, 5)])
 def test_joiners_through_one_seed_all_know_each_other_and_have_the_wanted_links(
     make_world, count, seed
@@ -223,6 +224,7 @@ def test_a_resumed_peer_refutes_and_comes_back_by_itself(grown):
     assert [said.about for said in world.heard("member.dead") if said.by == 4] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pause_s", [0.5, 1.5, 3.0, 4.0])
 def test_a_short_pause_kills_nobody(grown, pause_s):
     world = grown(12, seed=3)
@@ -324,6 +326,7 @@ def test_one_repeated_hard_word_is_no_verdict_even_where_no_refutation_arrives(g
     assert listener.machine.table.state(subject.id) is State.ALIVE
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("refused", [True, False])
 def test_who_is_no_observer_is_not_heard(grown, refused):
     world = grown(20)
@@ -425,6 +428,7 @@ def everybody(count):
     return {number: range(count) for number in range(count)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(2, 0), (3, 1), (8, 2), (12, 3)])
 def test_peers_with_one_configuration_for_all_found_one_network(make_world, count, seed):
     world = make_world(seed=seed)
@@ -442,6 +446,7 @@ def test_peers_that_join_each_other_in_a_ring_found_one_network(make_world, coun
     assert len(world.heard("founded")) == 1, world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(3, 0), (8, 1), (12, 2), (20, 3)])
 def test_peers_that_join_each_other_in_a_chain_found_one_network(make_world, count, seed):
     world = make_world(seed=seed)
@@ -609,6 +614,7 @@ def test_who_was_isolated_convinces_nobody_that_others_died(make_world, count, c
     assert {said.about for said in deaths} <= isolated, world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(4, 0), (7, 1), (16, 2)])
 def test_who_hears_nothing_but_is_heard_kills_nobody(make_world, count, seed):
     world = make_world(seed=seed).settled(count)
@@ -647,6 +653,7 @@ def test_all_members_together_dial_one_that_left_as_often_as_a_single_one_would(
     assert world.believed(5, State.LEFT), world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("down_s", [0.005, 0.03, 0.1, 0.4, 1.5])
 def test_a_restarted_peer_is_not_taken_for_its_ghost(make_world, down_s):
     world = make_world(seed=3).settled(20)

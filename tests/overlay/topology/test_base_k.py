@@ -34,6 +34,7 @@ def check(n, k):
     assert schedule.period <= (2 * math.log(n, base) + 2 + 1e-9 if n > 1 else 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("k", range(1, 7))
 def test_a_period_averages_exactly_for_small_n(k):
     for n in range(1, 65):

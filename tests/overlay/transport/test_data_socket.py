@@ -127,6 +127,7 @@ def test_messages_of_all_sizes_arrive(run, authority, kind):
     run(main, jump=False, limit_s=20)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("buffer_bytes", [None, 8192])
 @pytest.mark.parametrize("is_secured", [True, False])
 def test_both_ends_fetch_large_blobs_at_once(run, authority, buffer_bytes, is_secured):

@@ -24,6 +24,7 @@ async def test_a_discarded_amendment_changes_nothing(open_study):
         assert (await north.call("steps.amend"))["form"]["outcome"] == "disease"
 
 
+@pytest.mark.long
 async def test_misspelt_sites_are_renamed_and_lose_their_invitations(open_study):
     async with open_study() as study:
         north = await study.found("Nroth", "Suoth", "West")

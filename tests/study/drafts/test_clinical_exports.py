@@ -81,6 +81,7 @@ def site(tmp_path):
     return Site(tmp_path / "ward.csv")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "values",
     [
@@ -269,6 +270,7 @@ POOLS = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(24))
 def test_what_goes_in_is_used_or_is_in_the_account(site, seed):
     chance = random.Random(seed)

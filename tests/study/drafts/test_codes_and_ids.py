@@ -188,6 +188,7 @@ def visits(sizes, *, patients=80):
     return patient, columns
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sizes", [[2], [1, 1, 2, 5], range(2, 31)], ids=str)
 @pytest.mark.parametrize("form", ["{}", "14{:04}", "{}-x"])
 def test_an_id_is_recognised_under_any_heading(table, sizes, form):
@@ -283,6 +284,7 @@ def test_the_founder_is_asked_about_second_spellings(table):
     assert not drafted(mixed, OwnTable(values={"x": {"pos": "pos", "P": "P"}}))["x"].is_warning
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("space", [" ", "\u00a0", "\u2009", "\u202f"], ids=ascii)
 @pytest.mark.parametrize(("mark", "delimiter"), [("", ","), (".", ","), (",", ";"), (",", "\t")])
 def test_a_space_between_thousands_is_read(table, space, mark, delimiter):

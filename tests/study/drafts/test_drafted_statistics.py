@@ -20,6 +20,7 @@ def drafted(folder, outcome="ill", **flags):
     return draft_job(f"csv:{path}", [outcome], "", OwnTable(), 2, **flags)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("outcome", "time", "kind"),
     [
@@ -53,6 +54,7 @@ def test_a_job_without_a_model_says_nothing_of_training(tmp_path):
     assert not job_from_toml(text, source="job").trains
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("section", "settings", "said"),
     [

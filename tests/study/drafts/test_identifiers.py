@@ -39,6 +39,7 @@ def draft(tmp_path):
     return draft
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("heading", "cells"),
     [
@@ -72,6 +73,7 @@ def test_an_identifier_is_left_out_with_all_its_values(draft, heading, cells):
     assert cells[0] not in text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("heading", "cells"),
     [

@@ -81,6 +81,7 @@ def exported(job, source):
     return data, module.eval()(torch.cat([data.x_train, data.x_test]))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "cells", [PATHS, [one.replace("/", "\\") for one in PATHS], [f"{n}.png" for n in ROWS], ROWS]
 )
@@ -92,6 +93,7 @@ def test_a_table_gives_the_records_and_the_split_of_class_folders(cells):
     assert sorted(flat.x_train.tolist()) == sorted(nested.x_train.tolist())
 
 
+@pytest.mark.long
 def test_an_export_reads_pictures_beside_other_columns_as_training_did(tmp_path):
     columns = {
         "file": ["", *PATHS[1:]],
@@ -192,6 +194,7 @@ def test_photos_of_masks_are_a_class(tmp_path):
     assert "mask" in drafted(noise(tmp_path / "scans", 0, 255, name="mask/{n}.png")).data.classes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("values", "why"),
     [((0, 1024, "u2"), "10 bits"), ((0, 65535, "u2"), "all white"), ((200, 255), "brighter")],
@@ -208,6 +211,7 @@ def test_unlike_pictures_need_their_owners_word(tmp_path, values, why):
     assert len(load_job(job.prepared_by(3), other).y_train)
 
 
+@pytest.mark.long
 def test_all_sites_get_the_founders_ct_window(tmp_path):
     from tests import dicom_files
 

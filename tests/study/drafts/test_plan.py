@@ -81,6 +81,7 @@ def test_the_event_of_two_codes_is_asked_for(draft, notes):
     assert draft({"ill": [0, 1]}, events=["0"], statistics=False).data.event == "no"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("heading", ["person_years", "Expected", "months", "catheter days"])
 def test_a_count_beside_its_exposure_needs_an_answer(draft, heading):
     cells = {"infections": range(7), heading: DAYS}

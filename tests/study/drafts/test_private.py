@@ -51,6 +51,7 @@ def gaussian_budget(monkeypatch):
     monkeypatch.setattr("learner.training.assembly._noise", noise)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("gaussian_budget")
 @pytest.mark.parametrize("column", ["died", "grade", "days"])
 def test_the_model_beats_the_constant_answer(tmp_path, column):

@@ -34,6 +34,7 @@ def drafted(table, own=None, **kinds):
     return drafted_columns(table, ["died"], "", own or OwnTable(), least=10, choices=Choices(kinds))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "cell", ["90+", "90 or older", "über 89", "90歳以上", "90-99", "≥90 ans", "<LOD", "1e+300"]
 )

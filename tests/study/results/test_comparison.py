@@ -143,6 +143,7 @@ def test_records_that_end_the_training_do_not_report_it(tmp_path):
     assert found["records"] == int((~load(job).choosing).sum()) < 200
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("held_out", "joint", "about", "verdict", "words"),
     [
@@ -162,6 +163,7 @@ def test_verdicts(held_out, joint, about, verdict, words, tmp_path):
     assert verdict != "not_paid" or "Do not read the joint model's prob" in comparison(found)
 
 
+@pytest.mark.long
 def test_a_constant_model_has_not_paid_however_bad_the_other_is(tmp_path):
     job, arrays = table(tmp_path, held_out=80)
     numpy.savez(tmp_path / "table.npz", **arrays | {"y": 1 - arrays["y"]})

@@ -345,6 +345,7 @@ def assert_same_rows(found, expected):
         assert one == other | {"values": pytest.approx(other["values"], abs=1e-6)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "lines",
     [
@@ -366,6 +367,7 @@ def test_a_table_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_par
     assert found["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("row_group", [7, 130, 1000])
 def test_parquet_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_parts, row_group):
     rows = [

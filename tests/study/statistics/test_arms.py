@@ -30,6 +30,7 @@ def test_unlisted_arms_that_are_small_at_every_site_stay_apart(tmp_path):
     assert means == pytest.approx([data["age"][data["arm"] == arm].mean() for arm in arms])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("value", "count", "note"),
     [("A", 6, "arm A of arm is withheld"), ("secret", 1, "form no arm"), ("", 1, "missing")],
@@ -51,6 +52,7 @@ def test_a_single_shown_arm_divides_nothing(tmp_path):
     assert "fewer than two arms" in " ".join(result.notes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("further", "warns"),
     [({"A": [0, 1]}, False), ({"A": 0, "B": 1}, True), ({"A": 0, "B": -1}, True)],

@@ -91,6 +91,7 @@ def test_table_one_and_the_regression_do_not_differ_by_one_row(tmp_path, sizes, 
     assert result.regression
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["logistic", "cox"])
 def test_the_words_are_the_same_whatever_a_small_sites_outcomes(tmp_path, kind):
     words = []

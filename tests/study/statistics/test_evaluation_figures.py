@@ -77,6 +77,7 @@ def test_every_metric_is_that_of_the_pooled_predictions(task, outputs, more):
     assert "is better than each site alone" in " ".join(sentences(found))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("change", [torch.clone, torch.round, lambda x: 1e-5 * x, torch.zeros_like])
 @pytest.mark.parametrize("base", [0.0, -6.0])
 def test_ranks_agree_with_scikit_learn_for_rare_outcomes_ties_and_narrow_scores(change, base):

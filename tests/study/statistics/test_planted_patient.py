@@ -48,6 +48,7 @@ def leaks_of(seed, folder, limit):
     return leaks
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_site_can_work_out_the_planted_patient(tmp_path, seed):
     assert not leaks_of(seed, tmp_path, LIMIT), world_of(seed).kind

@@ -90,6 +90,7 @@ def test_a_site_without_a_column_is_left_out_and_named(tmp_path):
     assert "learns nothing from A" in found.notes[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", OUTCOMES)
 def test_terms_that_cannot_be_estimated_do_not_change_the_others(tmp_path, kind):
     data = cohort()
@@ -102,6 +103,7 @@ def test_terms_that_cannot_be_estimated_do_not_change_the_others(tmp_path, kind)
     assert [one.estimate for one in found.regression] == pytest.approx(expected)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ward", ["east", "south"])
 @pytest.mark.parametrize("sites", ["BC", ""])
 def test_separation_gets_firths_correction(tmp_path, ward, sites):
@@ -120,6 +122,7 @@ def test_complete_separation_has_finite_estimates(tmp_path):
     assert 0 < found.regression[0].low < found.regression[0].high < 10
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "outcome"), [("cox", "ill"), ("poisson", "visits")])
 def test_beside_an_infinite_estimate_the_others_are_at_their_limits(tmp_path, kind, outcome):
     data = cohort()
@@ -163,6 +166,7 @@ def test_a_huge_number_costs_only_its_column(tmp_path):
     assert found.table_one.columns[0].summaries == [None] * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ward", ["east", "south"])
 def test_robust_errors_do_not_collapse_under_separation(tmp_path, ward):
     data = cohort()
@@ -179,6 +183,7 @@ def test_a_regression_needs_enough_events(tmp_path, kind):
     assert answer(tmp_path, enough, kind).regression_fit.events == 16
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("rows", "secure", "rule"),
     [(4, False, "share.least_records"), (50, True, "secure aggregation")],

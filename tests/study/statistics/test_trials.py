@@ -114,6 +114,7 @@ def test_late_entry_agrees_with_statsmodels_and_counts_rows_without_time_at_risk
         assert_first_agrees(terms, sm.PHReg(data["days"], x, data["ill"], **options).fit())
 
 
+@pytest.mark.long
 def test_splitting_rows_changes_no_estimate_and_no_robust_error(tmp_path):
     data = trial() | {"patient": np.arange(240), "start": np.zeros(240)}
     whole = compared(tmp_path, data, "cox", robust_errors=True).regression[0]
@@ -150,6 +151,7 @@ def test_only_an_exposure_gives_a_rate_ratio(tmp_path):
     assert "statistics.exposure" in str(cautions(stored)[0])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("value", ["rare", "typo"])
 @pytest.mark.parametrize("sizes", [(200, 200), (130, 130, 140)])
 def test_a_small_arm_is_left_out_and_never_merged(tmp_path, value, sizes):
@@ -230,6 +232,7 @@ def test_numbers_can_be_arms_and_either_value_the_event(tmp_path):
     assert list(unlisted.regression_fit.comparison.terms) == ["1", "3"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["logistic", "poisson", "cox"])
 def test_a_small_site_without_events_stops_no_secure_regression(tmp_path, kind):
     data = trial((90, 70, 80, 4))
@@ -252,6 +255,7 @@ def test_beside_only_two_others_it_shares_their_intercept(tmp_path):
     assert compared(tmp_path, data, "cox", secure=True).regression_fit.failure
 
 
+@pytest.mark.long
 def test_many_small_sites_share_the_first_large_ones_intercept(tmp_path):
     data = trial((8, 8, 8, 8, 1, 60, 60, 60, 60))
     data["ill"][:8] = 0

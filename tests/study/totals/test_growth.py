@@ -49,6 +49,7 @@ def write(path, rows):
 FIRST = rows_from(0, 60, doses=[1] * 20)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("rows", "regression", "is_growth"),
     [

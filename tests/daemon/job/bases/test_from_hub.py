@@ -72,6 +72,7 @@ async def test_a_model_that_is_larger_than_its_pin_is_not_kept(served, on_hub, t
     assert list((tmp_path / "bases").iterdir()) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("may_ask", [True, False])
 async def test_the_hub_is_asked_last_and_only_if_the_owner_allows_it(
     peers, owner, on_hub, job_on, monkeypatch, may_ask

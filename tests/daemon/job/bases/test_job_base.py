@@ -122,6 +122,7 @@ async def test_a_download_shows_its_progress_and_survives_a_restart(peers, owner
         assert (await sent(a))[b.id] <= base.size + 4 * pieces.MIN_BYTES  # one piece
 
 
+@pytest.mark.long
 async def test_other_bytes_are_refused_and_their_sender_is_named(peers, owner, base, job_on):
     async with peers() as start:
         a = await owner(start, "a", job=job_on(base))

@@ -3,6 +3,7 @@
 import dataclasses
 from collections import defaultdict
 
+import pytest
 import torch
 import trio
 
@@ -91,6 +92,7 @@ async def trained(peers, job, names):
         return torch.stack([peer.model() for peer in running]), running[0].saw("train.round")
 
 
+@pytest.mark.long
 async def test_an_all_reduce_trains_like_gossip_over_the_complete_graph(
     peers, small_job, monkeypatch
 ):

@@ -128,6 +128,7 @@ def dead(tmp_path):
     return job_on(tmp_path, x, y, optimizer={"lr": 3.0})
 
 
+@pytest.mark.long
 async def test_a_dead_network_is_a_problem_everywhere_also_after_a_restart(peers, dead):
     async with peers() as start:
         peer = await start("a", job=dead)

@@ -3,6 +3,7 @@
 import dataclasses
 from pathlib import Path
 
+import pytest
 import trio
 
 from gossipd.messages import NO_MESSAGE
@@ -17,6 +18,7 @@ async def waits_for(peer, run):
     await peer.until(lambda: peer.progress.state == "stopped")
 
 
+@pytest.mark.long
 async def test_later_versions_are_approved_as_long_as_model_data_and_privacy_stay(peers, small_job):
     async with peers() as start:
         founder = await start("founder")

@@ -109,6 +109,7 @@ async def test_a_reason_reaches_later_members_too_and_is_withdrawn(peers, small_
             await peer.until(lambda peer=peer: peer.job.left_out.members() == {})
 
 
+@pytest.mark.long
 async def test_another_job_forgets_what_was_said_of_the_last_one(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)

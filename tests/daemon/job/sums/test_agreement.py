@@ -72,6 +72,7 @@ def test_an_undisturbed_round_takes_three_legs_and_two_notes():
     assert not any(peer.given_up for peer in world.running())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["trains", "ready", "masked", "sliced"])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_failure_costs_the_others_at_most_one_round_and_the_member_returns(fault, step):

@@ -147,6 +147,7 @@ def slow_down(peer, seconds):
     peer.overlay.fetch = slowly
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("seldom_heartbeats")
 @pytest.mark.parametrize(
     ("min_rate", "is_too_slow"), [(0.1, False), (100.0, True)], ids=["progress", "min_peers"]
@@ -206,6 +207,7 @@ async def test_a_job_with_privacy_hashes_no_first_weights(peers, privacy):
         assert await first._hash() == ""
 
 
+@pytest.mark.long
 async def test_an_older_founder_is_not_awaited(peers, network, monkeypatch):
     """It would itself wait for the lowest id."""
     monkeypatch.setattr(first_weights, "FOUNDER_SINCE", 1000)

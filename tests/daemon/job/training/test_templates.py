@@ -185,6 +185,7 @@ async def test_a_trained_run_keeps_its_plan_until_a_new_version_goes_on_with_it(
         assert await planned(ann, 8) == (4, 2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("run", ["", "fold0"])
 @pytest.mark.parametrize("how", ["own repeat", "repeat", "revocation"])
 async def test_a_copy_of_the_job_keeps_what_its_owner_has_left_open(peers, capsys, run, how):

@@ -168,6 +168,7 @@ def test_a_full_disk_is_told_and_loses_nothing_that_was_kept(site, monkeypatch):
     assert site.encoder.since() == 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", ["value", "header", "page", "cut", "stamps"])
 def test_damage_is_noticed_and_mended(site, damage):
     site.load()

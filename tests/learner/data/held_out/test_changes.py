@@ -63,6 +63,7 @@ def test_a_smaller_holdout_gives_records_to_training(ward):
     assert len(second.y_test) == round(len(first.y_test) / 2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_no_sequence_of_small_changes_holds_out_a_trained_record(ward, seed):
     random, rows = numpy.random.default_rng(seed), ward.rows(40, events=0.1)

@@ -45,6 +45,7 @@ def test_the_digests_never_change():
     ]
 
 
+@pytest.mark.long
 def test_a_record_keeps_its_side_whatever_else_changes(ward):
     rows = ward.rows(600)
     first = ward.load(rows[50:550])
@@ -94,6 +95,7 @@ def test_rows_that_are_equal_by_chance_are_records_of_their_own(tmp_path, inputs
     assert found.fingerprint == turned.fingerprint
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [12, 30, 80])
 def test_a_rare_outcome_is_on_both_sides_of_a_small_table(ward, count):
     for _ in range(10):
@@ -189,6 +191,7 @@ def test_a_large_dataset_is_split_by_its_ids_or_groups_or_its_owner_is_told(monk
     assert "known by their positions" in notes[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("path", "pattern"),
     [("P{}/{}.png", "{group}/*"), ("P{}_{}.png", "{group}_*"), ("xray-{}-{}.png", "*-{group}-*")],

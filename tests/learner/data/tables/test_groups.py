@@ -46,6 +46,7 @@ def patients(x):
     return set((x[:, 0] * 64).floor().tolist())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "form", "alike", "is_group"),
     [

@@ -63,6 +63,7 @@ def chol(n):
     return 150 + n * 37 % 160
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("founder", "partner", "said", "answer"),
     [
@@ -154,6 +155,7 @@ def test_other_spellings_give_the_same_inputs(table, job, founder, partner):
     assert np.array_equal(samples(found).x, samples(fit(table({"x": founder}), wanted)).x)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("founder", "partner"),
     [

@@ -28,6 +28,7 @@ def written(tmp_path, lines, separator):
     return read(str(tmp_path / "export"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("separator", [",", ";", "\t", "xlsx"])
 @pytest.mark.parametrize("preamble", PREAMBLES)
 def test_the_header_is_the_line_that_fits_the_rows_below_it(tmp_path, preamble, separator):
@@ -52,6 +53,7 @@ def test_a_record_without_numbers_is_no_header(tmp_path):
     assert (list(table.columns), len(table)) == (NAMES, 31)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("separator", [",", "xlsx"])
 @pytest.mark.parametrize(
     "odd_lines",
