@@ -263,14 +263,14 @@ class Demo:
         # "accuracy_after" is the accuracy of a peer's model after the mixing.
         accuracy = {p.name: float(p.status["train"]["accuracy_after"]) for p in self._peers}
         survivors = [p.name for p in self._peers if p is not newcomer]
-        # The parts of all running peers, with the newcomer's. A status counts parts from 1.
-        running_parts = [p.status["train"]["part"] - 1 for p in self._peers]
+        # A status counts parts from 1.
+        survivors_parts = [p.status["train"]["part"] - 1 for p in self._peers if p is not newcomer]
         sent = [row["bytes_sent"] for rows in histories.values() for row in rows]
         memory = [p.status["rss_bytes"] for p in self._peers if p.status["rss_bytes"] is not None]
         return {
             "accuracy": accuracy,
             "survivors_mean_accuracy": statistics.fmean(accuracy[name] for name in survivors),
-            "alone_mean_accuracy": statistics.fmean(alone[part] for part in running_parts),
+            "alone_mean_accuracy": statistics.fmean(alone[part] for part in survivors_parts),
             "alone_accuracy": {f"peer{part + 1}": value for part, value in enumerate(alone)},
             "consensus_distance": self._consensus_distance(),
             "killed": killed.name,

@@ -224,7 +224,7 @@ def _job_headline(job: LocalJob) -> Headline:
         case State.OFF:
             return Headline("quiet", NO_LEARNER)
         case State.NO_SCRIPT:
-            return Headline("attention", Message("The training script does not run.", reason))
+            return Headline("attention", Message("This peer waits for its script.", reason))
         case _:
             failure_text = f"{_subject(job)} does not work at this"
             return Headline(

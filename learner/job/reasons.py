@@ -35,7 +35,7 @@ TEXTS = {
     STOPPED: "its owner has stopped training",
     PAUSED: "its owner has paused training",
     FAILED: "training fails there, and its owner sees why",
-    NO_SCRIPT: "its training script does not run",
+    NO_SCRIPT: "no training script is attached to it",
     ENDED: "its training script has ended, and its last model is mixed",
     CODE: "its owner has not allowed the code or files that the job uses",
     PRIVACY: "its owner takes part in private jobs only",

@@ -427,15 +427,15 @@ class Relay:
             return "has no link to that peer"
         if not self._is_member(caller):
             return "does not know you yet"
-        # The relay is full, or this caller has its whole share of the connections.
-        share = math.ceil(max_connections / MEMBERS_PART)
-        is_busy = self._callers.total() >= max_connections or self._callers[caller] >= share
+        if self._callers.total() >= max_connections:
+            return "has too many connections"
+        has_whole_share = self._callers[caller] >= math.ceil(max_connections / MEMBERS_PART)
         now = trio.current_time()
         # `count` counts one event, and returns a text if that exceeds the rate limit.
-        if is_busy or self._rates.of(caller).count(CALL, 1, now):
+        if has_whole_share or self._rates.of(caller).count(CALL, 1, now):
             return "has too many connections of you"
         if self._rates.of(target).count(Ring, 1, now):
-            return "has too many connections"
+            return "has too many connections to that peer"
         return ""
 
     async def _introduce(self, caller: WebSocket, target: WebSocket) -> None:

@@ -53,7 +53,7 @@ async def train_together(pair, job, **options_by_name):
     ("event", "reason"),
     [
         (None, ""),
-        ("script crashes", "its training script does not run"),
+        ("script crashes", "no training script is attached to it"),
         ("daemon crashes", "its daemon does not answer"),
         ("script ends", "its training script has ended"),
     ],

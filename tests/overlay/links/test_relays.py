@@ -61,13 +61,14 @@ def test_a_neighbour_can_make_this_peer_dial_only_now_and_then():
 
 
 @pytest.mark.parametrize(
-    ("own", "others", "is_refused"), [(1, 6, False), (2, 0, True), (0, 8, True)]
+    ("own", "others", "refusal"),
+    [(1, 6, ""), (2, 0, "has too many connections of you"), (0, 8, "has too many connections")],
 )
-def test_a_relay_limits_all_connections_and_those_of_one_member(own, others, is_refused):
+def test_a_relay_limits_all_connections_and_those_of_one_member(own, others, refusal):
     relay = Relay(None, {TARGET: None}, lambda peer: True, SimpleNamespace(relayed=8))
     relay._callers.update(caller=own, others=others)
 
     async def call():
         return relay._refusal(TARGET, "caller")
 
-    assert ("too many connections" in trio.run(call)) == is_refused
+    assert trio.run(call) == refusal
