@@ -152,13 +152,14 @@ def recall(
         # The command still names the data that the upload has replaced. Ignore them.
         if SOURCE in given_now:
             warnings.append(UPLOAD_STAYS.format(last.replaced))
-            _drop_settings_of_data(variables)
-            _drop_settings_of_data(options)
+            _drop_upload_keys(variables)
+            _drop_upload_keys(options)
             given_now = _dotted(variables) | _dotted(options)
     remembered = {
         key: value for key, value in remembered.items() if key not in changed | given_now.keys()
     }
-    if upload_with(str(last.given.get(SOURCE))):
+    had_upload = upload_with(str(last.given.get(SOURCE)))
+    if had_upload:
         _separate_upload_settings(remembered, config_file.table.get("data"), warnings)
     # Step 4: keep the file's relative paths of data valid in another working directory.
     folder = _base_folder(file_settings, changed, last.folder if is_same_file else "")
@@ -234,7 +235,7 @@ def _changed_keys(settings: Settings, before: Settings) -> set[str]:
     return {key for key, value in settings.items() if before.get(key) != value}
 
 
-def _drop_settings_of_data(table: dict[str, Any]) -> None:
+def _drop_upload_keys(table: dict[str, Any]) -> None:
     """Remove the keys that belong to an upload from the [data] section of `table`."""
     for key in OF_UPLOAD:
         table.get("data", {}).pop(key, None)
@@ -280,18 +281,16 @@ def _describe_recalled(kept: Settings, file: _ConfigFile) -> tuple[str, ...]:
 
 def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
     """Whether the last start's upload stays in use: its file still exists, and the user names no
-    new data.
+    new data. `now` has the settings from this start's flags and variables.
     """
     source = str(last.given.get(SOURCE))
     if not upload_with(source) or missing_path(source):
         return False
-    # The data are not new if the flags and variables (`now`) name none, or those that the upload
-    # has replaced, and if the file names none, or the same as at the last start.
+    # Naming the data that the upload has replaced is only the same command as before.
     named = _absolute(now, _working_directory()).get(SOURCE)
-    return named in (None, last.replaced) and written.get(SOURCE) in (
-        None,
-        last.in_file.get(SOURCE),
-    )
+    is_new_in_command = named not in (None, last.replaced)
+    is_new_in_file = written.get(SOURCE) not in (None, last.in_file.get(SOURCE))
+    return not is_new_in_command and not is_new_in_file
 
 
 def _separate_upload_settings(kept: Settings, in_file: object, warnings: list[str]) -> None:
@@ -301,10 +300,11 @@ def _separate_upload_settings(kept: Settings, in_file: object, warnings: list[st
     is replaced, they are removed from the remembered settings (`kept`).
     """
     # `recall` has already removed SOURCE from `kept` if other data replace the upload.
-    if SOURCE not in kept:
+    is_replaced = SOURCE not in kept
+    if is_replaced:
         warnings.append("the data that are named now replace those that were chosen on the page")
     for key in OF_UPLOAD:
-        if SOURCE not in kept:
+        if is_replaced:
             kept.pop(f"data.{key}", None)
         elif f"data.{key}" in kept and isinstance(in_file, dict):
             in_file.pop(key, None)

@@ -2,7 +2,8 @@
 and routes it by its path.
 
 The paths are: POST /rpc and websocket /rpc (JSON-RPC), GET /metrics, GET /healthz, GET and POST
-/average, and the paths of `control.transfers` (model files).
+/average and /average/shared (a client's tensors, to be averaged with those of other peers), and the
+paths of `control.transfers` (model files).
 
 A peer can have several *jobs* (trainings with their own settings). /rpc is about the job that this
 peer trains, and /rpc/NAME is about the job with that name.
@@ -92,7 +93,7 @@ class ControlApp:
         self._events = events
         self._access = access
         self._open_websockets = websockets or OpenWebsockets()
-        self._websockets = 0  # how many websockets this listener has open
+        self._websocket_count = 0  # of this listener alone, for MAX_WEBSOCKETS
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
         # The clock is the connection's deadline. It is stopped while an admitted request is served.
@@ -136,7 +137,8 @@ class ControlApp:
             case "POST", "/rpc":
                 if (body := await read_body(receive_if_admitted)) is None:
                     return
-                # Each request runs in its own task, so this value is not shared.
+                # This lets the method notice that the client disconnects. Each request runs in its
+                # own task, so this value is not shared.
                 RECEIVE_OF_CALL.set(receive)
                 methods = await self._methods(job)
                 text = await answer(
@@ -204,14 +206,14 @@ class ControlApp:
         if path != "/rpc":
             raise NotAdmitted(404, "the websocket is /rpc\n")
         if job:
-            await self._methods(job)
-        if self._websockets >= MAX_WEBSOCKETS:
+            await self._methods(job)  # only to refuse an unknown job before accepting
+        if self._websocket_count >= MAX_WEBSOCKETS:
             raise NotAdmitted(503, f"{MAX_WEBSOCKETS} websockets are open, which is the limit\n")
-        self._websockets += 1
+        self._websocket_count += 1
         try:
             await self._serve_websocket(job, scope, receive, send, right)
         finally:
-            self._websockets -= 1
+            self._websocket_count -= 1
 
     async def _methods(self, job: str) -> Mapping[str, Method]:
         """Return the methods for a job. Raises NotAdmitted if there is no such job."""

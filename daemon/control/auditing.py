@@ -59,6 +59,7 @@ REPEATS_S = 3600.0
 # The pause after the entry of a read-only call could not be written. Without it, a polling page
 # would flood the daemon's log with errors.
 RETRY_S = 60.0
+NO_ENTRY = 0  # in place of an entry's number: nothing was written
 
 
 @dataclass(slots=True)
@@ -86,6 +87,8 @@ class Auditor:
         async def handler(**arguments: Any) -> Any:
             run = arguments.get("run")  # the call may be about an earlier run than the current one
             job_and_run = f"{job.rpartition(' ')[0]} {_loggable(run)}" if job and run else job
+            # A read-only call is recorded afterwards, because only its reply shows whether it has
+            # results. Any other call is recorded before it runs.
             if has_results is not None:
                 reply = await method.handler(**arguments)
                 if has_results(reply):
@@ -106,18 +109,20 @@ class Auditor:
         """
         who = WHO.get()
         now = trio.current_time()
-        entry_number = 0
+        entry_number = NO_ENTRY
         details = {key: _loggable(value) for key, value in arguments.items() if key in rule.shows}
-        last, last_at = self._last.get((who, action), (None, now))
-        if not rule.is_repeated or last != (job, details) or now - last_at > REPEATS_S:
+        last_call, last_at = self._last.get((who, action), (None, now))
+        is_recent = now - last_at <= REPEATS_S
+        shares_last_entry = rule.is_repeated and last_call == (job, details) and is_recent
+        if not shares_last_entry:
             is_needed = self.is_strict and not rule.is_always_possible
             entry_number = await self._append(action, job, details, is_needed=is_needed)
             self._last[who, action] = (job, details), now
         try:
             yield
         except Exception as error:
-            self._last.pop((who, action), None)
-            if entry_number:
+            self._last.pop((who, action), None)  # the next try gets an entry of its own
+            if entry_number != NO_ENTRY:
                 # Record only the error's kind, because its message may quote training data.
                 kind = error.data["kind"] if isinstance(error, RpcError) else type(error).__name__
                 await self._append(
@@ -142,7 +147,7 @@ class Auditor:
         self, action: str, job: str, details: Mapping[str, Any], *, is_needed: bool
     ) -> int:
         """Write an entry, and return its number. If that fails, raise RpcError if the entry
-        `is_needed`, and otherwise return 0.
+        `is_needed`, and otherwise return NO_ENTRY.
         """
         entry = WHO.get(), action, job, details
         try:
@@ -153,7 +158,7 @@ class Auditor:
             reason = f"the audit log cannot be written ({error.strerror or error})"
             if not is_needed:
                 log.error("%s, so it lacks: %s", reason, entry)
-                return 0
+                return NO_ENTRY
             is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
             remedy = "free some space" if is_full else f"check {self.data_dir / audit.FILE}"
             raise RpcError(

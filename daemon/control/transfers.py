@@ -109,7 +109,7 @@ class Transfers:
                 case "GET", "/model":
                     await self._export(methods, query, receive, send)
                 case "GET", _:
-                    await self._folder_of(ARCHIVES[path], methods, query, receive, send)
+                    await self._send_archive(ARCHIVES[path], methods, query, receive, send)
                 case "PUT", "/model":
                     await self._import(methods, query, scope, receive, send)
                 case _:
@@ -130,11 +130,12 @@ class Transfers:
             async with self.received(body, content_length(scope)) as file:
                 if file is None:
                     return
-                params = {"name": "the uploaded file", **_typed(query), "path": str(file)}
+                params = {"name": "the uploaded file", **_parameters_of(query), "path": str(file)}
                 result = await _call(methods, "model.import", params)
         except TransferFailed as failure:
             if body.has_ended:
-                raise
+                raise  # `serve` answers with the error
+            # The client is still sending. Refuse the request, so that the rest need not be read.
             raise NotAdmitted(REFUSED, json.dumps({"error": failure.error}), is_json=True) from None
         await reply(send, 200, json.dumps({"result": result}), "application/json")
 
@@ -142,15 +143,15 @@ class Transfers:
         self, methods: Methods, query: dict[str, str], receive: Receive, send: Send
     ) -> None:
         async with self.temporary() as file:
-            await _call(methods, "model.export", {**_typed(query), "path": str(file)})
+            await _call(methods, "model.export", {**_parameters_of(query), "path": str(file)})
             await send_parts([file], "application/octet-stream", receive, send)
 
-    async def _folder_of(
+    async def _send_archive(
         self, method: str, methods: Methods, query: dict[str, str], receive: Receive, send: Send
     ) -> None:
         async with self.temporary() as file:
             folder = file.parent
-            result = await _call(methods, method, {**_typed(query), "folder": str(folder)})
+            result = await _call(methods, method, {**_parameters_of(query), "folder": str(folder)})
             with disk_errors():
                 await trio.Path(folder / RESULT).write_text(json.dumps(result), encoding="utf-8")
                 parts = await trio.to_thread.run_sync(_archive, folder)
@@ -197,7 +198,7 @@ class Transfers:
                     await trio.to_thread.run_sync(lambda: remove_tree(folder, ignore_errors=True))
 
 
-def _typed(query: dict[str, str]) -> dict[str, Any]:
+def _parameters_of(query: dict[str, str]) -> dict[str, Any]:
     """Convert a URL's query to a method's parameters: all values but `run` and `name` are parsed as
     JSON. An invalid value stays text, and the method's type check then reports it.
     """

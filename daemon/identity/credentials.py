@@ -135,13 +135,13 @@ class Credentials:
 
         An authority's key of another network is deleted.
         """
-        # Each of these attributes has a file: authority.key and deputy.key. A network's id is the
-        # id of its authority's key.
-        for name in ("authority_key", "deputy_key"):
-            held = getattr(self, name)
-            if held is not None and key_id(held) != enrolled.network:
-                remove(self._folder / name.replace("_", "."))
-                setattr(self, name, None)
+        # A network's id is the id of its authority's key.
+        if self.authority_key is not None and key_id(self.authority_key) != enrolled.network:
+            remove(self._folder / "authority.key")
+            self.authority_key = None
+        if self.deputy_key is not None and key_id(self.deputy_key) != enrolled.network:
+            remove(self._folder / "deputy.key")
+            self.deputy_key = None
         self.key = key or self.key
         self._join(enrolled)
 

@@ -246,15 +246,14 @@ class Registrar:
         # The issuers that have not answered so far.
         silent = {issuer for issuer, _ in issuer_addresses}
         denied = None  # the refusal of an issuer whose release is too old for previews
+        is_accepted = False  # once an issuer has accepted the ticket, no other issuer is tried
         with trio.move_on_after(ASKING_S) as limit:
             async with AsyncExitStack() as asking:
 
                 async def accepted() -> None:
-                    """An issuer has accepted the ticket: lift the time limit, and tell the holder.
-
-                    From now on `limit.deadline` is infinite, by which the loop below knows that it
-                    must not try another issuer.
-                    """
+                    """An issuer has accepted the ticket: lift the time limit, tell the holder."""
+                    nonlocal is_accepted
+                    is_accepted = True
                     limit.deadline = math.inf
                     # Release the lock, so that peers that join do not wait for the transfer of a
                     # large job.
@@ -267,7 +266,7 @@ class Registrar:
                         network = self._overlay.network
                         return await pass_question_on(network, address, asked, accepted)
                     except Unreachable:
-                        if limit.deadline == math.inf:
+                        if is_accepted:
                             reason = "the connection to the ticket's maker was lost: try again"
                             raise Denied("busy", reason) from None
                     except Denied as error:
@@ -276,7 +275,7 @@ class Registrar:
                         # Any other refusal is final.
                         if error.kind == "older":
                             denied = error
-                        elif error.kind != "unknown" or limit.deadline == math.inf:
+                        elif error.kind != "unknown" or is_accepted:
                             raise
         raise denied or self._not_found(silent)
 

@@ -69,30 +69,43 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
     if len(ticket_networks) > 1:
         raise CannotJoin("the tickets are of different networks: join one of them")
     if ticket_networks and ticket_networks != {credentials.network}:
+        # This peer has no certificate of the ticket's network. If the store names that network,
+        # only the certificate is lost. Otherwise this peer must not be in use in another network.
         if ticket_networks != {store.get("network")}:
             _check_unused(store, credentials)
         await _enrol(tickets[0], store, credentials, tcp)
-    elif not credentials.chain:
+    elif not credentials.chain:  # neither a ticket nor a certificate
         _found_network(config, store, credentials)
-    elif credentials.peer_id in Revocations(stored_revocations(store)[0]):
+    # In the remaining cases, this peer is a member already.
+    elif _is_revoked(credentials.peer_id, store):
         # If a next key is stored, the daemon was killed during a change of its key. Its old id is
-        # revoked, but the peer was not excluded.
+        # revoked, but the peer was not excluded: `turn_over` switches to the next key.
         if not credentials.turn_over() and not await _rejoin(tickets, store, credentials, tcp):
             log.warning("this peer was revoked: it has no links; ask for a new ticket")
     elif needs_ticket(credentials, is_revoked=False):
         if not tickets:
-            today = time.strftime("%Y-%m-%d", time.gmtime())
-            raise CannotJoin(
-                "this peer's certificate has expired: ask an issuer for a ticket (gossipctl"
-                " invite) and start with --join TICKET; or set this machine's clock, if it is wrong"
-                f" (it says {today}). Your results need no daemon: gossipctl --data-dir"
-                f" {shell.quote(str(config.data_dir))} model export FILE, and likewise report and"
-                " privacy sent"
-            )
+            raise _certificate_expired(config)
         await _enrol(tickets[0], store, credentials, tcp)
     elif time.time() >= credentials.certified.expires_at:
-        credentials.renew_own()
+        credentials.renew_own()  # this peer is the founder, which needs no ticket
     return credentials.network
+
+
+def _is_revoked(peer_id: str, store: Store) -> bool:
+    """Whether the store has a *revocation* of this id: a statement that excludes it for good."""
+    return peer_id in Revocations(stored_revocations(store)[0])
+
+
+def _certificate_expired(config: Config) -> CannotJoin:
+    """Return the error for a member that has an expired certificate, and no ticket."""
+    today = time.strftime("%Y-%m-%d", time.gmtime())
+    return CannotJoin(
+        "this peer's certificate has expired: ask an issuer for a ticket (gossipctl"
+        " invite) and start with --join TICKET; or set this machine's clock, if it is wrong"
+        f" (it says {today}). Your results need no daemon: gossipctl --data-dir"
+        f" {shell.quote(str(config.data_dir))} model export FILE, and likewise report and"
+        " privacy sent"
+    )
 
 
 def needs_ticket(credentials: Credentials, *, is_revoked: bool) -> bool:
@@ -137,6 +150,9 @@ async def take_ticket(
 
 
 def _plain_network_id(config: Config, store: Store, credentials: Credentials) -> str:
+    """Return the network's id for a peer with plain links: the stored id, or else '' if it will
+    join other peers, or a new id if it is the first. Raises CannotJoin.
+    """
     if credentials.chain:
         raise CannotJoin(
             f"this data directory belongs to network {short(credentials.network)}, whose links are"

@@ -193,16 +193,18 @@ async def _from_an_issuer(
     """
     reasons = []
     credentials = node.credentials
+    keeps_key = revocation is None
     for _, address in issuers(node.overlay, credentials.certified.role):
         try:
             # An ordinary renewal, or the test of the issuer. The test is skipped if the new key was
             # sent before, because the old id may be revoked already.
-            if revocation is None or credentials.next_key is None:
+            was_new_key_sent = credentials.next_key is not None
+            if keeps_key or not was_new_key_sent:
                 chain = await _ask(node, address, credentials.key)
-                if flaw := _why_worse(node, read_chain(chain), must_outlast=revocation is None):
+                if flaw := _why_worse(node, read_chain(chain), must_outlast=keeps_key):
                     reasons.append(f"{address}: gave {flaw}")
                     continue
-                if revocation is None:
+                if keeps_key:
                     return chain
             # The real request for the new key. Remember the key first, in case the answer is lost.
             credentials.next_key = key
@@ -229,7 +231,7 @@ async def _ask(
 
 def _why_worse(node: Renewing, offered: Certified, *, must_outlast: bool) -> str:
     """Say what makes a valid `offered` certificate worse than this peer's current certificate; ''
-    if it is not worse.
+    if it is not worse. Its expiry is compared only if `must_outlast` is true.
     """
     current = node.credentials.certified
     # ROLES begins with the highest role.
