@@ -40,7 +40,7 @@ from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Received
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.older_pairs import MODEL_TO_AVERAGE, OlderPairs
-from daemon.job.exchange.outbox import Outbox, Outgoing
+from daemon.job.exchange.outbox import UNFORGED, Outbox, Outgoing
 from daemon.job.exchange.rounds import MERGING
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import HALF, MIX, NOTHING, Announce, Have, Note, Paired
@@ -92,7 +92,7 @@ class AsyncExchange:
             at_once=self._at_once,
         )
         # `_older_pairs` averages in pairs with neighbours of an earlier protocol version. `_lags`
-        # tracks idle peers; `_lags.own` is not 0 while this peer is idle.
+        # tracks idle peers; `_lags.ignored` has the idle partners that get the weight 0.
         self._older_pairs = OlderPairs(local, nursery, run=run, configured=configured)
         self._lags = AsyncLags(local, setup.job)
         # This peer's row of the mixing matrix, in the round of its newest message.
@@ -209,7 +209,7 @@ class AsyncExchange:
         began = trio.current_time()
         self._round_s = trained.local_s
         self._lags.on_trained(trained, self._partners, self._finished)
-        if self._lags.own:
+        if self._lags.is_idle:
             await self._lags.keep_pace(trained)
             self._round_s += trio.current_time() - began
         # Step 3: take the completed exchanges. Only the last round waits for the open exchanges.
@@ -236,7 +236,7 @@ class AsyncExchange:
 
     def _weighed(self, gathered: Gathered) -> Gathered:
         """Change the weights where this peer or a sender is idle."""
-        if self._lags.own and (newest := self._outbox.newest("")) is not None:
+        if self._lags.is_idle and (newest := self._outbox.newest(UNFORGED)) is not None:
             # Compute the weights anew. The weights of the edges cannot be used, because an active
             # peer may have proposed the weight 0 for this idle peer.
             weights = {peer: self._weight(peer) for peer in gathered.received}
@@ -249,7 +249,8 @@ class AsyncExchange:
         that are free.
         """
         self._outbox.put(number, outgoing)
-        self._older_pairs.offer(self._outbox.newest(""))
+        self._older_pairs.offer(self._outbox.newest(UNFORGED))
+        # Tell all neighbours this peer's round, and whether it mixes their messages (MIX) or not.
         for peer in self._local.overlay.links:
             pair = MIX if peer in self._partners else NOTHING
             announced = Announce(

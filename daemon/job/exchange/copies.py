@@ -15,7 +15,9 @@ Terms:
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
 - in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
   some other peers, its *partners*;
-- a peer's *message* is the model or update that it sends in a round.
+- a peer's *message* is the model or update that it sends in a round;
+- a neighbour requests it with a `Want`, which names a *stream*. It gets an `Offer`, which describes
+  the bytes, and then the bytes (a `Blob`). In all three, `version` is the number of a round.
 
 Rules kept here:
 - changes only fit the copy that they continue. So consecutive changes form a *series* with a random
@@ -63,10 +65,10 @@ class Copies:
         # One copy from the learner serves all neighbours that wait for it.
         self._lock = trio.Lock()
         # With `sparse`, the name that stands for the initial model in a request; otherwise ''.
-        self._start = configured.start
+        self._initial_name = configured.start
         self.on_model_replaced()
         # Whether the current series starts from the initial model, which all peers have.
-        self._is_from_start = bool(self._start)
+        self._is_from_start = bool(self._initial_name)
 
     # This peer's copy.
 
@@ -75,7 +77,7 @@ class Copies:
         model.
         """
         self._series = secrets.token_hex(8)
-        self._newest = 0  # the round of the newest message; 0 before the first
+        self._newest_round = 0  # the round of the newest message; 0 before the first
         self._changes: dict[int, Buffer] = {}  # by round, without gaps
         self._copy: Blob | None = None  # the whole copy of that round; None until it is needed
         self._is_from_start = False
@@ -86,14 +88,14 @@ class Copies:
         learner has no earlier copy that changes could continue.
         """
         is_whole = len(message) == self._copy_bytes
-        has_earlier = self._newest > 0 or self._is_from_start
+        has_earlier = self._newest_round > 0 or self._is_from_start
         # Changes continue the series only if they follow its newest round directly. Any other
         # message begins a new series.
-        if has_earlier and round == self._newest + 1 and not is_whole:
+        if has_earlier and round == self._newest_round + 1 and not is_whole:
             self._changes[round] = message
         else:
             self.on_model_replaced()
-        self._newest = round
+        self._newest_round = round
         self._copy = self._blob(message, round) if is_whole else None
         # Keep only as many changes as are together smaller than the whole copy.
         while len(self._changes) * self._changes_bytes >= self._copy_bytes:
@@ -118,7 +120,7 @@ class Copies:
             blob = self._blob(
                 b"".join(self._changes[round] for round in missing_rounds), want.version
             )
-        elif want.version == self._newest:
+        elif want.version == self._newest_round:
             blob = await self.take()  # the next round may end meanwhile
         if blob is None or blob.version != want.version:
             self._holders.discard(peer)
@@ -140,7 +142,7 @@ class Copies:
             if self._copy is None:
                 series = self._series
                 round, copy = await self._take_model(sent=True)
-                if (series, round) != (self._series, self._newest):
+                if (series, round) != (self._series, self._newest_round):
                     raise FetchFailed("the next round has begun")
                 self._copy = self._blob(copy, round)
             return self._copy
@@ -156,7 +158,7 @@ class Copies:
         # The stream is "changes SERIES ROUND". The padding keeps a malformed name from raising an
         # error.
         _, series, round = [*stream.split(" "), "", ""][:3]
-        if self._is_from_start and series == self._start:
+        if self._is_from_start and series == self._initial_name:
             return 0
         return int(round) if series == self._series and round.isdecimal() else None
 
@@ -172,7 +174,7 @@ class Copies:
 
     def stream(self, peer: str) -> str:
         """The stream to request from a neighbour."""
-        series, round = self._held.get(peer, (self._start, 0))
+        series, round = self._held.get(peer, (self._initial_name, 0))
         return f"{CHANGES} {series} {round}"
 
     def stream_after(self, peer: str, round: int) -> str | None:
@@ -185,15 +187,16 @@ class Copies:
         `stream` lacks."""
         series = _series(offer)
         size_bytes = self._copy_bytes
-        held_series, _, held_round = stream.removeprefix(f"{CHANGES} ").rpartition(" ")
+        held_series, _, round_text = stream.removeprefix(f"{CHANGES} ").rpartition(" ")
+        held_round = int(round_text)
         # Round 0 means that this peer holds no copy. With `sparse` it still has the initial model,
         # to which the changes of any series may apply.
-        if not (round := int(held_round)):
-            held_series = series if self._start else ""
+        if held_round == 0:
+            held_series = series if self._initial_name else ""
         # Changes must have exactly the size of the missing rounds. Anything else must be a whole
         # copy.
         if series == held_series and offer.size_bytes < self._copy_bytes:
-            size_bytes = (offer.version - round) * self._changes_bytes
+            size_bytes = (offer.version - held_round) * self._changes_bytes
         check_fit(offer, f"{self._layout} {series}", size_bytes)
 
     def check_whole(self, offer: Offer) -> None:

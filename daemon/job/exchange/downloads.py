@@ -148,7 +148,9 @@ class ModelDownloads:
             self._scope.cancel()
         elif missing <= self._max_byzantine:
             now = trio.current_time()
-            needed_s = now - self._began if len(self._donations) <= 2 * self._max_byzantine else 0.0
+            # In a robust average, the honest models must outnumber the Byzantine ones.
+            has_enough = len(self._donations) > 2 * self._max_byzantine
+            needed_s = 0.0 if has_enough else now - self._began
             self._scope.deadline = min(self._scope.deadline, now + max(STRAGGLER_S, needed_s))
 
     async def _skip_slow_donors(self) -> None:

@@ -47,6 +47,7 @@ from types import MappingProxyType
 import trio
 
 from daemon.job.exchange.inbox import NEWEST, STREAM, Unfit, check_fit
+from daemon.job.exchange.outbox import UNFORGED
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import HALF, Have
 from daemon.job.state.waiting import STALL_S, Transfer
@@ -135,8 +136,8 @@ class Edges:
         check: Callable[[Offer], None] | None = None,
     ) -> None:
         """Four callbacks take a neighbour's id:
-        - `newest` returns this peer's last message for that neighbour. For '', it returns the true
-          message, even at a peer that forges its messages.
+        - `newest` returns this peer's last message for that neighbour. For UNFORGED, it returns the
+          true message, even at a peer that forges its messages.
         - `accepts` returns whether to exchange with the neighbour when it asks.
         - `share` returns the largest weight that this peer gives to the difference of their
           messages.
@@ -343,12 +344,12 @@ class Edges:
                 # A one-way neighbour sends no `Have`, so its weight is set now, and its message is
                 # fetched from the normal stream. For all other neighbours the weight stays None.
                 edge.weight = one_way.get(peer)
-                await self._fetch(edge, ASK if edge.weight is None else STREAM)
+                await self._fetch(edge, STREAM if peer in one_way else ASK)
         self._queue = []  # all queued neighbours were busy
 
     def _open_with(self, peer: str) -> Edge | None:
         """Open an exchange with this peer's newest message; None if there is no message yet."""
-        own_message = self._newest("")
+        own_message = self._newest(UNFORGED)
         sent = self._newest(peer)
         if own_message is None or sent is None:
             return None
@@ -418,7 +419,8 @@ class Edges:
         """End an exchange, and tell the neighbour if it takes part."""
         # The neighbour has this exchange open if it has requested this peer's message, or if it has
         # begun to send its own message in a two-way exchange (whose weight is still None).
-        if edge.is_requested or (edge.transfer.fraction and edge.weight is None):
+        has_begun_to_send = edge.transfer.fraction > 0
+        if edge.is_requested or (has_begun_to_send and edge.weight is None):
             self._local.send(edge.peer, Have(self._run, 0, over=True))
         self._end(edge)
 

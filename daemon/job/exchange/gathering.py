@@ -3,7 +3,9 @@ slow for a round. `daemon.job.exchange.rounds` calls it once in each round.
 
 In a lockstep (sync) job, neighbours train the same round at the same time. A round's *partners* are
 the neighbours whose *messages* (models or updates) this peer averages (*mixes*) with its own. A
-partner first *announces* that its message is ready. The `Inbox` then downloads the message.
+partner first *announces* that its message is ready. The `Inbox` then downloads the message. The
+*view* (`local.view`) has what the neighbours have announced and reported. `number` is a round's
+number, and `local.changed()` waits until a message or any other news arrives.
 
 Rules kept here:
 - a round waits for its partners as long as the limits in `daemon.job.state.waiting` allow;
@@ -57,19 +59,20 @@ class Gathering:
         *,
         run: str,
         max_byzantine: int,
-        is_of_another_epoch: Callable[[str, int], bool],
+        must_ignore: Callable[[str, int], bool],
         send_note: Callable[[str, Passed], None],
     ) -> None:
-        """`max_byzantine` is how many partners may be Byzantine. `is_of_another_epoch(peer, round)`
+        """`max_byzantine` is how many partners may be Byzantine. `must_ignore(peer, round)`
         returns whether that partner's message must be ignored, because it does not fit this peer's
-        round. `send_note(peer, note)` sends a small message to a neighbour.
+        round. `send_note(peer, note)` sends a small message to a neighbour; `Passed` says that this
+        peer has gone on without that neighbour's message.
         """
         self._local = local
         self._inbox = inbox
         self._slow = slow
         self._run = run
         self._max_byzantine = max_byzantine
-        self._is_of_another_epoch = is_of_another_epoch
+        self._must_ignore = must_ignore
         self._send_note = send_note
         # By partner: in how many successive rounds its message was missing.
         self._late_rounds = Counter[str]()
@@ -116,7 +119,7 @@ class Gathering:
         received = {}
         for peer in partners:
             message = self._inbox.got(peer, number)
-            if message is not None and not self._is_of_another_epoch(peer, number):
+            if message is not None and not self._must_ignore(peer, number):
                 received[peer] = message
                 self._slow.forget(peer)  # a connection that delivers in time is fast
         return received
@@ -179,7 +182,7 @@ class Gathering:
         view = self._local.view
         if self._max_byzantine and self._late_rounds[peer] >= LATE_ROUNDS:
             return False
-        if self._is_of_another_epoch(peer, number):
+        if self._must_ignore(peer, number):
             return False
         # The partner is still training: wait as long as it is not silent.
         if view.may_announce(peer, self._run, number):
@@ -218,7 +221,7 @@ class Gathering:
             return
         transfer = self._inbox.transfer(peer)
         is_too_slow = False
-        is_wanted = not self._is_of_another_epoch(peer, number)
+        is_wanted = not self._must_ignore(peer, number)
         # Decide whether the connection is to blame, which is possible only if the message was
         # offered. It is to blame if the download runs but takes too long, or if it has stalled and
         # the partner has been late for LATE_ROUNDS.
@@ -231,7 +234,7 @@ class Gathering:
                 self._inbox.forget(peer)  # the next try gets as much time as a first transfer
         if is_too_slow:
             self._slow.add(peer, number)
-            self._inbox.cancel(peer, number + 1)
+            self._inbox.cancel(peer, number + 1)  # that message may have been requested ahead
         self._inbox.give_up(peer, number)
         self._send_note(peer, Passed(self._run, number, is_too_slow))
 

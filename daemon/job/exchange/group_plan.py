@@ -86,7 +86,8 @@ def decide(
     """Plan an exchange among all members that have sent their `conditions`, including this peer
     (`me`).
 
-    `rounds_left` is the number of rounds after this exchange. `last` is the previous decision.
+    `workload` has the size of the model and the number of steps in a round. `rounds_left` is the
+    number of rounds after this exchange. `last` is the previous decision.
     """
     notes = conditions.values()
     bits, turn, slowest = _plan(job, workload, conditions, me=me, rounds_left=rounds_left)
@@ -94,13 +95,14 @@ def decide(
     # The plan asks for compression, and all members have the same joint model: send changes to it.
     # Otherwise whole models are sent; if the plan asks for compression, their mean becomes the
     # joint model for the next exchange.
-    if bits and own_conditions.base and all(note.base == own_conditions.base for note in notes):
-        return Decision(
-            own_conditions.base, bits if rounds_left else last_bits(bits), turn, slowest
-        )
+    base = own_conditions.base
+    if bits and base and all(note.base == base for note in notes):
+        # The last message gets more bits, because no later message can send what it leaves out.
+        return Decision(base, bits if rounds_left else last_bits(bits), turn, slowest)
     # Members that do not all average with each other, as after an owner has blocked a peer, cannot
     # share a joint model. The first such exchange is tolerated, because the notes may only have
     # been sent before a member joined.
+    # A note's `group` is the `group_digest` of its sender and that sender's partners.
     is_clique = all(note.group == own_conditions.group for note in notes)
     if is_clique or last.is_clique:
         return Decision(WHOLE if bits else GOSSIP, 0.0, turn, slowest, is_clique)
@@ -118,6 +120,7 @@ def decide_among_neighbours(
     The message of the last round is not compressed, so that the final averaging uses models that
     the training scripts have really had.
     """
+    # Neighbours plan separately, and could not agree on a span. So each turn is one round.
     workload = replace(workload, can_span=False)
     bits, turn, slowest = _plan(job, workload, conditions, me=me, rounds_left=rounds_left)
     other_conditions = [note for member, note in conditions.items() if member != me]

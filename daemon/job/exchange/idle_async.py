@@ -64,6 +64,11 @@ class AsyncLags:
         self._lags: dict[str, int] = {}  # the lag of each partner
         self._previous: dict[str, Payload] = {}  # this peer's last message to each idle partner
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether this peer counts as idle: its lag is not 0."""
+        return self.own != 0
+
     def on_model_replaced(self) -> None:
         """Forget the earlier messages, which do not belong to the new model."""
         self._previous.clear()
@@ -74,7 +79,7 @@ class AsyncLags:
         """Update this peer's lag from the lags of a round's partners. `finished` lists the partners
         that have done all their rounds.
         """
-        if not heeds_lags(self._job, trained.round):
+        if not heeds_lags(self._job, trained.round):  # for example with a robust mixing rule
             self.own = 0
             self.ignored = ()
             self._lags = {}
@@ -88,7 +93,8 @@ class AsyncLags:
         # On a complete graph with an active peer, all reach that peer directly, so idle partners
         # pass on nothing new. On other graphs, only the idle partners that have finished are
         # ignored.
-        if idle and min(smallest_lag, self.own) == 0 and is_complete(self._local, trained.round):
+        is_any_active = min(smallest_lag, self.own) == 0
+        if idle and is_any_active and is_complete(self._local, trained.round):
             self.ignored = idle
         else:
             self.ignored = idle.intersection(finished)
@@ -100,7 +106,7 @@ class AsyncLags:
         """
         local = self._local
         began = trio.current_time() - trained.local_s
-        while self.own and not (local.pause or trained.is_run_over()):
+        while self.is_idle and not (local.pause or trained.is_run_over()):
             rounds_s = [
                 local.view.work_s(peer)
                 for peer, state in local.view.states().items()
@@ -144,7 +150,7 @@ class AsyncLags:
             # steps, so subtract the own message of the previous exchange. The first exchange has no
             # such message, and gets the weight 0. If the sender's rounds are much shorter than this
             # peer's, nothing is changed (see MIN_ROUND_SHARE).
-            elif self._lags.get(peer) and not self.own:
+            elif self._lags.get(peer) and not self.is_idle:
                 previous = self._previous.get(peer)
                 self._previous[peer] = own_messages[peer]
                 if previous is None:

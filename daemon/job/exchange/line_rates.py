@@ -72,11 +72,17 @@ class LineRates:
         rate = max(1.0, size_bytes / max(duration_s, SHORTEST_S))  # a message may be empty
         line = self._lines.setdefault(peer, _Line(deque([rate] * KEPT, maxlen=KEPT)))
         known_rate = median(line.rates)
-        if size_bytes >= self._whole_bytes:
-            if line.bursts > line.ignored_bursts and 2 * rate < known_rate:
+        is_whole = size_bytes >= self._whole_bytes
+        # A short transfer that is faster than the known rate may only have used the line's burst.
+        is_burst = duration_s < PROBE_S and rate > known_rate
+        if is_whole:
+            # A whole message shows the true rate. If bursts have counted towards the known rate,
+            # and it is more than twice the true rate, ignore more of them from now on.
+            have_bursts_counted = line.bursts > line.ignored_bursts
+            if have_bursts_counted and 2 * rate < known_rate:
                 line.ignored_bursts = 2 * line.ignored_bursts or FIRST_IGNORED_BURSTS
             line.bursts = 0
-        elif duration_s < PROBE_S and rate > known_rate:
+        elif is_burst:
             line.bursts += 1
             if line.bursts <= line.ignored_bursts:
                 return

@@ -34,6 +34,9 @@ from learner.protocol.channel import Buffer
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
 
+# In place of a neighbour's id in `Outbox.newest`: asks for the true message, even at an attacker.
+UNFORGED = ""
+
 
 class TakeModel(Protocol):
     """Copies the model from the learner."""
@@ -121,34 +124,35 @@ class Outbox:
         self, *, layout: str, samples: int, take_model: TakeModel, rounds: Callable[[], int]
     ) -> None:
         """`rounds()` returns how many rounds are kept."""
-        self._kept = rounds
+        self._rounds_kept = rounds
         self._layout = layout
         self._samples = samples
         self._take_model = take_model
-        self._rounds: dict[int, Blob] = {}
+        self._messages: dict[int, Blob] = {}  # by round
         self._newest_round = NEWEST  # the newest round, even after its message has been freed
-        self._lies: dict[int, dict[str, Blob]] = {}
+        self._lies: dict[int, dict[str, Blob]] = {}  # forged messages, by round and neighbour
         self._model: Blob | None = None
-        # The `moment` at which `_model` was copied, and which fragment it is.
+        # What `_model` is a copy of: ((completed rounds, whether the run had ended), fragment).
         self._model_of = (0, False), 0
+        # True if the newest message was freed, or no longer belongs to the model.
         self._is_outdated = False
 
     def put(self, number: int, outgoing: Outgoing) -> None:
         """Make round `number`'s message available."""
         message = self._blob(outgoing.message, number)
         forged = {peer: self._blob(lie, number) for peer, lie in outgoing.lies.items()}
-        self._rounds[number] = message
+        self._messages[number] = message
         self._lies[number] = forged
-        self._newest_round = max(self._rounds)
+        self._newest_round = max(self._messages)
         self._is_outdated = False
         self._model = None
-        for old in sorted(self._rounds)[: -self._kept()]:
-            del self._rounds[old], self._lies[old]
+        for old in sorted(self._messages)[: -self._rounds_kept()]:
+            del self._messages[old], self._lies[old]
 
     def release(self, number: int) -> None:
         """Free round `number`'s message, unless it is the newest."""
-        if number in self._rounds and number != self._newest_round:
-            del self._rounds[number], self._lies[number]
+        if number in self._messages and number != self._newest_round:
+            del self._messages[number], self._lies[number]
 
     def on_delivered(self, number: int) -> None:
         """Free the newest message, because all its receivers have it, and the messages that are too
@@ -156,11 +160,11 @@ class Outbox:
 
         An attacker frees nothing, because it gives its message as its model.
         """
-        if number != max(self._rounds, default=None) or self._lies[number]:
+        if number != max(self._messages, default=None) or self._lies[number]:
             return
-        for old in list(self._rounds):
-            if old == number or old <= number - self._kept():
-                del self._rounds[old], self._lies[old]
+        for old in list(self._messages):
+            if old == number or old <= number - self._rounds_kept():
+                del self._messages[old], self._lies[old]
         self._is_outdated = True
 
     async def find(self, peer: str, want: Want, *, completed: int, has_ended: bool = False) -> Blob:
@@ -180,7 +184,7 @@ class Outbox:
         """Return the last round's message for this neighbour. Returns None before the first round,
         if the message was freed, or if the model has been replaced since.
         """
-        return self._round(peer, NEWEST) if self._rounds and not self._is_outdated else None
+        return self._round(peer, NEWEST) if self._messages and not self._is_outdated else None
 
     def on_model_replaced(self) -> None:
         """Mark the last message as outdated, because this peer's model was replaced."""
@@ -189,14 +193,15 @@ class Outbox:
 
     def _round(self, peer: str, version: int) -> Blob:
         wanted = self._newest_round if version == NEWEST else version
-        if wanted not in self._rounds:
+        if wanted not in self._messages:
             raise FetchFailed(f"round {version} is not served")
-        return self._lies[wanted].get(peer, self._rounds[wanted])
+        return self._lies[wanted].get(peer, self._messages[wanted])
 
     async def _newest_model(self, peer: str, moment: tuple[int, bool], fragment: int) -> Blob:
         """Return the learner's model or a fragment of it. The copy is reused while `moment` (the
         completed rounds, and whether the run has ended) stays the same."""
-        if any(self._lies.values()):
+        is_attacker = any(self._lies.values())
+        if is_attacker:
             return self._round(peer, NEWEST)
         model = self._model
         if model is None or self._model_of != (moment, fragment):

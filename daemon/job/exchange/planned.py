@@ -113,7 +113,8 @@ class PlannedExchange(RoundExchange):
         )
         # Measures how fast each partner's messages arrive.
         self._rates = LineRates(setup.local.overlay, run=setup.run, message_bytes=size)
-        self._number = 0  # the round number of the exchange at the end of the current turn
+        # The current turn's last round, which is also the number of its exchange.
+        self._exchange_round = 0
         # True if the exchange is among all members; false if only among the neighbours in the
         # graph.
         self._is_with_all = True
@@ -122,8 +123,8 @@ class PlannedExchange(RoundExchange):
         # The other members that have taken part in the decision.
         self._members: Collection[str] = ()
         self._is_behind = False  # True if a partner is heading for a later exchange than this peer
-        self._theirs: dict[str, Conditions] = {}  # the newest conditions of each neighbour
-        self._own: Conditions | None = None  # this peer's conditions, as they were sent last
+        self._conditions_of: dict[str, Conditions] = {}  # the newest ones, by neighbour
+        self._own_conditions: Conditions | None = None  # as they were sent last
         # The next six attributes are the values for this peer's next conditions.
         #
         # The digest of the joint model: '' if there is none, None while only the learner knows it.
@@ -138,14 +139,14 @@ class PlannedExchange(RoundExchange):
         # How long the learner took to encode the last message.
         self._encode_s = 0.0
         # How long this peer has waited for the partners' conditions in the last exchange.
-        self._barrier_s = 0.0
+        self._conditions_wait_s = 0.0
 
     @property
     def lead(self) -> int:
         """How many rounds neighbours may be apart: at least the longest span of this peer or of a
         neighbour, because a peer's round number jumps by a whole span.
         """
-        spans = [min(note.span, max_span(self._job)) for note in self._theirs.values()]
+        spans = [min(note.span, max_span(self._job)) for note in self._conditions_of.values()]
         return max(super().lead, self._decision.next_turn.span, self._span, *spans)
 
     @property
@@ -154,7 +155,7 @@ class PlannedExchange(RoundExchange):
 
     @property
     def _next_number(self) -> int:
-        return max(super()._next_number, self._number)
+        return max(super()._next_number, self._exchange_round)
 
     # Messages and requests from neighbours.
 
@@ -162,8 +163,8 @@ class PlannedExchange(RoundExchange):
         if not isinstance(note, Conditions):
             super().on_note(peer, note)
             return
-        is_first = peer not in self._theirs
-        self._theirs[peer] = note
+        is_first = peer not in self._conditions_of
+        self._conditions_of[peer] = note
         if is_first:  # the neighbour may not have been listening when the conditions were sent
             self._send_conditions([peer])
 
@@ -173,12 +174,12 @@ class PlannedExchange(RoundExchange):
 
     def on_lost(self, peer: str) -> None:
         super().on_lost(peer)
-        self._theirs.pop(peer, None)
+        self._conditions_of.pop(peer, None)
         self._rates.forget(peer)
 
     def on_restarted(self, peer: str) -> None:
         super().on_restarted(peer)
-        self._theirs.pop(peer, None)
+        self._conditions_of.pop(peer, None)
 
     async def provide(self, peer: str, want: Want) -> Blob:
         if want.stream.startswith(PROBE):
@@ -207,19 +208,19 @@ class PlannedExchange(RoundExchange):
             self.turn = None
             self._decision = Decision()
             self._base = None
-            self._number = number
+            self._exchange_round = number
             return await super().before_training(number)
 
         # Step 3: begin the turn, but do not let it reach beyond the run's last round. Measure the
         # lines, and send the conditions now if the base is known, so that they travel during
         # training.
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
-        self._number = number + self.turn.span - 1
+        self._exchange_round = number + self.turn.span - 1
         if not self._job.plan.is_fixed and self._all_have_plans():
             await self._rates.probe(self._partners())
         if self._base is not None:
-            self._tell_conditions(self._base)
-        return await super().before_training(self._number)
+            self._publish_conditions(self._base)
+        return await super().before_training(self._exchange_round)
 
     async def encode(self, done: LocalDone) -> Buffer:
         """Agree with the partners on the form of the messages, and return this peer's message in
@@ -236,16 +237,16 @@ class PlannedExchange(RoundExchange):
             self._steps_s.clear()
         # Step 2: send this peer's conditions if that has not happened yet, wait for the partners'
         # conditions, and decide.
-        if self._base is None:
+        if self._base is None:  # `before_training` could not send them without the base
             self._copy_names = done.copy_names
-            self._tell_conditions(done.base)
-        decision = self._decide(await self._hear_conditions())
-        self._barrier_s = trio.current_time() - began
+            self._publish_conditions(done.base)
+        decision = self._decide(await self._await_conditions())
+        self._conditions_wait_s = trio.current_time() - began
 
         # Step 3: let the learner encode the message. `encoded.base` names the model to which the
         # changes refer, and is '' for a whole message. The form must say what was really encoded.
-        is_last = self._number == self._last_round
-        command = Encode(self._number, decision.bits, is_last, copy_in(decision.form))
+        is_last = self._exchange_round == self._last_round
+        command = Encode(self._exchange_round, decision.bits, is_last, copy_in(decision.form))
         encoded, message = await self._learner.call(command, Encoded)
         if decision.is_joint:
             decision = replace(decision, form=encoded.base or WHOLE)
@@ -270,7 +271,9 @@ class PlannedExchange(RoundExchange):
                 if (transfer := self._inbox.transfer(peer)) is not None:
                     self._rates.add(peer, len(message.vectors), transfer.duration_s(now))
             gathered = replace(
-                gathered, waited_s=gathered.waited_s + self._barrier_s, plan=self._described()
+                gathered,
+                waited_s=gathered.waited_s + self._conditions_wait_s,
+                plan=self._plan_for_metrics(),
             )
             return await mix(self._with_forms(gathered), counts=counts)
 
@@ -302,7 +305,7 @@ class PlannedExchange(RoundExchange):
         """Forget the last decision and the base, because this peer's model or round has jumped."""
         self._decision = Decision()
         self._base = None
-        self._number = 0
+        self._exchange_round = 0
 
     @property
     def _last_round(self) -> int:
@@ -341,7 +344,7 @@ class PlannedExchange(RoundExchange):
         overlay = self._local.overlay
         return all(overlay.version_of(peer) >= PLANS_SINCE for peer in self._partners())
 
-    def _tell_conditions(self, base: str) -> None:
+    def _publish_conditions(self, base: str) -> None:
         """Build this peer's conditions for the current exchange, and send them to all
         neighbours.
         """
@@ -349,9 +352,9 @@ class PlannedExchange(RoundExchange):
         me = self._local.overlay.my_id
         partners = self._partners()
         copies = {me if peer == OWN_COPY else peer: name for peer, name in self._copy_names.items()}
-        self._own = Conditions(
+        self._own_conditions = Conditions(
             self._run,
-            self._number,
+            self._exchange_round,
             self.turn.span,
             self.turn.overlap,
             base,
@@ -368,10 +371,13 @@ class PlannedExchange(RoundExchange):
 
     def _send_conditions(self, peers: Collection[str]) -> None:
         for peer in peers:
-            if self._own is not None and self._local.overlay.version_of(peer) >= PLANS_SINCE:
-                self._local.send(peer, self._own)
+            if (
+                self._own_conditions is not None
+                and self._local.overlay.version_of(peer) >= PLANS_SINCE
+            ):
+                self._local.send(peer, self._own_conditions)
 
-    async def _hear_conditions(self) -> dict[str, Conditions] | None:
+    async def _await_conditions(self) -> dict[str, Conditions] | None:
         """Wait for the partners' conditions for this exchange, and return them by partner. Returns
         None if a partner works without a plan. Partners that are at another exchange are left out.
         """
@@ -383,7 +389,8 @@ class PlannedExchange(RoundExchange):
                 # A partner with a plan sends conditions before it announces a message. So a partner
                 # that has announced without any conditions has no plan.
                 is_unplanned = any(
-                    peer not in self._theirs and local.view.has_announced(peer) for peer in partners
+                    peer not in self._conditions_of and local.view.has_announced(peer)
+                    for peer in partners
                 )
                 if is_unplanned or not self._all_have_plans():
                     return None
@@ -392,39 +399,45 @@ class PlannedExchange(RoundExchange):
                 awaited = [
                     peer
                     for peer in partners
-                    if self._number_at(peer) < self._number
-                    and self._gathering.may_announce(peer, self._number, began)
+                    if self._exchange_of(peer) < self._exchange_round
+                    and self._gathering.may_announce(peer, self._exchange_round, began)
                 ]
                 if not awaited:
-                    in_step = [peer for peer in partners if self._number_at(peer) == self._number]
-                    return {peer: self._theirs[peer] for peer in in_step}
+                    in_step = [
+                        peer for peer in partners if self._exchange_of(peer) == self._exchange_round
+                    ]
+                    return {peer: self._conditions_of[peer] for peer in in_step}
                 local.progress.waits.wait_for(awaited, trio.current_time())
                 with trio.move_on_after(CHECK_S):
                     await local.changed()
         finally:
             local.progress.waits.wait_for((), trio.current_time())
 
-    def _number_at(self, peer: str) -> int:
+    def _exchange_of(self, peer: str) -> int:
         """Return the number of the exchange in a neighbour's newest conditions; 0 if it has sent no
         conditions.
         """
-        return self._theirs[peer].round if peer in self._theirs else 0
+        return self._conditions_of[peer].round if peer in self._conditions_of else 0
 
     def _decide(self, conditions: dict[str, Conditions] | None) -> Decision:
         """Decide on this exchange and the next turn, from the partners' conditions and
         this peer's.
         """
-        assert self._own is not None
+        assert self._own_conditions is not None
         me = self._local.overlay.my_id
-        rounds_left = max(0, self._last_round - self._number)
+        rounds_left = max(0, self._last_round - self._exchange_round)
         self._members = tuple(conditions or ())
-        is_any_ahead = any(self._number_at(peer) > self._number for peer in self._partners())
+        is_any_ahead = any(
+            self._exchange_of(peer) > self._exchange_round for peer in self._partners()
+        )
         self._is_behind = is_any_ahead and self._is_with_all
         # No common plan is possible: send an uncompressed message, and take the shortest turn.
         if conditions is None or self._is_behind:
-            turn = next_turn(self._job, Plan(), overlap=self._own.overlap, rounds_left=rounds_left)
+            turn = next_turn(
+                self._job, Plan(), overlap=self._own_conditions.overlap, rounds_left=rounds_left
+            )
             return Decision(next_turn=turn)
-        conditions = {me: self._own, **conditions}
+        conditions = {me: self._own_conditions, **conditions}
         if not self._is_with_all:
             return decide_among_neighbours(
                 self._job, self._workload, conditions, me=me, rounds_left=rounds_left
@@ -446,12 +459,14 @@ class PlannedExchange(RoundExchange):
             me = self._local.overlay.my_id
             return replace(gathered, own_place=sum(peer < me for peer in gathered.received))
         # Otherwise, name for each message the copy to which its changes refer; '' if it is whole.
-        notes = [self._local.view.announced(peer, self._number) for peer in gathered.received]
+        notes = [
+            self._local.view.announced(peer, self._exchange_round) for peer in gathered.received
+        ]
         bases = tuple(copy_in(note.form) if note else "" for note in notes)
         keeps_copies = self._decision.keeps_copies or any(bases)
         return replace(gathered, bases=bases if keeps_copies else None)
 
-    def _described(self) -> ExchangePlan | None:
+    def _plan_for_metrics(self) -> ExchangePlan | None:
         """Describe this exchange's plan for the metrics; None if it is the same as
         without a plan.
         """
@@ -481,18 +496,18 @@ class PlannedExchange(RoundExchange):
             raise Unfit(SIZE, f"{offer.size_bytes} bytes offered instead of {whole_bytes}")
         # As long as no conditions were sent or received, no message can be compressed, so the size
         # must be exact. Later, any size up to the limit passes.
-        size = whole_bytes if self._own is None and not self._theirs else offer.size_bytes
+        must_be_whole = self._own_conditions is None and not self._conditions_of
+        size = whole_bytes if must_be_whole else offer.size_bytes
         check_fit(offer, self._configured.layout, size)
 
-    def _is_of_another_epoch(self, peer: str, number: int) -> bool:
+    def _must_ignore(self, peer: str, number: int) -> bool:
         """Whether a partner's message for exchange `number` must be ignored, because the partner is
-        at a later exchange, or the message's form or size does not fit. (The name comes from the
-        base class, which ignores messages for another reason.)
+        at a later exchange, or the message's form or size does not fit.
         """
         note = self._local.view.announced(peer, number)
         # A partner that heads for a later exchange will never announce this one.
         if note is None:
-            return self.turn is not None and self._number_at(peer) > number
+            return self.turn is not None and self._exchange_of(peer) > number
         if note.form not in self._fitting_forms(peer):
             return True
         # `_check_offer` could not check the size of a whole message, so do that here.
@@ -514,7 +529,9 @@ class PlannedExchange(RoundExchange):
             return (self._form,)
         # Without a joint model, whole messages fit, and so do changes to this peer's copy of the
         # partner's model.
-        kept_copy = "" if self.turn is None or self._own is None else copy_name(self._own, peer)
+        kept_copy = ""
+        if self.turn is not None and self._own_conditions is not None:
+            kept_copy = copy_name(self._own_conditions, peer)
         return (GOSSIP, WHOLE, OF_COPY + kept_copy) if kept_copy else (GOSSIP, WHOLE)
 
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:

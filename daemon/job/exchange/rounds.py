@@ -5,7 +5,7 @@ neighbours that it mixes with in this round), and computes the mixing weights. `
 the methods that a round calls.
 
 Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *view* (`local.view`) has what the neighbours have announced and reported;
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
 - a peer's *message* is the model or update that it sends in a round;
 - a *note* is a small control message to one neighbour, such as an announcement. "Message" alone
@@ -15,7 +15,8 @@ Terms:
 - a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
   *stream*;
 - a *line* is a peer's connection to the internet;
-- the *mixing graph* says who averages models with whom;
+- the *mixing graph* says who averages models with whom. A `Row` of its matrix has a weight for each
+  neighbour, or None if the graph leaves the weight to the mixing rule;
 - *copies* exist only with `gossip.wire` topk or sparse. Each peer then keeps a copy of its
   neighbours' models, and messages hold only changes.
 
@@ -121,7 +122,7 @@ class RoundExchange:
         self._receivers = Receivers()
         # Handles idle peers, whose messages have no new training steps, for example in the weights.
         self._lags = LockstepLags(local, job)
-        # With gossip.wire topk, messages are changes of copies.
+        # None unless `gossip.wire` is topk or sparse, whose messages are changes of copies.
         self._copies = Copies(configured, take_model) if job.gossip.sends_changes else None
         # `_inbox` downloads the partners' messages, `_gathering` decides how long to wait for them,
         # and `_outbox` keeps this peer's messages for the partners to fetch.
@@ -141,7 +142,7 @@ class RoundExchange:
             self._slow,
             run=run,
             max_byzantine=job.robust.liars if job.robust.active else 0,
-            is_of_another_epoch=self._is_of_another_epoch,
+            must_ignore=self._must_ignore,
             send_note=self._send_note,
         )
         self._outbox = Outbox(
@@ -334,7 +335,7 @@ class RoundExchange:
         return await self._background.add(self._edges.take_completed())
 
     async def finish_run(self) -> bool:
-        """Wait for the open exchange over several rounds. Returns whether one was added."""
+        """Wait for the open background exchanges. Returns whether any was added to the model."""
         self._inbox.close()
         completed = self._local.progress.position.round
         if completed < self._job.training.rounds:  # neighbours may have begun another round
@@ -384,28 +385,27 @@ class RoundExchange:
             )
         await self._background.begin(partners)
         received = await self._gathering.gather(number, partners, local_s)
-        # Step 3: confirm large messages, so that their senders can free them.
-        if self._copies is None and self._configured.message_bytes >= RECEIPT_BYTES:
-            for peer in received:
-                if self._local.overlay.version_of(peer) >= RECEIPTS_SINCE:
-                    self._local.send(peer, Receipt(self._run, number))
+        # Step 3: confirm the messages, and deal with slow connections.
+        self._send_receipts(number, received)
         await self._background.keep_pace(began - local_s)
         # Measure this peer's line only where a slow line can be skipped. Along one-way edges,
         # senders do not hear that a line is slow. And a job with a plan (`planned`) waits for each
         # line.
-        if partners == receivers and self._gathering.waits_for_all is None:
+        is_two_way = partners == receivers
+        has_plan = self._gathering.waits_for_all is not None
+        if is_two_way and not has_plan:
             self._background.measure(local_s)
         slow = tuple(
             peer for peer in partners if self._gathering.is_slow(peer) and peer not in received
         )
-        # Step 4: compute the mixing weights. They depend on what each partner has announced: the
-        # number of training records at it and its partners (`around`), or else its number of
-        # partners (`degree`).
+        # Step 4: compute the mixing weights.
         notes = {peer: view.announced(peer, number) for peer in received}
         if weighs_by_records:
+            # `around` is the number of training records at a partner and at its partners.
             around = {peer: note.around if note else 0.0 for peer, note in notes.items()}
             own_weight, weights = sizes.weights(partners, row, around)
         else:
+            # `degree` is a partner's number of partners.
             degrees = {peer: note.degree if note else len(partners) for peer, note in notes.items()}
             # In push-sum, a sender divides its message among its receivers, so their number counts.
             own_degree = len(receivers) if self._rule == "push" else len(partners)
@@ -421,6 +421,13 @@ class RoundExchange:
             early_s=early_s,
             exchange_s=self._edges.duration_s(),
         )
+
+    def _send_receipts(self, number: int, senders: Collection[str]) -> None:
+        """Confirm large messages of round `number`, so that their senders can free them."""
+        if self._copies is None and self._configured.message_bytes >= RECEIPT_BYTES:
+            for peer in senders:
+                if self._local.overlay.version_of(peer) >= RECEIPTS_SINCE:
+                    self._local.send(peer, Receipt(self._run, number))
 
     def _newest(self, peer: str) -> Blob | None:
         """Return this peer's last message for a neighbour, as a whole model and not as changes."""
@@ -556,7 +563,9 @@ class RoundExchange:
     def _stream(self, peer: str) -> str:
         return STREAM if self._copies is None else self._copies.stream(peer)
 
-    def _is_of_another_epoch(self, peer: str, number: int) -> bool:
-        """Whether a partner's message must be ignored, because its sum is over other peers."""
+    def _must_ignore(self, peer: str, number: int) -> bool:
+        """Whether a partner's message must be ignored, because it is of another epoch: the
+        algorithm keeps a sum over all peers, and the partner's sum is over other peers.
+        """
         epoch = self._local.view.epoch(peer, number)
         return self._configured.keeps_sum and epoch not in (None, self.epoch)

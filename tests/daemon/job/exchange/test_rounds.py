@@ -317,7 +317,7 @@ async def test_an_unconfirmed_message_is_freed_while_later_ones_are_confirmed(op
             await rounds.play()
             for peer in PEERS:
                 rounds.exchange.on_note(peer, Receipt(RUN, number))
-        assert not rounds.exchange._outbox._rounds
+        assert not rounds.exchange._outbox._messages
 
 
 async def test_a_confirmed_message_stays_for_a_neighbour_on_a_slow_connection(opened):
