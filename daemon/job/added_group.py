@@ -85,15 +85,16 @@ class AddedPeer(LocalPeer):
 
 
 class AddedGroup:
-    """The `Group` of an added job: the overlay, with that job's mixing graph and training
-    members.
+    """Stands in for the overlay (the network's members and links) in an added job. It has the same
+    interface (`Group`), but that job's mixing graph and training members.
     """
 
     def __init__(self, overlay: Overlay, job: str, participation: Participation) -> None:
         self._overlay = overlay
         self.job = job
         self._participation = participation
-        self._choice = Choice()
+        self._choice = Choice()  # the kind of mixing graph, such as a ring
+        # The kind of graph and the members for which `follow` has last asked the overlay.
         self._wanted: tuple[Choice, frozenset[str]] = Choice(), frozenset()
         self.members = JobMembers(overlay.members, lambda: participation.announced(job))
         self.my_id = overlay.my_id
@@ -144,8 +145,8 @@ class AddedGroup:
         self._overlay.limit_job(members, self.job)
 
     def average_exactly(self, but: frozenset[str] | None) -> None:
-        """Pass this job's request for a graph that averages exactly to
-        `Overlay.average_exactly`.
+        """Keep the links of a second graph, which computes the exact average of this job's models
+        after the last round. `but` has the members to leave out; None removes that graph.
         """
         self._overlay.average_exactly(but, self.job)
 

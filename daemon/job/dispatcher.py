@@ -10,7 +10,12 @@ The parts are:
 - the *view* (`local.view`), which has what the neighbours have reported about their training;
 - the *exchanges* of the current run (one training of the job), which send and receive models.
 
+A neighbour *greets* with its first `TrainState` on a link; `local.greeted_by` has those that did.
+`local.touch()` wakes all tasks of the job that wait for a change, and `local.touch_round()` only
+those that follow a round.
+
 A *closed study* is a job in which only the listed institutions (its *sites*) may take part.
+`local.is_outside` is true if this peer is none of them.
 """
 
 from __future__ import annotations
@@ -73,14 +78,17 @@ class Dispatcher:
 
     def follow(self, kind: str, data: dict[str, Any]) -> None:
         """Act on an event of a member or a link."""
-        if kind == "member.revoked":
+        if kind == "member.revoked":  # it may have submitted the job, or given an order
             self._spreader.check_author()
             self._orders.obey()
-        if kind == "link.down" and "peer" in data:
+        if "peer" not in data:
+            return
+        if kind == "link.down":
             self._local.greeted_by.discard(data["peer"])
-        if kind == "link.down" and "peer" in data and self._may_return(data):
+        # Keep the reports of a neighbour that will be back at once. Forget one that is gone.
+        if kind == "link.down" and self._may_return(data):
             self._local.view.on_lost(data["peer"])
-        elif kind in ("link.down", "member.dead", "member.expired") and "peer" in data:
+        elif kind in ("link.down", "member.dead", "member.expired"):
             self._local.view.forget(data["peer"])
             for exchange in self.exchanges:
                 exchange.on_lost(data["peer"])

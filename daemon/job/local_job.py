@@ -9,7 +9,9 @@ Every job of the network is a `LocalJob`, the first one too. It builds the job's
 the owner's commands, and serves the blobs that neighbours request.
 
 Terms:
-- the *owner* is the person or organization that runs a peer;
+- a *snapshot* is an older state of this peer's disk, to which it may be restored. After a change
+  that a restore would undo, `local.timeline.mark()` sends a *mark* to the other members. They
+  return it on each new link, and an unknown mark reveals the restore (`daemon.snapshots`);
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
 - a *base* is a pretrained model that a job builds on;
@@ -123,7 +125,7 @@ class LocalJob:
         """
         self.local = local
         self.config = config
-        self.id = config.job
+        self.id = config.job  # '' for the network's first job
         self.start_learner = start_learner
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
         # Keeps a resubmitted copy of the job from overtaking a newer job.
@@ -345,7 +347,7 @@ class LocalJob:
             # Step 3: a script's plan starts no new run if the current run has the same settings, or
             # if the plan comes too late. The exception is a run that is known to need replacing.
             if script is not None and current and current.run != self.run_finder.replaced_run:
-                if current.job == job:
+                if current.job == job:  # only announce the choices, with the length unchanged
                     length = (self.defaults.current() or choice).length
                     self.defaults.announce(current, replace(choice, length=length))
                     return current
@@ -416,8 +418,8 @@ class LocalJob:
             self.withdrawals.begin(kind)
         finally:
             self.spreader.end_approval()
-            # Guard against a snapshot. Neighbours return this mark before the notices of any added
-            # job.
+            # A restore from a snapshot must not undo the withdrawal unnoticed. Neighbours return
+            # this mark before the notices of any added job, so it reveals the restore first.
             self.local.timeline.mark()
             self.local.report("job.withdrawn", {"run": self.run, "withdrawal": kind})
             await self._supervisor.end_learner(f"this peer's owner has {kind}")
@@ -426,7 +428,8 @@ class LocalJob:
         """Stop at once and ask the owner again, because this peer was restored from a snapshot
         (`daemon.snapshots`).
         """
-        self.spreader.forget_decisions(waits=not self.id or self._has_learner)
+        is_first_job = not self.id
+        self.spreader.forget_decisions(waits=is_first_job or self._has_learner)
         self.withdrawals.cancel_requests()
         self.extension.on_set_back()
         self._supervisor.restart()
@@ -544,44 +547,51 @@ class LocalJob:
         if (run := self._supervisor.current) is None:
             raise FetchFailed("no learner is running")
         blob = await run.provide(peer, want)
-        if run.run == self.run and want.stream not in ANY_JOB.streams:
+        holds_trained_model = want.stream not in ANY_JOB.streams
+        if run.run == self.run and holds_trained_model:
             self.record.on_model_leaves()
         is_joint = want.stream == "model" and run.exchange.is_joint
         self.local.record_blob(peer, run.run, "joint" if is_joint else want.stream, blob)
+        # The algorithm SCAFFOLD also sends a mean gradient, which the owner sees as its own entry.
         if run.has_gradients(want.stream):
             self.local.sent.add(peer, run.run, GRADIENT, round=blob.version, size=0)
         return blob
 
     def _on_posted(self) -> None:
         """Switch all parts to the new current job, and restart the learner."""
-        local = self.local
         self.base.on_posted()
         self.record.on_posted()
         if (posted := self.board.posted) is not None:
-            local.added_name = posted.job.name if self.id else ""
-            local.closed_group.begin_run(posted.job.study)
-            # List the kinds of message that neighbours may send in this run; the gate refuses all
-            # others.
-            allowed_messages = (
-                exchange_of(posted.job).allowed_messages if posted.job.trains else AllowedMessages()
-            )
-            if posted.job.experiment.number:
-                allowed_messages += AllowedMessages(streams=(EARLIER,))
-            self.templates.on_posted(leads=self.run_finder.leads(is_founder=False))
-            self.experiments.on_posted(posted)
-            self.missed_runs.on_posted(posted)
-            local.gate.begin_run(posted.run, allowed_messages + self.extension.begin_run())
-            # A topology may be the user's own code, which must not be called for a refused job.
-            choice = topology_of(posted.job.gossip, may_call=not posted.refused)
-            local.overlay.set_topology(choice)
-            # Reset the progress and the status. The author's name is '' if this peer is the author.
-            author = posted.brief()["author"]
-            name = local.name_of(author) if author and author != local.overlay.my_id else ""
-            local.progress.begin_run(posted.run, name)
-            local.status.begin_run()
-            self._member_watch.begin_run()
-            self.approval_keeper.load()
-            self.notices.begin_run(posted.run)
-            self.orders.obey()
-        local.trust.forget_run()
+            self._begin_run(posted)
+        self.local.trust.forget_run()
         self._supervisor.restart()
+
+    def _begin_run(self, posted: PostedJob) -> None:
+        """Set the parts up for the run of a newly posted job."""
+        local = self.local
+        local.added_name = posted.job.name if self.id else ""
+        local.closed_group.begin_run(posted.job.study)
+        # List the kinds of message that neighbours may send in this run; the gate refuses all
+        # others.
+        allowed_messages = (
+            exchange_of(posted.job).allowed_messages if posted.job.trains else AllowedMessages()
+        )
+        # In an experiment (a script's series of runs), neighbours may fetch earlier models.
+        if posted.job.experiment.number:
+            allowed_messages += AllowedMessages(streams=(EARLIER,))
+        self.templates.on_posted(leads=self.run_finder.leads(is_founder=False))
+        self.experiments.on_posted(posted)
+        self.missed_runs.on_posted(posted)
+        local.gate.begin_run(posted.run, allowed_messages + self.extension.begin_run())
+        # A topology may be the user's own code, which must not be called for a refused job.
+        choice = topology_of(posted.job.gossip, may_call=not posted.refused)
+        local.overlay.set_topology(choice)
+        # Reset the progress and the status. The author's name is '' if this peer is the author.
+        author = posted.brief()["author"]
+        name = local.name_of(author) if author and author != local.overlay.my_id else ""
+        local.progress.begin_run(posted.run, name)
+        local.status.begin_run()
+        self._member_watch.begin_run()
+        self.approval_keeper.load()
+        self.notices.begin_run(posted.run)
+        self.orders.obey()

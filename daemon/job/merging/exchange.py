@@ -3,7 +3,8 @@ round (`merge`). Two partners fetch each other's models, unless these are equal.
 they first send a *sketch*: a few numbers that are computed from the model.
 
 Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
+- the *view* (`local.view`) has what the neighbours have reported. `view.merging(peer)` is a
+  neighbour's newest offer, or None if it has made none;
 - a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
 - a *step* of the merge is one exchange of models with the *partners* that a graph assigns for it;
 - a *digest* is a hash of a model's exact bits.
@@ -55,7 +56,7 @@ class Partner:
 
     fetched_step: int = 0  # the last step in which it has fetched this peer's model
     received_step: int = 0  # the last step in which its model has arrived here
-    failed: int = 0  # the last step in which its model could not be fetched
+    failed_step: int = 0  # the last step in which its model could not be fetched
     is_absent: bool = False  # True if waiting for it has timed out
     # Its offer for this peer's current step; it may have gone on to a later step since.
     offered: MergeStep | None = None
@@ -70,7 +71,8 @@ class Step:
     - `agrees`: true if an active partner has the same model as this peer.
     - `differs`: true if an active partner has a different model. A partner that is ahead may differ
       and send nothing.
-    - `records`: `MergeStep.records` of each partner whose model was exchanged or was equal.
+    - `records`: the weight by training records (`MergeStep.records`) of each partner whose model
+      was exchanged or was equal.
     - `digests`: the digests of the `models` that differ from this peer's only by rounding.
     """
 
@@ -209,7 +211,7 @@ class MergeExchange:
                 while awaited := [peer for peer in row() if not self._is_done(peer, began)]:
                     waits.wait_for(awaited, trio.current_time())
                     for peer in row().keys() - asked:
-                        if self._is_at(peer, step) and not self._is_equal(peer):
+                        if self._offers_step(peer, step) and not self._is_equal(peer):
                             asked.add(peer)
                             nursery.start_soon(self._fetch, peer, step)
                     with trio.move_on_after(CHECK_S):
@@ -221,8 +223,12 @@ class MergeExchange:
             self._partners[peer].is_absent |= not self._is_done(peer, began)
         self._blob = None
         self._lies = {}  # free the memory; models can be large
-        # Last, collect the result. A model counts only if the partner has also fetched this peer's
-        # model, so that both sides average the same pair.
+        return self._result(step, row)
+
+    def _result(self, step: int, row: Callable[[], Row]) -> Step:
+        """Collect what a step has brought from the partners that `row` returns."""
+        # A model counts only if the partner has also fetched this peer's model, so that both sides
+        # average the same pair.
         active = [peer for peer in row() if self._takes_part(peer)]
         models = {peer: self._take(peer) for peer in row() if self._is_exchanged(peer)}
         offers = {
@@ -237,12 +243,12 @@ class MergeExchange:
             records={
                 peer: offered.records
                 for peer, offered in offers.items()
-                if peer in models or self._has_my_sketch(offered)
+                if peer in models or self._has_same_sketch(offered)
             },
             digests={
                 peer: offered.digest
                 for peer, offered in offers.items()
-                if peer in models and offered.digest and self._has_my_sketch(offered)
+                if peer in models and offered.digest and self._has_same_sketch(offered)
             },
         )
 
@@ -256,10 +262,9 @@ class MergeExchange:
         """Whether this peer and a partner have each other's models."""
         partner = self._partners[peer]
         own_offer = self._own_offer
-        return (
-            own_offer is not None
-            and partner.received_step == own_offer.step <= partner.fetched_step
-        )
+        if own_offer is None:
+            return False
+        return partner.received_step == own_offer.step and partner.fetched_step >= own_offer.step
 
     def _is_done(self, peer: str, began: float) -> bool:
         """Whether there is nothing to wait for with a partner of this step."""
@@ -271,7 +276,7 @@ class MergeExchange:
         # The partner has reached this step. It is done if it is further already, if the fetch has
         # failed, if the models are equal, or if both sides have fetched.
         if offered is not None and offered.step >= own_offer.step:
-            is_over = offered.step > own_offer.step or partner.failed == own_offer.step
+            is_over = offered.step > own_offer.step or partner.failed_step == own_offer.step
             if is_over or self._is_equal(peer) or self._is_exchanged(peer):
                 return True
         # The partner has no link, or has not reported its state yet. Give it LINK_S from the start
@@ -288,7 +293,7 @@ class MergeExchange:
         is_expected = state is not None and state.run == self._run and state.life.is_under_way
         return is_expected and not self._partners[peer].is_absent and not self._has_merged(peer)
 
-    def _is_at(self, peer: str, step: int) -> bool:
+    def _offers_step(self, peer: str, step: int) -> bool:
         """Whether a neighbour's last offer is for this step."""
         offered = self._local.view.merging(peer)
         return offered is not None and offered.step == step
@@ -298,12 +303,12 @@ class MergeExchange:
         tell."""
         own_offer = self._own_offer
         offered = self._local.view.merging(peer)
-        if own_offer is None or offered is None or not self._has_my_sketch(offered):
+        if own_offer is None or offered is None or not self._has_same_sketch(offered):
             return False
         # The sketches are equal. If both offers have a digest, the bits must be equal too.
         return not (own_offer.digest and offered.digest) or own_offer.digest == offered.digest
 
-    def _has_my_sketch(self, offered: MergeStep | None) -> bool:
+    def _has_same_sketch(self, offered: MergeStep | None) -> bool:
         """Whether an offered model's sketch equals this peer's, up to rounding."""
         own_offer = self._own_offer
         if offered is None or own_offer is None or len(offered.sketch) != len(own_offer.sketch):
@@ -334,7 +339,7 @@ class MergeExchange:
             log.info("no model from %s in the merge: %s", short(peer), error)
             if isinstance(error, Unfit):
                 self._local.trust.refuse(peer, error.cause, str(error))
-            partner.failed = step
+            partner.failed_step = step
         else:
             partner.received_step = step
             partner.model = model

@@ -27,6 +27,7 @@ Terms:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 import trio
 
@@ -56,6 +57,23 @@ from learner.protocol.messages import (
 )
 from learner.protocol.shared_memory import Payload
 from overlay.topology.mixing_graph import Row, Topology
+
+
+@dataclass(slots=True)
+class _Findings:
+    """What the steps of a merge have shown so far."""
+
+    steps_with_models: int = 0  # the steps in which different models were averaged
+    last_distance: float | None = None  # between the models of the last such step
+    # Since a partner's model last arrived: the number of steps without a difference, and whether
+    # any partner had the same model as this peer.
+    equal_steps: int = 0
+    has_equal_partner: bool = False
+
+    def on_difference(self) -> None:
+        """Count anew, because a partner has sent a model that differs from this peer's."""
+        self.equal_steps = 0
+        self.has_equal_partner = False
 
 
 class MergeAtEnd:
@@ -115,51 +133,16 @@ class MergeAtEnd:
         await self._wait_for_links()
         self._masses = [float(local.sizes.own)] * self._fragments
         period = self._graph.period * self._fragments
-        # Steps are numbered from 1, and `first_step` is the number before this peer's first step.
-        # It is 0, unless this peer comes late. Then it joins the others at the start of their
-        # graph.
-        first_step = self._graph_index(self.exchange.first_step(period)) * self._fragments
-        step = first_step
-        steps_with_models = 0
-        last_distance = None
-        equal_steps_in_a_row = 0
-        has_equal_partner = False
-        merged: MergeState = {"models": 0, "equal": False}
+        # A peer that comes late skips the steps before the graph that the others have reached.
+        skipped_steps = self._graph_index(self.exchange.first_step(period)) * self._fragments
+        merged: MergeState = {"models": 0, "equal": False}  # shown in the job's status
         local.progress.results.merged = merged
-        while True:
-            # Steps without a difference count only if some partner really had the same model, or if
-            # no partner is left. A step without any partner proves nothing.
-            is_confirmed = has_equal_partner or self.exchange.is_alone
-            if self._is_over(step - first_step, equal_steps_in_a_row if is_confirmed else 0):
-                break
-            await before_step()
-            step += 1
-            outcome, digest = await self._step(step)
-            # There are three cases. 1: all fetched models differ from this peer's only by rounding.
-            # Averaging would round again, so take the model with the lowest digest.
-            if outcome.models and outcome.models.keys() == outcome.digests.keys():
-                await self._keep_lowest(step, outcome, digest)
-                outcome.models.clear()  # free the memory for the next step's models
-                equal_steps_in_a_row = 0
-                has_equal_partner = False
-                continue
-            # 2: models have arrived that really differ, so average them, and count equal steps
-            # anew. 3: no model has arrived. The step counts as equal unless a partner is known to
-            # differ.
-            step_distance = await self._average(step, outcome)
-            if outcome.models:
-                outcome.models.clear()
-                last_distance = step_distance
-                steps_with_models += 1
-                equal_steps_in_a_row = 0
-                has_equal_partner = False
-                merged["models"] = steps_with_models
-            elif not outcome.differs:
-                equal_steps_in_a_row += 1
-                has_equal_partner = has_equal_partner or outcome.agrees
-        # The steps are over. If no partner has confirmed this peer's model, compare it with the
-        # models of the peers that have finished.
-        has_equal_partner = has_equal_partner or await self._take_result(start_from, one_model)
+        findings = await self._run_steps(skipped_steps, merged, before_step)
+        # If no partner has confirmed this peer's model, compare it with the models of the peers
+        # that have finished.
+        has_equal_partner = findings.has_equal_partner
+        if not has_equal_partner:
+            has_equal_partner = await self._take_result(start_from, one_model)
         await one_model.settle()
         # No neighbour has offered any step, so there was no merge.
         if not self.exchange.others_step:
@@ -167,19 +150,55 @@ class MergeAtEnd:
             return None
         merged["equal"] = one_model.is_reached
         evaluation, _ = await self._learner.call(Evaluate(), Evaluated)
+        is_equal = has_equal_partner or merged["equal"]
         return RoundResult(
             local.progress.position.round,
             accuracy_after=evaluation.accuracy,
             test_loss=evaluation.test_loss,
             reported=evaluation.figures or None,
-            consensus_distance=0.0 if has_equal_partner or merged["equal"] else last_distance,
+            consensus_distance=0.0 if is_equal else findings.last_distance,
             round_s=trio.current_time() - began,
             bytes_sent=local.overlay.traffic().data_sent - traffic_before.data_sent,
             bytes_received=local.overlay.traffic().data_received - traffic_before.data_received,
             missing=0,
-            merged=steps_with_models,
+            merged=findings.steps_with_models,
             evaluation=evaluation,
         ).with_halves(self._job.training.best_by)
+
+    async def _run_steps(
+        self, skipped_steps: int, merged: MergeState, before_step: Callable[[], Awaitable[None]]
+    ) -> _Findings:
+        """Run steps until the merge is over, and keep the count in `merged` up to date. Steps are
+        numbered from 1, and the first one here follows the `skipped_steps`.
+        """
+        findings = _Findings()
+        step = skipped_steps
+        while True:
+            # Steps without a difference count only if some partner really had the same model, or if
+            # no partner is left. A step without any partner proves nothing.
+            is_confirmed = findings.has_equal_partner or self.exchange.is_alone
+            if self._is_over(step - skipped_steps, findings.equal_steps if is_confirmed else 0):
+                return findings
+            await before_step()
+            step += 1
+            outcome, digest = await self._step(step)
+            # `digests` has an entry for each fetched model that differs only by rounding. If all
+            # do, averaging would round again, so take the model with the lowest digest.
+            if outcome.models and outcome.models.keys() == outcome.digests.keys():
+                await self._keep_lowest(step, outcome, digest)
+                outcome.models.clear()  # free the memory for the next step's models
+                findings.on_difference()
+                continue
+            distance = await self._average(step, outcome)
+            if outcome.models:  # they really differed, and are averaged now
+                outcome.models.clear()
+                findings.last_distance = distance
+                findings.steps_with_models += 1
+                findings.on_difference()
+                merged["models"] = findings.steps_with_models
+            elif not outcome.differs:  # no model has arrived, and no partner is known to differ
+                findings.equal_steps += 1
+                findings.has_equal_partner = findings.has_equal_partner or outcome.agrees
 
     @property
     def _graph(self) -> Topology:

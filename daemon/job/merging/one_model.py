@@ -65,12 +65,14 @@ class OneModel:
         """Tell the others that the learner's model is final. Raises LearnerFailed, LearnerDied."""
         hashed, _ = await self._learner.call(HashModel(), ModelHashed)
         tally = self._local.contribution.tally
+        # The rounds are this peer's vote for its model. A model that the owner has imported
+        # (`is_replaced`) has none. `unmixed_rounds` are those that it exchanged with no partner.
         rounds = 0 if tally is None or tally.is_replaced else tally.rounds + self.repeats
         unmixed_rounds = 0
         if tally is not None and rounds:
             unmixed_rounds = tally.unmixed_rounds + self.repeats
-            # This run has continued the round numbers of the earlier runs, so their counts belong
-            # to it.
+            # `earlier` counts the rounds of earlier runs that this run's numbers leave out. If it
+            # is 0, any earlier runs are part of this run's numbering, so their counts belong to it.
             if not self._local.progress.position.earlier:
                 unmixed_rounds += tally.earlier_unmixed_rounds
         self._models.post_model(hashed, rounds, unmixed_rounds=unmixed_rounds)
@@ -119,7 +121,7 @@ class OneModel:
         if not (donors := self._donors()):
             return False
         donor = donors[self._tries % len(donors)]
-        self._models.post_merging()
+        self._models.post_merging()  # withdraw the hash, so that the others wait for the new one
         has_arrived = await self._start_from([donor]) is not None
         if has_arrived:
             self._exchange.on_model_replaced()
@@ -144,7 +146,9 @@ class OneModel:
         holders = self._models.prevailing()
         if local.overlay.my_id in holders or self._keeps_model():
             return []
-        return [peer for peer in local.view.donors(local.train_state(), 0) if peer in holders]
+        return [
+            peer for peer in local.view.donors(local.train_state(), min_round=0) if peer in holders
+        ]
 
     def _keeps_model(self) -> bool:
         """Whether this peer's final model must not be replaced.
@@ -153,7 +157,10 @@ class OneModel:
         that this peer has trained without others.
         """
         tally = self._local.contribution.tally
-        if tally is None or not tally.model_sha256:
+        if tally is None:
+            return False
+        has_run_ended = bool(tally.model_sha256)  # the hash is set when the run ends here
+        if not has_run_ended:
             return False
         return tally.is_replaced or self._is_study or not tally.has_received
 
@@ -173,6 +180,7 @@ class OneModel:
         )
 
     async def _until_news(self, deadline: float) -> None:
+        """Wait until the job's state changes, the next retry is due, or `deadline` has come."""
         if trio.current_time() < self._retry_at:
             deadline = min(deadline, self._retry_at)
         with trio.move_on_at(deadline):

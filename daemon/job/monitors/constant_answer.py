@@ -36,7 +36,8 @@ LOSSES = 5  # the number of recent rounds whose training losses are averaged
 class ConstantAnswer:
     """Watches the evaluations of one training run.
 
-    - `standing`: how the model compares with the constant answer; '' without held-out data.
+    - `standing`: how the model compares with the constant answer: "ahead" or "not yet", and once
+      its time is up, "behind" or "unclear". It is '' without held-out data.
     - `shortfall`: the cause and a remedy if the model is not ahead in time; otherwise empty.
     - `is_harmed`: whether dead units, or the averaging with other peers, explain the shortfall.
     - `scores`: the results of the last evaluation.
@@ -67,7 +68,8 @@ class ConstantAnswer:
             self._mixing_costs.append(result.accuracy_before - result.accuracy_after)
         self.scores = scores
         self._times_behind = 0 if is_ahead(scores) else self._times_behind + 1
-        # A model with many dead units is judged without waiting.
+        # `dead` is the fraction of a layer's units that are inactive. If it reaches DEAD, the model
+        # gets no more time.
         has_had_time = result.round >= self._due_round or scores.dead >= DEAD
         return self._judge(scores, is_due=has_had_time and self._times_behind >= SUCCESSIVE)
 

@@ -7,8 +7,8 @@ drop counts only if it is larger than chance. What the last rounds are compared 
 - OTHER: the best rounds are *chosen* on one half of the records. They are compared with the last
   rounds on the other half, which *reports*;
 - SAME: the records cannot be split, so all of them both choose and report;
-- '': there are too few records to choose. The last rounds are compared with the mean of all earlier
-  rounds.
+- NOT_CHOSEN: there are too few records to choose. The last rounds are compared with the mean of all
+  earlier rounds.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from gossipd.messages import NO_MESSAGE, Message
 from learner.metadata.model_figures import OTHER, SAME
 
 WORSE = "worse"  # the kind of the warning
+NOT_CHOSEN = ""  # the third value of `chosen_on`
 WINDOW = 5
 # A drop of the accuracy counts if it exceeds both MIN_DROP and ERRORS standard errors.
 MIN_DROP = 0.02
@@ -54,8 +55,9 @@ class Decline:
         self._chosen_on = chosen_on
         self._last: deque[_Evaluation] = deque(maxlen=WINDOW)
         self._best = _Evaluation(0, -math.inf, -math.inf)  # the means of the best window so far
+        # The evaluations before the current window: the sum of their `reporting`, and their number.
         self._earlier_sum = 0.0
-        self._earlier = 0  # the number of evaluations before the current window
+        self._earlier_count = 0
 
     def add(self, result: RoundResult) -> Verdict:
         """Check a round's evaluation. The verdict has a warning while the last evaluations are
@@ -71,19 +73,21 @@ class Decline:
         evaluation = _Evaluation(
             result.round, _value(result.choosing or reporting), _value(reporting)
         )
-        if not math.isfinite(evaluation.choosing + evaluation.reporting):
+        if not math.isfinite(evaluation.choosing + evaluation.reporting):  # e.g. no evaluation
             return Verdict()
-        chosen_on = SAME
-        if result.choosing is not None:
-            chosen_on = OTHER if result.choosing else ""
+        # Evaluations on different records cannot be compared, so begin anew if they change.
+        chosen_on = _chosen_on(result)
         if chosen_on != self._chosen_on:
             self._begin(chosen_on)
+        # Move the window on by one evaluation.
         if len(self._last) == WINDOW:
             self._earlier_sum += self._last[0].reporting
-            self._earlier += 1
+            self._earlier_count += 1
         self._last.append(evaluation)
-        if len(self._last) < WINDOW or (not chosen_on and self._earlier < WINDOW):
+        lacks_earlier = chosen_on == NOT_CHOSEN and self._earlier_count < WINDOW
+        if len(self._last) < WINDOW or lacks_earlier:
             return Verdict({WORSE: NO_MESSAGE})
+        # The window's means, dated by its middle round.
         now = _Evaluation(
             self._last[WINDOW // 2].round,
             statistics.fmean(recent.choosing for recent in self._last),
@@ -95,17 +99,18 @@ class Decline:
 
     def _warning(self, now: float, reporting: Mapping[str, float | None]) -> Message:
         """Return a warning if the recent mean `now` is clearly worse than before; otherwise an
-        empty message.
+        empty message. `reporting` has the newest metrics on the records that report.
         """
+        # Choose what to compare with. `earlier_text` has a gap, {}, for that value.
         before = self._best.reporting
         earlier_text = f"around round {self._best.round} it was {{}}"
         if self._chosen_on == SAME:
             earlier_text += ", the best on these records"
-        elif not self._chosen_on:
-            before = self._earlier_sum / self._earlier
+        elif self._chosen_on == NOT_CHOSEN:
+            before = self._earlier_sum / self._earlier_count
             earlier_text = "before, it was {} on average"
         records = "half of the held-out records" if self._chosen_on == OTHER else "held-out records"
-        if reporting.get("accuracy") is None:
+        if reporting.get("accuracy") is None:  # `before` and `now` are negative losses
             if before - now <= abs(before) * MIN_RISE:
                 return NO_MESSAGE
             earlier_text = earlier_text.format(f"{-before:.3g}")
@@ -113,6 +118,7 @@ class Decline:
                 f"the last models' mean loss on {records} has risen to {-now:.3g}", earlier_text
             )
         midpoint = (before + now) / 2
+        # All records of one person form a group, and count as one observation.
         count = reporting.get("groups") or self._samples
         # The standard error of a proportion.
         standard_error = math.sqrt(max(0.0, midpoint * (1 - midpoint)) / max(1, count))
@@ -123,6 +129,14 @@ class Decline:
             f"the last models' mean accuracy on {records} has fallen to {100 * now:.1f} %",
             earlier_text,
         )
+
+
+def _chosen_on(result: RoundResult) -> str:
+    """Return on which records a round's evaluation can choose: OTHER, SAME or NOT_CHOSEN."""
+    if result.choosing is None:
+        return SAME
+    # `choosing` has the metrics on the half that chooses. It is empty if there are too few records.
+    return OTHER if result.choosing else NOT_CHOSEN
 
 
 def _value(metrics: Mapping[str, float | None]) -> float:

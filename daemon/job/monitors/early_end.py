@@ -35,24 +35,28 @@ from learner.job.settings import Training
 NOTICE_SPREAD_S = 3.0
 # A proposed last round is at least this many rounds ahead.
 MIN_ROUNDS = 2
+NO_PROPOSAL = 0  # in place of a proposed last round, while this peer's model still improves
 OFF = "off at this peer, because {}. The job ends early only if other peers' models get no better"
 
 
 class Patience:
-    """Notices when this peer's model has stopped improving."""
+    """Notices when this peer's model has stopped improving. Its proposal is kept in
+    `progress.ending.ends_at`: a round, ABSTAINS or NO_PROPOSAL.
+    """
 
     def __init__(self, local: LocalPeer, settings: Training, *, can_evaluate: bool) -> None:
         self._local = local
         self._progress = local.progress
-        self._rounds = settings.patience
+        self._patience_rounds = settings.patience
         self._choice = Choice(settings.best_by)
         self._begin("" if can_evaluate or not settings.patience else "no records are held out")
 
     def _begin(self, why_off: str) -> None:
+        """Forget the best score and the proposal. `why_off` is why this peer abstains, or ''."""
         self._why_off = why_off
         self._best = -math.inf
-        self._best_at = 0
-        self._propose(ABSTAINS if why_off else 0)
+        self._best_round = 0
+        self._propose(ABSTAINS if why_off else NO_PROPOSAL)
         self._progress.ending.patience_off = OFF.format(why_off) if why_off else ""
 
     def add(self, result: RoundResult) -> Verdict:
@@ -61,34 +65,40 @@ class Patience:
         """
         number = result.round
         choice = self._choice
-        if not self._rounds:
+        if not self._patience_rounds:
             return Verdict()
+        # Step 1: begin anew if the scores now come from other records, or if the reason to abstain
+        # has changed. `result.choosing` has the metrics on the half of the records that chooses; it
+        # is None if the round has no such evaluation.
         has_choice_changed = choice.see(result)
-        why_off = self._why_off if result.choosing is None else self._why_not(result.choosing)
+        why_off = self._why_off if result.choosing is None else self._why_abstain(result.choosing)
         if has_choice_changed or why_off != self._why_off:
             self._begin("" if result.choosing is None else why_off)
         if self._why_off or (score := choice.score(result)) is None:
             return Verdict()
+        # Step 2: a new best score withdraws the proposal. After `patience` rounds without one,
+        # propose a round that is far enough ahead for the notice to reach all peers.
+        has_proposed = self._progress.ending.ends_at != NO_PROPOSAL
         if score > self._best:
             self._best = score
-            self._best_at = number
-            self._propose(0)
-        elif number - self._best_at >= self._rounds and not self._progress.ending.ends_at:
-            pace_s = self._progress.results.pace_s
-            rounds = math.ceil(NOTICE_SPREAD_S / pace_s) if pace_s else 0
+            self._best_round = number
+            self._propose(NO_PROPOSAL)
+        elif number - self._best_round >= self._patience_rounds and not has_proposed:
+            pace_s = self._progress.results.pace_s  # the duration of a round; 0 while unknown
+            spread_rounds = math.ceil(NOTICE_SPREAD_S / pace_s) if pace_s else 0
             # On slow connections, one exchange of models can span several rounds. Such spans are
             # fixed up to two exchanges in advance, so leave room for two of them.
             planned_rounds = 2 * (result.span - 1)
-            self._propose(number + max(MIN_ROUNDS, rounds) + planned_rounds)
+            self._propose(number + max(MIN_ROUNDS, spread_rounds) + planned_rounds)
         return Verdict()
 
     def _propose(self, last_round: int) -> None:
-        """Set this peer's proposal: a round, ABSTAINS, or 0 for no proposal."""
+        """Set this peer's proposal: a round, ABSTAINS or NO_PROPOSAL."""
         if last_round != self._progress.ending.ends_at:
             self._progress.ending.ends_at = last_round
             self._local.touch()
 
-    def _why_not(self, choosing: Mapping[str, float | None]) -> str:
+    def _why_abstain(self, choosing: Mapping[str, float | None]) -> str:
         """Say why this peer must abstain, or '' if it need not.
 
         A proposal goes to all peers and reveals something about the records, so the limits for
@@ -98,6 +108,7 @@ class Patience:
             return "too few records are held out to choose"
         if choosing.get(self._choice.name, 0.0) is None:
             return f"the records that choose have no {self._choice.name}"
+        # The number of persons behind the metric: all records of one person form a group.
         groups = int(choosing["groups"] or 0)
         return str(why_withheld(self._choice.name, self._local.min_records, groups))
 
@@ -113,6 +124,7 @@ class EarlyEnd:
         """Send this peer's proposal, and set the last round once all agree, until cancelled."""
         local = self._local
         while True:
+            # `ending.last_round` is the agreed round, and 0 until there is one.
             progress = local.progress
             if progress.is_ready and not progress.ending.last_round:
                 self._notices.publish(END, progress.ending.ends_at or None, run=progress.run)
@@ -132,5 +144,6 @@ class EarlyEnd:
         trainers -= local.members.left_out
         if local.overlay.my_id not in proposals or not trainers <= proposals.keys():
             return 0
+        # ABSTAINS is below every proposed round, so it is the maximum only if all peers abstain.
         latest = max(proposals.values())
         return 0 if latest == ABSTAINS else latest

@@ -123,23 +123,27 @@ class Monitors:
         """Let the monitors judge the final model. `last` has its scores, or is None if they are not
         known.
         """
-        local = self._local
         progress = self._local.progress
-        # Identifies the final model, so that stored scores are used only for that model.
-        model_key = [progress.run, progress.position.round]
-        # Store the scores, because after a restart the script is not there to evaluate again.
         if self._trains_script:
-            if (last := last or self._constant.scores) is not None:
-                local.remember({STORED: json.dumps([model_key, asdict(last)])})
-            else:
-                # No scores are known now. Use the stored ones if they are for this model.
-                stored_model, *stored_scores = json.loads(local.store.get(STORED, "[null]"))
-                if stored_model == model_key:
-                    last = Scores(**stored_scores[0])
+            last = self._store_or_recall(last or self._constant.scores)
         result = RoundResult(progress.position.round)
         self._take(self._constant.end(last), result)
         self._take(self._collapse.end(result.round, metrics_of(progress.results.metrics)), result)
         self._show()
+
+    def _store_or_recall(self, scores: Scores | None) -> Scores | None:
+        """Store and return the scores of a script's final model, because after a restart the script
+        is not there to evaluate again. If `scores` is None, return the stored scores of that model,
+        or None if there are none.
+        """
+        local = self._local
+        # Identifies the final model, so that stored scores are used only for that model.
+        model_key = [local.progress.run, local.progress.position.round]
+        if scores is not None:
+            local.remember({STORED: json.dumps([model_key, asdict(scores)])})
+            return scores
+        stored_model, *stored_scores = json.loads(local.store.get(STORED, "[null]"))
+        return Scores(**stored_scores[0]) if stored_model == model_key else None
 
     # Warnings that do not come from a round's result. The status shows them after the next round.
 

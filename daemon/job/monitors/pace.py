@@ -82,11 +82,13 @@ class Pace:
                 self._exchange_rounds = max(self._exchange_rounds, self._rounds_between)
             return Verdict({ALONE: self._alone_reason(result) if self.is_alone else NO_MESSAGE})
         local_s = result.local_s or 0.0
-        early_s = result.early_s
+        early_s = result.early_s  # how much earlier half of the partners finished their local work
         self._exchange_rounds = result.exchange_s / (result.round_s or 1.0)
         # Local work delays a round by at most its own duration; the connection causes the rest.
         is_late = min(early_s, local_s) > max(LATE_S, LATE_SHARE * local_s)
         self._late_rounds = self._late_rounds + 1 if is_late else 0
+        # In rounds of fixed duration, a peer with few steps scales its update up, by at most
+        # MAX_SCALE. At that limit, its records count less than those of the others.
         is_capped = (result.step_scale or 0.0) >= MAX_SCALE
         self._capped_rounds = self._capped_rounds + 1 if is_capped else 0
         reasons = {
@@ -103,6 +105,7 @@ class Pace:
 
     def _count_alone(self, result: RoundResult) -> None:
         self.has_partners |= result.has_others or bool(result.mixed)
+        # `mixed` is the number of other peers' models in the round; None if it was not measured.
         if result.mixed:
             self._rounds_between = self.alone_rounds
             self.alone_rounds = 0
@@ -130,14 +133,13 @@ class Pace:
 
     def _alone_reason(self, result: RoundResult) -> Message:
         """Word the warning that this peer mixes with no other, with its likely cause."""
+        are_all_slow = bool(result.slow) and result.slow == result.neighbours
         if result.neighbours == 0:
             remedy = Remedy(
                 "no neighbour trains this job: see gossipctl members and train status",
                 page="no other site in reach trains: see the members under Operations",
             )
-        elif (
-            result.slow and result.slow == result.neighbours and not self.job.exchanges_over_rounds
-        ):
+        elif are_all_slow and not self.job.exchanges_over_rounds:
             cause = "the connections to all neighbours are too slow for a round"
             change = "more gossip.fragments" if self._has_fragments else "dpsgd or qg-dsgdm"
             remedy = Remedy(

@@ -42,21 +42,26 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     """Update the status after a round. The metrics of the last evaluation stay until the next
     evaluation.
     """
+    # Step 1: the metrics. `reported` has the metrics beyond loss and accuracy, by name.
     results = progress.results
     newest = {key: value for key, value in result.to_json().items() if value is not None}
     if result.reported:
         newest["reported"] = {**results.metrics.get("reported", {}), **result.reported}
     results.metrics |= newest
     if result.accuracy_after is not None:
+        # A lower bound of the number of records behind that accuracy; 0 if it is unknown.
         results.counted = result.evaluation.counted if result.evaluation is not None else 0
     if result.evaluation is not None:
         _add_evaluation(results, result.evaluation, is_mixed=False)
+    # Step 2: how the time was spent. `partners_s` is the time lost to the partners' training.
     progress.round_at = time.time()
     round_s = result.round_s or 0.0
     partners_s = 0.0
     # `merged` is set only in the result of the merge, which is not a round.
-    if result.merged is None:
+    is_merge = result.merged is not None
+    if not is_merge:
         wait_s = result.wait_s or 0.0
+        # With overlap, this peer trains during a part of the wait, so that part is not lost.
         has_overlap = result.plan is not None and result.plan["overlap"] > 0
         overlap_s = wait_s - result.lost_wait_s if has_overlap else 0.0
         partners_s = progress.waits.end_round(
@@ -64,7 +69,9 @@ def add_round(progress: Progress, result: RoundResult) -> None:
         )
     is_idle = progress.ending.has_script_ended and not result.steps_s
     progress.time_use.add(result, partners_s=partners_s, is_idle=is_idle)
-    pace_s = round_s / (result.span if result.merged is None else 1)
+    # Step 3: the moving average of the time per round, which begins with its first value. On slow
+    # connections, one result can cover several rounds (`span`).
+    pace_s = round_s / (1 if is_merge else result.span)
     results.pace_s += (pace_s - results.pace_s) * (SMOOTHING if results.pace_s else 1.0)
 
 
