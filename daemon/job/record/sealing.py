@@ -123,9 +123,10 @@ def seal(path: Path, record: Record, signer: Signer) -> int:
     ):
         shutil.copymode(path, temporary_path)
         header = _header(source)
-        metadata = {SEAL: "0" * SEAL_BYTES, RECORD: msgspec.json.encode(enclosed).decode()}
-        # The two new keys come first, and replace any old values of these keys.
-        metadata = {**metadata, **header.pop(METADATA, {}), **metadata}
+        new_keys = {SEAL: "0" * SEAL_BYTES, RECORD: msgspec.json.encode(enclosed).decode()}
+        # The new keys are unpacked twice: first so that the seal is the first key, and last so that
+        # they replace the values of an earlier export.
+        metadata = {**new_keys, **header.pop(METADATA, {}), **new_keys}
         header_bytes = json.dumps({METADATA: metadata, **header}, separators=(",", ":")).encode()
         # Pad the header, so that the tensors' values begin at a multiple of 8.
         header_bytes += b" " * (-len(header_bytes) % 8)
@@ -183,10 +184,8 @@ def _check(enclosed: Enclosed, digest: str, signature: bytes) -> tuple[str, Cert
     for signed in enclosed.signed:
         # A statement was signed as a *notice*, a message to all members, which has these fields.
         fields = (signed.peer, TOPIC, enclosed.run, signed.text, signed.at)
-        if (
-            author_of(enclosed.authority, signed.chain, signed.signature, NOTICE, fields).peer_id
-            != signed.peer
-        ):
+        author = author_of(enclosed.authority, signed.chain, signed.signature, NOTICE, fields)
+        if author.peer_id != signed.peer:
             raise NotVerified("a statement in it is signed in the name of another member")
     if len({signed.peer for signed in enclosed.signed}) < len(enclosed.signed):
         raise NotVerified("it has two statements of one member")
@@ -236,7 +235,9 @@ def _tensors_sha256(file: IO[bytes], header: dict[str, Any]) -> str:
             raise ValueError("no range of bytes")
         file.seek(start + begin)
         for at in range(begin, end, PIECE_BYTES):
-            if len(piece := file.read(size := min(PIECE_BYTES, end - at))) < size:
+            size = min(PIECE_BYTES, end - at)
+            piece = file.read(size)
+            if len(piece) < size:
                 raise ValueError("it is shorter than its header says")
             yield piece
 

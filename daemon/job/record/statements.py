@@ -149,6 +149,11 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the statement adds nothing to a record."""
         return not (self.rounds or self.inherited or self.gaps)
 
+    @property
+    def is_final(self) -> bool:
+        """Whether the run has ended at the member, which then names its final model."""
+        return bool(self.model_sha256)
+
 
 class Signed(msgspec.Struct, frozen=True):
     """A statement with its signature.
@@ -179,7 +184,7 @@ class Signed(msgspec.Struct, frozen=True):
             records=statement.records,
             is_exact=statement.is_exact,
             rounds=statement.rounds,
-            has_ended=bool(statement.model_sha256),
+            has_ended=statement.is_final,
             epsilon=statement.epsilon,
             delta=statement.delta,
         )
@@ -192,7 +197,7 @@ def makers(statements: Iterable[Statement], model_sha256: str) -> frozenset[str]
     an average of the others' final models, so all final statements are used. The result is empty
     until a member has ended.
     """
-    ended = [statement for statement in statements if statement.model_sha256]
+    ended = [statement for statement in statements if statement.is_final]
     with_same_model = [statement for statement in ended if statement.model_sha256 == model_sha256]
     return frozenset(peer for statement in with_same_model or ended for peer in statement.members)
 
@@ -214,6 +219,8 @@ class Record:
         """The parts of the sites that took steps in this run itself, sorted by name. Inherited
         parts are not included.
         """
+        # A site has several statements if its member was replaced. `added` needs them in the order
+        # of time, and a member that has reached the run's end is the last.
         oldest_first = sorted(
             self.signed, key=lambda signed: (signed.part.has_ended, signed.read().ended_at)
         )
@@ -225,6 +232,7 @@ class Record:
         for a site, the most complete part counts.
         """
         parts = [part for signed in self.signed for part in signed.read().inherited]
+        # The most complete part of a site comes last, and so replaces the others in the dict.
         parts.sort(key=lambda part: (part.has_ended, part.rounds, part.peer))
         return _by_name({part.key: part for part in parts}.values())
 
@@ -256,6 +264,7 @@ class Record:
         deltas = [statement.delta for statement in statements.values()] + [
             part.delta for part in self.parts
         ]
+        # By `Part.key`: the names of the sites whose statements list that inherited part.
         reporters = defaultdict(set)
         for signed in self.signed:
             name = signed.part.name
@@ -298,9 +307,11 @@ def added(parts: Iterable[Part]) -> list[Part]:
     """
     sites: dict[str, Part] = {}
     for part in parts:
+        # A site's first part is combined with an empty part, which changes nothing.
         before = sites.get(part.key, Part(name="", peer="", has_ended=True))
-        rounds = min(before.rounds + part.rounds, 2**53 - 1)
+        rounds = min(before.rounds + part.rounds, 2**53 - 1)  # the limit of the type `Count`
         has_ended = before.has_ended and part.has_ended
+        # δ is combined by the same rule as ε (`_epsilon`).
         is_same_member = before.peer == part.peer
         delta = (
             max(before.delta, part.delta) if is_same_member else min(1.0, before.delta + part.delta)

@@ -48,6 +48,7 @@ FORMAT = 1
 # The maximum JSON size of a statement's inherited parts. 64 parts take about 11,000 bytes, and the
 # whole statement must fit into one message.
 MAX_INHERITED_BYTES = 20_000
+MAX_GAPS = 8  # the limit of `Statement.gaps`
 DATA_KEY = "record key"  # in the store: the secret of this site's data digests
 
 
@@ -86,6 +87,11 @@ class Tally(msgspec.Struct, kw_only=True):
     is_replaced: bool = False  # the owner has imported another model after the end
     # The hash of the final model; '' until the run has ended here.
     model_sha256: str = ""
+
+    @property
+    def has_final_model(self) -> bool:
+        """Whether the run has ended at this peer."""
+        return bool(self.model_sha256)
 
 
 class Kept(msgspec.Struct, kw_only=True):
@@ -176,10 +182,13 @@ class Contribution:
             self.tally = Tally(gaps=(OLDER,) if is_trained and not continues else ())
         self._held_out = held_out
         self.tally.loaded_digest = digest
-        if not continues:
-            return
-        # The run continues an earlier run, so it inherits that run's parts. It inherits none if the
-        # owner has replaced the earlier model by an imported model.
+        if continues:
+            self._inherit(self.tally, continues)
+
+    def _inherit(self, tally: Tally, continues: str) -> None:
+        """Enter the parts of the earlier run `continues` into the tally. There are none if the
+        owner has replaced that run's model by an imported model.
+        """
         earlier = read_tally(self._store, continues)
         record = read_kept(self._store, continues).record(continues)
         is_imported = earlier is not None and earlier.is_replaced
@@ -188,11 +197,11 @@ class Contribution:
         inherited_parts = parts[:MAX_SIGNED_SITES]
         while len(msgspec.json.encode(inherited_parts)) > MAX_INHERITED_BYTES:
             inherited_parts.pop()
-        self.tally.continues = continues
-        self.tally.inherited = tuple(inherited_parts)
+        tally.continues = continues
+        tally.inherited = tuple(inherited_parts)
         if earlier is not None:
             unmixed_rounds = earlier.unmixed_rounds + earlier.earlier_unmixed_rounds
-            self.tally.earlier_unmixed_rounds = unmixed_rounds
+            tally.earlier_unmixed_rounds = unmixed_rounds
         # Record why the inherited parts may be incomplete: the earlier run has no tally, its model
         # was imported, or parts were cut off above.
         new_gaps = []
@@ -206,12 +215,12 @@ class Contribution:
 
     def add_gaps(self, *gaps: str) -> None:
         """Note reasons why the model has contributions that no statement names."""
-        if self.tally is not None and not self.tally.model_sha256:
-            self.tally.gaps = tuple(sorted({*self.tally.gaps, *gaps}))[:8]
+        if self.tally is not None and not self.tally.has_final_model:
+            self.tally.gaps = tuple(sorted({*self.tally.gaps, *gaps}))[:MAX_GAPS]
 
     def on_planned(self, epsilon: float | None) -> None:
         """Note the ε that the statement reports, unless the run has ended."""
-        if self.tally is not None and not self.tally.model_sha256:
+        if self.tally is not None and not self.tally.has_final_model:
             self.tally.epsilon = epsilon
 
     def on_steps(self, number: int, records: int, *, span: int = 1) -> None:
@@ -232,8 +241,8 @@ class Contribution:
         tally.ended_at = time.time()
         tally.began_at = tally.began_at or tally.ended_at
         # Count only rounds that were not counted before. They count as unmixed until `on_round`
-        # reports an exchange. For example, if round 5 has no partner and round 6 has one, then
-        # round 5 stays unmixed.
+        # reports an exchange. Only the rounds of this call stay open for that: if round 5 has
+        # no partner and round 6 has one, then round 5 stays unmixed.
         if number > tally.last_round:
             tally.open_rounds = min(span, number - tally.last_round)
             tally.rounds += tally.open_rounds
@@ -250,7 +259,7 @@ class Contribution:
             tally.unmixed_rounds -= tally.open_rounds
             tally.open_rounds = 0
             self._on_received(tally)
-        if tally.rounds and not tally.model_sha256:
+        if tally.rounds and not tally.has_final_model:
             tally.seconds = tally.seconds + seconds
             tally.ended_at = time.time()
             # `on_steps` has set the start only after the first steps. Move it back, so that the
@@ -287,7 +296,7 @@ class Contribution:
     def on_imported(self) -> None:
         """Note that the owner has replaced the model by a model from a file."""
         if self.tally is not None:
-            self.tally.is_replaced = bool(self.tally.model_sha256)
+            self.tally.is_replaced = self.tally.has_final_model
             self.add_gaps(IMPORTED)
 
     def on_end(self, model_sha256: str) -> None:

@@ -120,6 +120,7 @@ class LocalPeer:
             reword=lambda reason: with_job(reason, self.added_name),
             on_change=self._on_status,
         )
+        # `with local.doing(activity) as scope:` shows an activity in the status during the block.
         self.doing = self.status.doing
         # The allowlist of the messages that may leave this peer.
         self.gate = Gate(self.is_recipient)
@@ -132,13 +133,14 @@ class LocalPeer:
         )
         # How many rounds, records and seconds this peer has contributed to the run's model.
         self.contribution = Contribution(store, self.trainers.has_older_neighbour)
-        self.run_table = RunTable(store)
+        self.run_table = RunTable(store)  # the stored outcomes of this job's runs
         # The members that the owner accepts as partners in secure sums.
         self.approvals = MemberApprovals(store, self.able_to_sum)
-        self.rounds = RoundLog(store, self.report)
+        self.rounds = RoundLog(store, self.report)  # the stored metrics of each round
         # The owner's log of what this peer has sent about its model or data.
         self.sent = sent
         self.planned_steps = planned_steps
+        # Callbacks that help to detect that this peer's disk was restored from a snapshot.
         self.timeline = timeline
         # The neighbours that have *greeted* this peer since their link came up. A neighbour first
         # returns this peer's own notices, and then sends its state, which is the greeting. Those
@@ -157,8 +159,8 @@ class LocalPeer:
         # By member: the number of the experiment in which a first round has waited in vain for that
         # member's training script.
         self.waited_in_vain: dict[str, int] = {}
-        self.sites = Sites(overlay, store, self.remember)
-        self.sizes = SiteSizes()
+        self.sites = Sites(overlay, store, self.remember)  # which member stands for which site
+        self.sizes = SiteSizes()  # the sites' numbers of training records
         self.notice_authors = 0  # how many members have notices in this job
         # By neighbour: the Trio time before which no job offers it more notices.
         self.notice_turns: dict[str, float] = {}
@@ -261,7 +263,9 @@ class LocalPeer:
         """Whether the run ends with the *merge*, a last averaging that gives all peers the same
         model. The job's settings or an order of its author can ask for it.
         """
-        if job.training.mode == "async":  # releases that gave no order have ignored the setting
+        # An async job needs both the setting and the order. Older releases ignore the setting in
+        # that mode, and an author with such a release gives no order.
+        if job.training.mode == "async":
             return job.merges and self.merges_for_all
         # The author's order matters only if the job's own setting does not ask for a merge.
         is_ordered = self.merges_for_all and not job.training.merge
@@ -285,35 +289,40 @@ class LocalPeer:
 
         Every note of the job leaves through this method. The caller is not told of a drop.
         """
+        if not self._may_send(peer, note):
+            return
+        # Adapt the note to the neighbour's protocol version, log it, and send it.
+        version = self.overlay.version_of(peer)
+        if isinstance(note, TrainState):
+            note = note.for_version(version)
+            # An ignored neighbour cannot fetch the initial weights, so it gets no hash of them.
+            if note.first_sha256 and self.ignores(peer):
+                note = msgspec.structs.replace(note, first_sha256="")
+        body = NOTES.encode(note, version)
+        self._record_note(peer, note, len(body))
+        self.overlay.send_note(peer, body)
+
+    def _may_send(self, peer: str, note: Note) -> bool:
+        """Whether a neighbour may get a note. Warns of a note that the current job never has."""
         # A blocked neighbour is not told which job this peer has.
         if self.trust.blocks(peer) and isinstance(note, (JobState, JobOffer)):
-            return
+            return False
         # In a closed study, notes about the run go only to its sites.
         if not self.gate.may_receive(peer, note):
-            return
+            return False
         # The current run must allow this kind of note. A late note of an earlier run is normal, so
         # it causes no warning.
         if not self.gate.passes_note(note, me=self.overlay.my_id):
             if not self.gate.is_outdated(note):
                 kind = note.topic if isinstance(note, Notice) else type(note).__name__
                 log.warning("a message of the kind %s is not sent: the current job has none", kind)
-            return
+            return False
         me = self.overlay.my_id
         # After the owner has declined the job or withdrawn from it, no metrics leave this peer.
         if me in self.progress.withdrawals and has_own_metrics(note, me):
-            return
+            return False
         # Metrics (`Shared`) go only to a neighbour that has greeted this peer; see `greeted_by`.
-        if isinstance(note, Shared) and peer not in self.greeted_by:
-            return
-        # The note may go. Adapt it to the neighbour's protocol version, log it, and send it.
-        version = self.overlay.version_of(peer)
-        if isinstance(note, TrainState):
-            note = note.for_version(version)
-            if note.first_sha256 and self.ignores(peer):  # it cannot fetch these weights either
-                note = msgspec.structs.replace(note, first_sha256="")
-        body = NOTES.encode(note, version)
-        self._record_note(peer, note, len(body))
-        self.overlay.send_note(peer, body)
+        return not isinstance(note, Shared) or peer in self.greeted_by
 
     def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
         """Enter a payload that a member has fetched into the owner's log of sent messages.
@@ -335,7 +344,8 @@ class LocalPeer:
         model or the data.
         """
         progress = self.progress
-        what = revealed_by(note, self.overlay.my_id, is_author=not progress.author)
+        is_author = not progress.author  # the author's name is '' if it is this peer
+        what = revealed_by(note, self.overlay.my_id, is_author=is_author)
         if what is not None:
             self.sent.add(peer, progress.run, what, round=progress.position.round, size=size)
 

@@ -212,6 +212,7 @@ class TrainState(Packed, frozen=True, tag="train"):
     def prepares_like(self, other: TrainState) -> bool:
         """Whether both peers preprocess their data alike: the versions are equal, or no difference
         in the inputs is known."""
+        # WHOLE and BY_RECORD are numbers of versions. 0 means that a version is not known yet.
         known_versions = {self.preparation, other.preparation} - {0}
         # Version WHOLE changed what a pretrained encoder reads. A state does not say whether the
         # job has such an encoder, so from that version on, both versions must be equal.

@@ -10,6 +10,11 @@ A neighbour reports its `TrainState`, and *announces* each round: it says that i
 model or update) of that round can be fetched. A *run* is one training of a job. The *merge* is the
 averaging after the last round. The *learner* is the process that trains.
 
+An announcement's `pair` is MIX if the sender has chosen the receiver as a partner, SLOW if their
+connection is too slow for a round, and NOTHING otherwise. A state's `life` is its phase, such as
+STARTING or TRAINING. It `is_active` if the neighbour will do its next round, and `gives_model` if
+others can start from its model. Two states *fit* if their models can be mixed.
+
 No tasks; the clock is an argument. Rules kept here:
 - each peer chooses its partners once per round and tells them. A message is mixed only if its
   sender chose the receiver and did not continue without it, so on undirected graphs the mixing
@@ -65,7 +70,8 @@ class Neighbour:
     # Its last announcements, by round.
     announced: dict[int, Announce] = field(default_factory=dict)
     passed: set[int] = field(default_factory=set)  # rounds that it continued without this peer
-    left_out: int = -1  # the last round in which this peer chose it, and was not chosen by it
+    # The last round in which this peer chose it as a partner, and was not chosen by it.
+    unreturned_round: int = -1
     slow: bool = False  # it finds the connection to this peer too slow for a round
     # When these reports expire; infinity while the link is up.
     valid_until: float = math.inf
@@ -74,6 +80,15 @@ class Neighbour:
     merging: MergeStep | None = None  # its last step in the merge
     # Whether it may repeat its last announcement, because the link is new.
     may_repeat: bool = False
+
+    @property
+    def is_linked(self) -> bool:
+        """Whether its link is up, so that its reports do not expire."""
+        return self.valid_until == math.inf
+
+    def is_in_run(self, run: str) -> bool:
+        """Whether its last reported state belongs to this run."""
+        return self.state is not None and self.state.run == run
 
     def progress(self, run: str) -> int:
         """Return a lower bound of the rounds that the neighbour has completed; −1 if it is in
@@ -122,11 +137,12 @@ class View:
         report = self._reports.get(peer)
         if report is None or self.is_blocked(peer):
             return None
-        is_linked = report.valid_until == math.inf  # the usual case, and a round asks very often
+        # The usual case, without a further call, because a round asks very often.
+        is_linked = report.valid_until == math.inf
         return report if is_linked or self._is_valid(report) else None
 
     def _is_valid(self, report: Neighbour) -> bool:
-        return report.valid_until == math.inf or self._clock() < report.valid_until
+        return report.is_linked or self._clock() < report.valid_until
 
     def on_state(self, peer: str, state: TrainState, now: float = 0.0) -> bool:
         """Record a neighbour's state. Returns whether its learner has restarted, which makes its
@@ -138,8 +154,7 @@ class View:
             neighbour = Neighbour()
             self._reports[peer] = neighbour
         neighbour.valid_until = math.inf
-        another_run = neighbour.state is None or neighbour.state.run != state.run
-        has_restarted = another_run or state.life is State.STARTING
+        has_restarted = not neighbour.is_in_run(state.run) or state.life is State.STARTING
         if has_restarted:
             neighbour = Neighbour(announced_at=now)
             self._reports[peer] = neighbour
@@ -152,7 +167,7 @@ class View:
         Raises DuplicateAnnouncement.
         """
         neighbour = self._reports.setdefault(peer, Neighbour())
-        if neighbour.state is None or neighbour.state.run != note.run:
+        if not neighbour.is_in_run(note.run):
             return False
         # A round may be announced only once. The exception is one identical repetition over a new
         # link.
@@ -173,8 +188,7 @@ class View:
     def on_passed(self, peer: str, note: Passed) -> None:
         """Record that a neighbour continued without this peer's message of a round."""
         neighbour = self._reports.get(peer)
-        # `progress` is -1 if the neighbour is in another run; such a note is ignored.
-        if neighbour is not None and neighbour.progress(note.run) >= 0:
+        if neighbour is not None and neighbour.is_in_run(note.run):
             neighbour.passed.add(note.round)
             neighbour.passed = set(sorted(neighbour.passed)[-KEPT_ANNOUNCEMENTS:])
             neighbour.slow = neighbour.slow or note.slow
@@ -183,15 +197,14 @@ class View:
         """Record that this peer completes round `number` without a partner's message."""
         note = self.announced(peer, number)
         neighbour = self._valid_report(peer)
-        # The partner has not chosen this peer: it has not announced the round, or has announced it
-        # with NOTHING, which means "you are not my partner in this round".
+        # The partner has not chosen this peer.
         if neighbour is not None and (note is None or note.pair == NOTHING):
-            neighbour.left_out = number
+            neighbour.unreturned_round = number
 
     def on_merging(self, peer: str, note: MergeStep) -> None:
         """Record that a neighbour offers its model in the merge."""
         neighbour = self._reports.get(peer)
-        if neighbour is not None and neighbour.progress(note.run) >= 0:
+        if neighbour is not None and neighbour.is_in_run(note.run):
             neighbour.merging = note
 
     def merging(self, peer: str) -> MergeStep | None:
@@ -202,11 +215,7 @@ class View:
     def on_shared(self, peer: str, note: Shared) -> None:
         """Record a neighbour's accuracy and loss."""
         neighbour = self._reports.get(peer)
-        if (
-            neighbour is not None
-            and neighbour.state is not None
-            and neighbour.state.run == note.run
-        ):
+        if neighbour is not None and neighbour.is_in_run(note.run):
             neighbour.shared = note
 
     def shared(self, peer: str) -> dict[str, float | None]:
@@ -243,7 +252,7 @@ class View:
     def lost_for_s(self, peer: str) -> float:
         """How long a neighbour has had no link, 0 if it has one."""
         neighbour = self._valid_report(peer)
-        if neighbour is None or neighbour.valid_until == math.inf:
+        if neighbour is None or neighbour.is_linked:
             return 0.0
         return self._clock() - (neighbour.valid_until - RETURN_S)
 
@@ -442,14 +451,14 @@ class View:
                 continue
             if not state.life.gives_model:
                 continue
-            if neighbour.valid_until < math.inf or not round + neighbour.earlier:
-                continue  # its link was lost, or it has no model
-            if not state.company and state.life is State.FINISHED_ALONE:
-                continue  # a peer of protocol version 12 runs ahead when it is alone
+            is_untrained = round + neighbour.earlier == 0
+            if not neighbour.is_linked or is_untrained or _has_run_ahead_alone(state):
+                continue
             # A neighbour that is ahead, and did not choose this peer in this peer's last round,
             # does not wait for this peer. So it will complete its announced round. Count that round
             # too, or an equally fast peer would never catch up with it.
-            will_complete_round = neighbour.left_out == own_state.round < round
+            is_ahead = round > own_state.round
+            will_complete_round = is_ahead and neighbour.unreturned_round == own_state.round
             expected_round = round + 1 if will_complete_round else round
             # `company` is the number of peers that train together with a peer. After a network
             # split, the sizes of the two groups help to decide which group follows the other.
@@ -481,6 +490,15 @@ class View:
             and (progress := neighbour.progress(own_state.run)) >= min_round
             and progress + neighbour.earlier >= min_trained
         )
+
+
+def _has_run_ahead_alone(state: TrainState) -> bool:
+    """Whether a peer of protocol version 12 has finished without partners.
+
+    Such a peer does not repeat the rounds in which it is cut off, so its round number says nothing
+    about the others. It is recognized by sending no group size (`company`).
+    """
+    return not state.company and state.life is State.FINISHED_ALONE
 
 
 def tolerated_lead(period: int) -> int:

@@ -123,7 +123,7 @@ class LoadedData:
     samples: int = 0  # The number of training records. A script can change it in any round.
     # The number of held-out groups (a group is one person's records); 0 if it is not known.
     held_out: int = 0
-    notes: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()  # remarks about the data, for the owner
     fingerprint: str = ""  # a hash of this peer's records; it is never sent
     since: int = 0  # the rounds up to this round number were evaluated on other data
     changed: str = ""  # how the data have changed during the run, '' if they have not
@@ -143,7 +143,8 @@ class Position:
     round: int = 0
     rounds: int = 0
     earlier: int = 0  # rounds in which earlier runs trained the model
-    step: int = 0  # completed batches of the round's local work, during long rounds
+    # During a long round: the completed batches of its local work, and their total number.
+    step: int = 0
     steps: int = 0
     group_size: float = 0.0  # how many peers have trained together lately (`network_splits`)
     was_joint: bool = False  # whether this peer has trained this run with others
@@ -163,7 +164,7 @@ class Position:
 @dataclass(slots=True)
 class Results:
     """The newest metrics; None: not known yet. Written by `status_metrics`, `best_model` and
-    `merge`, and `not_shared` by `local_peer`."""
+    `merge`, and `not_shared` by `shared_metrics`."""
 
     metrics: dict[str, Any] = field(default_factory=dict)  # newest values of RoundResult's metrics
     pace_s: float = 0.0  # duration of a round, smoothed
@@ -196,13 +197,13 @@ class Health:
     slow: str = ""  # why this peer is slow, as other peers get it (`learner.job.reasons`)
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     worse: Message = NO_MESSAGE  # how much the model has got worse
-    drops: tuple[MetricDrop, ...] | None = (
-        None  # the sudden drops of metrics that show a collapse; None before a model is loaded
-    )
+    # The sudden drops of metrics that show a collapse; None before a model is loaded.
+    drops: tuple[MetricDrop, ...] | None = None
     # The next three fields are judged by this site's own records. The properties of `Progress`
     # without `own_` also consider the study's evaluation on all sites.
     own_warnings: list[Message] = field(default_factory=list)
     own_standing: Standing = ""
+    # The *shortfall*: why the model does not clearly beat the constant answer; empty if it does.
     own_shortfall: Message = NO_MESSAGE
     is_harmed: bool = False  # whether dead units or mixing explain the shortfall
     failing: Message = NO_MESSAGE  # set while the learner fails repeatedly
@@ -212,6 +213,7 @@ class Health:
 class Ending:
     """When the run ends. Written by `early_end`, `work` and `conclusion`."""
 
+    # Early stopping. Both rounds are 0 while there is no such round.
     ends_at: int = 0  # the round in which this peer would end early
     last_round: int = 0  # the round in which all peers end early, once they have agreed
     patience_off: str = ""  # why `training.patience` does not count here, '' if it does
@@ -296,7 +298,8 @@ class Progress:
         this model are not overruled.
         """
         health = self.health
-        if not health.own_shortfall or self.ahead_in != self.run:
+        is_study_ahead = self.ahead_in == self.run
+        if not health.own_shortfall or not is_study_ahead:
             return False
         return not (health.is_harmed or health.worse or health.drops)
 

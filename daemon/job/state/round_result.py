@@ -58,14 +58,14 @@ class RoundResult:
     # script reports only numbers.
     choosing: Mapping[str, float | None] | None = None
     reporting: Mapping[str, float | None] | None = None
-    consensus_distance: float | None = None
+    consensus_distance: float | None = None  # how far this model is from its partners' models
     change: float | None = None  # the relative change of the model
     dropped: int | None = None  # how many models the robust rule rejected
     exchanged: list[str] | None = None  # the peers of completed exchanges over several rounds
     # In the result of the merge, how many models were exchanged. Other rounds store it as null,
     # because the key tells which release trained a run (`daemon.job.training.preparation`).
     merged: int | None = None
-    spectral_gap: float | None = None
+    spectral_gap: float | None = None  # of the mixing matrix, 0 to 1; larger mixes faster
     # The durations of local training, of mixing, and of the whole round.
     local_s: float | None = None
     mix_s: float | None = None
@@ -88,6 +88,11 @@ class RoundResult:
     has_others: bool = False  # whether the network has other peers that train
     is_restored: bool = False  # read from the store after a restart
     evaluation: Evaluated | None = None  # the evaluation after the mixing
+
+    @property
+    def is_merge(self) -> bool:
+        """Whether this is the result of the merge, and not of a round."""
+        return self.merged is not None
 
     @property
     def scores(self) -> Scores | None:
@@ -120,7 +125,9 @@ class RoundResult:
 
     def to_json(self) -> dict[str, Any]:
         """The metrics as they are stored and reported, without the number of the round."""
-        is_merge_only = self.merged is not None and self.neighbours is None
+        # Every round sets `neighbours`, and the merge copies it from the last round (`after`). So
+        # it is None only at a peer that has joined during the merge.
+        is_merge_only = self.is_merge and self.neighbours is None
         keys = OF_MERGE if is_merge_only else STORED
         row = dict(zip(keys, attrgetter(*keys)(self), strict=True))
         for key in SPARSE:
@@ -130,13 +137,16 @@ class RoundResult:
 
     def with_halves(self, by: str) -> RoundResult:
         """Return a copy with `choosing` and `reporting` filled in from its evaluation. `by` is the
-        job's `training.best_by`."""
+        job's `training.best_by`: the name of a metric, which may have a minus sign before it.
+        """
         if (scores := self.scores) is None:
             return self
         names = [name for name in ("accuracy", "loss", by.removeprefix("-")) if name in scores.all]
 
-        def kept(part: str) -> dict[str, float | None]:
+        def metrics_on(part: str) -> dict[str, float | None]:
+            """Return the metrics on a part of the records: "all", "choosing" or "reporting"."""
             metrics: Mapping[str, float] = getattr(scores, part)
+            # The number of groups in the part, and then the number of groups in each class.
             groups, *class_counts = scores.counts[part]
             # A single class count means survival data: all metrics rest on the groups with an
             # event.
@@ -145,8 +155,8 @@ class RoundResult:
             return {name: metrics.get(name) for name in names} | {"groups": groups}
 
         if not scores.choosing:
-            return replace(self, choosing={}, reporting=kept("all"))
-        return replace(self, choosing=kept("choosing"), reporting=kept("reporting"))
+            return replace(self, choosing={}, reporting=metrics_on("all"))
+        return replace(self, choosing=metrics_on("choosing"), reporting=metrics_on("reporting"))
 
     def after(self, last: RoundResult) -> RoundResult:
         """Return this result of the merge, with the metrics that a merge does not measure copied

@@ -35,6 +35,7 @@ STORED = "sites"  # the store's key for the ids of each site's members
 # The store's key for the site of each member that was revoked or has a new key.
 FORMER = "former_sites"
 MAX_KNOWN = 1024  # overflow rule: the sites that were seen first are forgotten
+NOT_LOADED = -1  # in place of a version of the member table, until the stored sites are loaded
 
 
 class Sites:
@@ -48,11 +49,12 @@ class Sites:
         # Writes values to the store.
         self._remember = remember
         # The ids of each site's members. An empty list means that the site's member was revoked.
-        self._members: dict[str, list[str]] = {}
-        self._sites: dict[str, str] = {}  # the site of each member
+        self._members_by_site: dict[str, list[str]] = {}
+        self._site_by_member: dict[str, str] = {}
         self._former: dict[str, str] = {}  # the site of each id that was revoked or replaced
         self._names = Counter[str]()  # how many live members have each name
-        self._known_at = -1  # the version of the member table at the last `follow`
+        # The version of the member table at the last `follow`.
+        self._table_version = NOT_LOADED
         # The names of all sites that studies have listed so far, in lower case.
         self.listed: set[str] = set()
         # Reported by the issuers: until when each site's ticket is valid (Unix time), and which
@@ -64,7 +66,9 @@ class Sites:
         """The site for which a member is certified, or ''."""
         self.follow()
         record = self._overlay.members.get(peer)
-        return self._sites.get(peer) or (site_of(record.chain) if record is not None else "")
+        if site := self._site_by_member.get(peer):
+            return site
+        return site_of(record.chain) if record is not None else ""
 
     def ever_of(self, peer: str) -> str:
         """Return a member's site like `of`, also for a former member that the member table has
@@ -74,14 +78,14 @@ class Sites:
     def held(self) -> list[str]:
         """Return the sites that have a certified member."""
         self.follow()
-        return [site for site, members in self._members.items() if members]
+        return [site for site, members in self._members_by_site.items() if members]
 
     def members_of(self, site: str) -> list[str]:
         """The ids of a site's members, also if they are away. Normally there is one."""
         self.follow()
         table = self._overlay.members
-        if table.me.chain:
-            return list(self._members.get(site, ()))
+        if table.me.chain:  # the network has certificates
+            return list(self._members_by_site.get(site, ()))
         # Without certificates, the members that have the site's name stand for it: the live ones,
         # or else one that is away.
         ids_with_name = [row.record.peer_id for row in table.members() if row.record.name == site]
@@ -94,7 +98,7 @@ class Sites:
     def is_excluded(self, site: str) -> bool:
         """Whether a site's member was revoked, and none has taken its place."""
         self.follow()
-        return self._members.get(site) == []
+        return self._members_by_site.get(site) == []
 
     def name_in(self, record: Record) -> str:
         """Return a member's site, or else the name that it has chosen. If the chosen name belongs
@@ -114,7 +118,7 @@ class Sites:
         name = site if (record := table.get(peer)) is None else self.name_in(record)
         if site:
             # The site's name is ambiguous if another member stands for that site.
-            return site if self._members.get(site) in ([peer], []) else short(peer)
+            return site if self._members_by_site.get(site) in ([peer], []) else short(peer)
         # A chosen name is ambiguous if another live member has it too.
         own_count = 1 if table.is_live(peer) else 0
         is_ambiguous = self._names[name] > own_count
@@ -126,7 +130,7 @@ class Sites:
         self.follow()
         table = self._overlay.members
         known = [KnownMember(peer) for peer in ids]
-        known += (KnownMember(peer, site=site) for peer, site in self._sites.items())
+        known += (KnownMember(peer, site=site) for peer, site in self._site_by_member.items())
         for row in (*table.members(), *others):
             record = row.record
             member = KnownMember(
@@ -145,44 +149,42 @@ class Sites:
         return MemberNames(known, (*self.listed, *self.enrolled, *invited))
 
     def add(self, peer: str, site: str) -> None:
-        """Record the site of a member that this peer has just certified, and that is not in the
-        member table yet.
+        """Record the site of a member that is not in the member table: this peer has just certified
+        it, or has seen its certificate in a message.
         """
         self.follow()
-        self._keep(self._sites | {peer: site})
+        self._keep(self._site_by_member | {peer: site})
 
     def follow(self) -> None:
         """Update the sites from the member table, if that has changed. The first call loads the
         stored sites.
         """
         table = self._overlay.members
-        if self._known_at == table.version:
+        if self._table_version == table.version:
             return
-        if self._known_at < 0:
-            self._members = json.loads(self._store.get(STORED, "{}"))
-            self._sites = self._by_member()
+        if self._table_version == NOT_LOADED:
+            self._members_by_site = json.loads(self._store.get(STORED, "{}"))
+            self._site_by_member = self._by_member()
             self._former = json.loads(self._store.get(FORMER, "{}"))
-        self._known_at = table.version
+        self._table_version = table.version
         self._names = Counter(record.name for record in table.live())
         # Take the sites from the members' certificates, and keep the remembered site of each other
         # member, such as one that the table has forgotten.
         records = (row.record for row in table.members())
         certified = {record.peer_id: site for record in records if (site := site_of(record.chain))}
-        self._keep(
-            certified
-            | {
-                peer: known_site
-                for peer, known_site in self._sites.items()
-                if not certified.get(peer)
-            }
-        )
+        remembered = {
+            peer: site for peer, site in self._site_by_member.items() if peer not in certified
+        }
+        self._keep(certified | remembered)
 
     def _keep(self, claims: dict[str, str]) -> None:
         """Store the site of each member in `claims`, after replacing changed keys by the new ids,
         and dropping revoked members.
         """
         # Begin with the sites whose member was revoked, so that `is_excluded` stays true for them.
-        by_site: dict[str, list[str]] = {site: [] for site, ids in self._members.items() if not ids}
+        by_site: dict[str, list[str]] = {
+            site: [] for site, ids in self._members_by_site.items() if not ids
+        }
         for peer, site in claims.items():
             # The member's id after all changes of its key; empty if it was excluded.
             current_id = self._overlay.members.revocations.successor(peer)
@@ -193,13 +195,15 @@ class Sites:
         # Forget the oldest sites beyond MAX_KNOWN.
         by_site = dict([*by_site.items()][-MAX_KNOWN:])
         self.listed.update(site.casefold() for site in by_site)
-        if by_site != self._members:
-            self._members = by_site
-            self._sites = self._by_member()
-            former_sites = {peer: site for peer, site in claims.items() if peer not in self._sites}
+        if by_site != self._members_by_site:
+            self._members_by_site = by_site
+            self._site_by_member = self._by_member()
+            former_sites = {
+                peer: site for peer, site in claims.items() if peer not in self._site_by_member
+            }
             self._former = dict([*(self._former | former_sites).items()][-MAX_KNOWN:])
             self._remember({STORED: json.dumps(by_site), FORMER: json.dumps(self._former)})
 
     def _by_member(self) -> dict[str, str]:
-        """Return the site of each member, by inverting `_members`."""
-        return {peer: site for site, members in self._members.items() for peer in members}
+        """Return the site of each member, by inverting `_members_by_site`."""
+        return {peer: site for site, members in self._members_by_site.items() for peer in members}

@@ -130,20 +130,23 @@ class TimeUse:
         time.
         """
         times = Times(bytes_sent=result.bytes_sent or 0, bytes_received=result.bytes_received or 0)
-        # `merged` is set only in the result of the final averaging, which is not a round.
-        if result.merged is None:
+        # The *merge* is the averaging after the last round. Only its bytes count.
+        if not result.is_merge:
             self._plans.append(result.plan)
             self.plan = result.plan
             self.slow_peers = result.slow_peers
-        if result.merged is None and not is_idle:
+        if not result.is_merge and not is_idle:
             # Split the wait in which no steps ran into two parts: the wait for the partners'
             # training, and the rest, which is the wait for transfers.
             waited_s = result.lost_wait_s
-            partners_s = min(waited_s, partners_s)
-            total_s = result.round_s or 0.0
-            # In order: exchanges, rounds, total_s, steps_s, partners_s, transfers_s.
+            lost_to_partners_s = min(waited_s, partners_s)
             times += Times(
-                1, result.span, total_s, result.busy_s, partners_s, waited_s - partners_s
+                exchanges=1,
+                rounds=result.span,
+                total_s=result.round_s or 0.0,
+                steps_s=result.busy_s,
+                partners_s=lost_to_partners_s,
+                transfers_s=waited_s - lost_to_partners_s,
             )
             self._recent.append(times)
         self.whole += times

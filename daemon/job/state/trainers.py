@@ -64,6 +64,7 @@ class Trainers:
         `training.min_peers` is compared with this number.
         """
         members = self._members()
+        # A neighbour's own state decides. For other members, only their notices are known.
         unlinked = members.ready - self._overlay.links.keys() - members.interrupted.keys()
         linked = {
             peer
@@ -137,6 +138,8 @@ class Trainers:
         )
         if self._progress.position.is_spent:
             spent_count += 1
+        # If no member has stopped adding updates, the network is at most too small for now.
+        # `ended_and_left` counts the members that have left after their scripts ended.
         if not spent_count and not self._members().ended_and_left:
             return False
         return 1 + self.count_others() - spent_count < needed

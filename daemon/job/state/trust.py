@@ -53,10 +53,10 @@ class Trust:
         # By peer: the number of refused messages for each cause.
         self._refused: dict[str, dict[str, int]] = {}
         # By peer: in how many successive rounds the robust rule has rejected its model.
-        self._dropped: dict[str, int] = {}
+        self._rejected_rounds: dict[str, int] = {}
         self._blocked: set[str] = set()
         self._block_lock = trio.Lock()
-        self._short_rounds = 0  # successive rounds with too few neighbours
+        self._shortage_rounds = 0  # successive rounds with too few neighbours
 
     # Counts.
 
@@ -75,8 +75,8 @@ class Trust:
         rule to tolerate `max_byzantine` Byzantine peers.
         """
         problem = advice(max_byzantine, neighbours)
-        self._short_rounds = self._short_rounds + 1 if problem else 0
-        if self._short_rounds == SHORT_ROUNDS:
+        self._shortage_rounds = self._shortage_rounds + 1 if problem else 0
+        if self._shortage_rounds == SHORT_ROUNDS:
             data = {"neighbours": neighbours, "liars": max_byzantine, "reason": problem}
             self._report("robust.too_small", data)
 
@@ -91,12 +91,12 @@ class Trust:
             return
         for peer, weight in planned.items():
             if used.get(peer, 0.0) > 0 or weight == 0:
-                self._dropped.pop(peer, None)
+                self._rejected_rounds.pop(peer, None)
                 continue
-            rounds = self._dropped.get(peer, 0) + 1
-            self._dropped[peer] = rounds
-            if len(self._dropped) > KEPT_PEERS:
-                del self._dropped[next(iter(self._dropped))]
+            rounds = self._rejected_rounds.get(peer, 0) + 1
+            self._rejected_rounds[peer] = rounds
+            if len(self._rejected_rounds) > KEPT_PEERS:
+                del self._rejected_rounds[next(iter(self._rejected_rounds))]
             if rounds % SUSPICIOUS_ROUNDS == 0 and _is_power_of_ten(rounds // SUSPICIOUS_ROUNDS):
                 self._report(
                     "peer.suspicious",
@@ -111,13 +111,15 @@ class Trust:
 
     def forget_run(self) -> None:
         """Reset the counts of successive rounds, because another run of training begins."""
-        self._dropped.clear()
-        self._short_rounds = 0
+        self._rejected_rounds.clear()
+        self._shortage_rounds = 0
 
     def to_json(self) -> TrustCounts:
         """The counts and blocks as returned by the control API."""
         suspicious = {
-            peer: rounds for peer, rounds in self._dropped.items() if rounds >= SUSPICIOUS_ROUNDS
+            peer: rounds
+            for peer, rounds in self._rejected_rounds.items()
+            if rounds >= SUSPICIOUS_ROUNDS
         }
         return {
             "refused": {peer: dict(counts) for peer, counts in self._refused.items()},
@@ -144,7 +146,7 @@ class Trust:
             await self._store.in_thread(self._store.put, stored)
             if wanted != self._blocked:
                 self._blocked = wanted
-                self._dropped.pop(peer, None)
+                self._rejected_rounds.pop(peer, None)
                 self._report("peer.blocked" if blocked else "peer.unblocked", {"peer": peer})
 
     async def restore(self) -> None:
