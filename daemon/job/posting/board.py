@@ -9,6 +9,8 @@ sentence, which is empty if there is none.
 Terms:
 - a *job* is the settings with which all peers train: model, data format and algorithm;
 - a *run* is one training of a job, and each submission of a job starts a new run;
+- a `PostedJob` is a submitted job with its version, its signature and the name of its `run`. Its
+  *rank* is (version, digest of its text);
 - the *owner* is the person or organization that runs a peer;
 - the *author* of a job is the member that submitted it;
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
@@ -19,11 +21,10 @@ Terms:
 - a *private* job uses differential privacy, and ε is its privacy budget.
 
 Rules kept here:
-- the job with the highest (version, digest) wins at every peer, so all peers end with the same job.
-  If a job's author is revoked, any other job replaces it, but it stays current until another one
-  arrives;
-- a job from the network is checked as strictly as a job file before it is accepted, and stored
-  before it is sent on;
+- the job with the highest rank wins at every peer, so all peers end with the same job. If a job's
+  author is revoked (removed from the network), the job is *void*: it stays current, but any other
+  job replaces it;
+- a job from the network is checked as strictly as a job file before it is accepted;
 - a job waits if its secure sums need fewer members than those of the previous job, or if the
   previous job was a closed study (only its sites get results) and the new job has further
   recipients. This holds even if the owner runs a training script, or has approved later versions in
@@ -73,12 +74,13 @@ class JobBoard:
         code: str = "ask",
         file: str = "gossipd.toml",
         max_base_gb: float = math.inf,
-        is_outside: Callable[[], bool] = bool,
-        last_group: Callable[[], str] = str,
+        is_outside: Callable[[], bool] = lambda: False,
+        last_group: Callable[[], str] = lambda: "",
     ) -> None:
         """Take the owner's settings.
 
-        - `approve`: the setting learner.approve, which says when the owner is asked (`why_asked`).
+        - `approve`: the setting learner.approve, which says when the owner is asked: "never",
+          "always", or else if a job uses private data or a pretrained model (`why_asked`).
         - `is_outside`: returns whether the job is a closed study in which this peer is not a site.
         - `last_group`: returns the sites of this peer's last totals, separated by commas.
 
@@ -103,8 +105,7 @@ class JobBoard:
         # By run: why this peer's changed data need a new approval
         # (`gossipd_study.totals.approved_records`).
         self.changed_records: dict[str, str] = {}
-        # Says whether the owner has declined the job or withdrawn from it (`withdrawals`); '' if
-        # neither.
+        # "declined" or "withdrawn" if the owner takes no part in the job (`withdrawals`); else ''.
         self.withdrawal = ""
         # True if the peer was restored from a backup, and the owner has not approved the job since.
         self.is_restored = False
@@ -124,7 +125,7 @@ class JobBoard:
         Raises JobRejected if there is no higher version, or if the owner's settings require more
         privacy.
         """
-        if was_upgraded():
+        if was_upgraded():  # another release was installed while this daemon runs
             raise JobRejected(UPGRADED)
         if reason := self.limits.privacy_refusal(job):
             raise JobRejected(reason)
@@ -144,8 +145,10 @@ class JobBoard:
         shared statistic. An owner who submits such a job approves the lower threshold. The
         exception is an owner who only repeats the current job's request, and has not approved it
         for these sites.
+
+        `is_repeat` is true if the owner submits the same job again on purpose (`job.repeat`).
         """
-        requested_threshold = asked_threshold(posted.job)
+        requested_threshold = asked_threshold(posted.job)  # 0 if the job asks for none
         approves_lower_threshold = bool(requested_threshold)
         if (
             requested_threshold
@@ -153,9 +156,8 @@ class JobBoard:
             and asked_threshold(self.posted.job) == requested_threshold
         ):
             has_no_new_site = set(posted.job.study.sites) <= set(self.posted.job.study.sites)
-            approves_lower_threshold = (
-                self.approval.lowered_for == self.posted.run and has_no_new_site
-            )
+            has_approved_request = self.approval.lowered_for == self.posted.run
+            approves_lower_threshold = has_approved_request and has_no_new_site
         return Approval(
             posted.run,
             posted.text,
@@ -249,7 +251,7 @@ class JobBoard:
         """Whether a job may run without an approval of its own: the owner has approved later
         versions in advance, or is not asked about such jobs.
         """
-        is_open_ended = bool(self.approval.kind) or not self.asks(posted.job)
+        is_open_ended = self.approval.covers_later_jobs or not self.asks(posted.job)
         return is_open_ended and not self.withdrawal and not self._why_job_waits(posted)
 
     def _why_job_waits(self, posted: PostedJob) -> str:

@@ -42,9 +42,9 @@ from learner.schema import as_table
 
 @dataclass(frozen=True, slots=True)
 class Approval:
-    """The owner's last approval of a job."""
+    """The owner's last approval of a job. All fields are texts, because they are stored as such."""
 
-    run: str = ""
+    run: str = ""  # the approved run; '' if the owner has approved none
     text: str = ""  # the job's JSON
     kind: str = ""  # `kind_of` the job if later jobs of this kind are approved too, otherwise ''
     # Approving a private job grants its ε once. If none of it was spent when the same job is
@@ -55,6 +55,11 @@ class Approval:
     # 'yes' if the owner was told that an approval of later jobs also covers a small number of new
     # records, as it does since 0.6.0; otherwise ''.
     covers_growth: str = ""
+
+    @property
+    def covers_later_jobs(self) -> bool:
+        """Whether the approval is *standing*: it also covers later jobs of the same `kind`."""
+        return bool(self.kind)
 
     @property
     def job(self) -> Job | None:
@@ -69,7 +74,7 @@ class Approval:
         # The same job is approved again, unless it is private and so would spend more ε.
         if not posted.job.privacy.active and self.is_for_same_job(posted):
             return True
-        if not self.kind:
+        if not self.covers_later_jobs:
             return False
         # Compute the kind again: the stored digest is outdated once a release adds a setting.
         approved = self.job
@@ -104,7 +109,9 @@ class Approval:
 def _is_other_run(job: Job, approved: Job) -> bool:
     """Whether `job` is a run of a script with the approved config. It may have up to twice the
     rounds, because folds differ in size."""
-    if not (job.experiment.number and approved.experiment.number) or job.privacy.active:
+    # An *experiment* is all runs of a script with one config. The number 0 means no experiment.
+    are_both_experiments = job.experiment.number and approved.experiment.number
+    if not are_both_experiments or job.privacy.active:
         return False
     # Give the approved job what may differ: the rounds, up to the limit, and the experiment's
     # entries except its config. The result must equal `job`.
@@ -150,7 +157,7 @@ def why_asked(job: Job, *, approve: str, private_data: str) -> str:
         return f"the job {job.name} would {action} on your data ({private_data})"
     if job.base is not None:
         return f"the job {job.name} needs the pretrained model {job.base}"
-    if approve == "always" and job.experiment.number:
+    if approve == "always" and job.experiment.number:  # the job is a run of a script with a config
         return f"{job.experiment} of the job {job.name} is new"
     if approve == "always":
         return f"the job {job.name} is new"

@@ -8,7 +8,11 @@ Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
 - a *notice* is a member's signed message to all other members, on a named *topic*;
 - the *merge* is the averaging after the last round, which gives all peers the same model;
-- a *statement* is a site's signed report of how much it has trained in a run;
+- a *statement* is a member's signed report of how much it has trained in a run. It becomes *final*
+  when the run ends at that member;
+- the *shared* tensors are those that the peers exchange. `shared_sha256` is their hash, and
+  `sha256` that of the whole model;
+- `local.members.left_out` has the members that have said that they do not train;
 - a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
 - the *owner* is the person or organization that runs a peer.
 
@@ -130,10 +134,10 @@ class FinalModels:
         """Return the other members that are known to have rounds left, and to train them."""
         local = self._local
         run = local.progress.run
-        peers = {
-            peer for peer, statement in self._statements().items() if not statement.model_sha256
-        }
-        for peer, state in local.view.states().items():  # a neighbour's state is more recent
+        peers = {peer for peer, statement in self._statements().items() if not statement.is_final}
+        # Neighbours also report their states, which are more recent than statements. One that is
+        # still loading the job (STARTING) may train afterwards, so its statement decides.
+        for peer, state in local.view.states().items():
             if state.run == run and state.life.takes_part:
                 peers.add(peer)
             elif state.life is not State.STARTING:
@@ -149,25 +153,38 @@ class FinalModels:
         trained. A model can prevail only if a live member holds it.
         """
         local = self._local
-        models = self.posted()
-        by_hash = {model.sha256: model for model in models.values()}
-        for peer, statement in self._of_older_members().items():
-            if statement.model_sha256 in by_hash:
-                models[peer] = replace(by_hash[statement.model_sha256], rounds=statement.rounds)
-        groups: defaultdict[str, dict[str, int]] = defaultdict(dict)
+        models = self._models_with_older_members()
+        # By the hash of a model: its holders, each with its rounds. No member can claim more rounds
+        # than the job has.
+        holders_by_model: defaultdict[str, dict[str, int]] = defaultdict(dict)
+        job_rounds = local.progress.position.rounds
         for peer, model in models.items():
-            groups[model.shared_sha256][peer] = min(model.rounds, local.progress.position.rounds)
+            holders_by_model[model.shared_sha256][peer] = min(model.rounds, job_rounds)
 
         def rank(holders: dict[str, int]) -> tuple[int, int, str]:
             first_at = min(models[peer].at for peer in holders)
             return sum(holders.values()), -first_at, min(holders)
 
+        # A model whose holders have all trained 0 rounds is no candidate.
         candidates = [
             holders
-            for holders in groups.values()
+            for holders in holders_by_model.values()
             if any(holders.values()) and any(map(local.overlay.members.is_live, holders))
         ]
         return max(candidates, key=rank, default={})
+
+    def _models_with_older_members(self) -> dict[str, FinalModel]:
+        """Return `posted`, and add the members of release 0.3 that have one of those models.
+
+        Their statements have only the hash of the whole model. The hash of its shared tensors is
+        known only if another member has posted the same model.
+        """
+        models = self.posted()
+        by_hash = {model.sha256: model for model in models.values()}
+        for peer, statement in self._of_older_members().items():
+            if statement.model_sha256 in by_hash:
+                models[peer] = replace(by_hash[statement.model_sha256], rounds=statement.rounds)
+        return models
 
     def compare(self) -> Comparison | None:
         """Compare the others' final models with this peer's; None while it has none."""
@@ -178,6 +195,7 @@ class FinalModels:
             return None
         older_statements = self._of_older_members()
         live = local.trainers.live_others()
+        # Compare with each member that has trained, was interrupted, or is expected to train.
         members = {
             *models,
             *self._statements(),
@@ -235,14 +253,17 @@ class FinalModels:
     def rounds_by_member(self) -> dict[str, Rounds]:
         """Count the rounds of the live learners, and of all members that have trained."""
         local = self._local
-        rounds = local.progress.position.round
+        completed_rounds = local.progress.position.round
         statements = self._statements()
+        # Each source is more exact than the one before, and overwrites it.
         counts = dict.fromkeys(local.trainers.live_others(), 0)
         counts |= {peer: statement.rounds for peer, statement in statements.items()}
         counts |= {peer: model.rounds for peer, model in self.posted().items()}
         for peer, earlier in self._continued_rounds(statements.values()).items():
-            counts[peer] = min(rounds, counts.get(peer, 0) + earlier)
-        unconfirmed = {peer for peer, statement in statements.items() if not statement.model_sha256}
+            counts[peer] = min(completed_rounds, counts.get(peer, 0) + earlier)
+        # A member has ended if it has a final statement or a final model. A member without any
+        # statement counts as ended too.
+        unconfirmed = {peer for peer, statement in statements.items() if not statement.is_final}
         unconfirmed -= self.posted().keys()
         unmixed = self._notices.read(UNMIXED, local.progress.run)
         by_member = {}
@@ -283,9 +304,12 @@ class FinalModels:
         without restarting its round count.
         """
         local = self._local
-        # This run has only taken the earlier model, and counts its rounds from 0.
+        # `position.earlier` has the model's rounds that this run's round number leaves out. If
+        # there are any, this run has only taken the earlier model, and counts its rounds from 0.
         if local.progress.position.earlier:
             return {}
+        # A *part* says how much one member has trained the earlier model. The members' statements
+        # list the parts, and so does this peer's own count (`tally`). The highest number wins.
         parts = [part for statement in statements for part in statement.inherited]
         if (tally := local.contribution.tally) is not None:
             parts += tally.inherited
@@ -299,7 +323,7 @@ class FinalModels:
         return {
             peer: statement
             for peer, statement in self._statements().items()
-            if statement.model_sha256 and peer not in peers_with_notice
+            if statement.is_final and peer not in peers_with_notice
         }
 
     def _statements(self) -> dict[str, Statement]:

@@ -53,7 +53,7 @@ class MemberVersions:
         # By member id: the Trio time from which a silent member counts as an earlier release.
         self._silent_until: dict[str, float] = {}
         # By member id: (incarnation, protocol version) at the last link, if below ANNOUNCED_SINCE.
-        self._linked: dict[str, tuple[int, int]] = {}
+        self._older_links: dict[str, tuple[int, int]] = {}
 
     def known(self) -> dict[str, str]:
         """Return the releases by member id, as far as they are known."""
@@ -88,9 +88,9 @@ class MemberVersions:
         release.
         """
         overlay = self._local.overlay
-        announced = self._announced_releases() if self._linked else {}  # only to save work
+        announced = self._announced_releases() if self._older_links else {}  # only to save work
         protocols = {}
-        for peer, (incarnation, protocol) in self._linked.items():
+        for peer, (incarnation, protocol) in self._older_links.items():
             record = overlay.members.get(peer)
             if peer not in announced and record is not None and record.incarnation == incarnation:
                 protocols[peer] = protocol
@@ -106,7 +106,7 @@ class MemberVersions:
             record = self._local.overlay.members.get(peer)
             if protocol < ANNOUNCED_SINCE and record is not None:
                 linked[peer] = (record.incarnation, protocol)
-        self._linked = linked
+        self._older_links = linked
 
     def _announced_releases(self) -> dict[str, str]:
         """Return the releases that members have announced in their current incarnations, by id."""

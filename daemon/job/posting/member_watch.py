@@ -13,7 +13,8 @@ Terms:
 - a *study* is a job that lists the institutions that take part, its *sites*.
 
 Rules kept here:
-- it wakes on `LocalPeer.news`, so the messages of a round cost it nothing;
+- it wakes on `LocalPeer.news`, which is any change but the routine messages of a round. So these
+  cost it nothing;
 - a member without a link and without a notice on the topic READY counts as not ready. The
   exceptions are members from which no such notice can be expected (`_silent`);
 - a peer without a learner waits for no member, so it follows only their releases.
@@ -57,7 +58,9 @@ class MemberWatch:
         self._stored_run, self._stored_ended = json.loads(local.store.get(ENDED_KEY, '["", []]'))
 
     def begin_run(self) -> None:
-        """Forget what the members did in the last run."""
+        """Forget what the members did in the last run. Two facts outlast a run: whose releases are
+        too old (`older`), and whose scripts will probably come (`expected`).
+        """
         members = self._local.members
         self._local.members = Members(older=members.older, expected=members.expected)
 
@@ -82,6 +85,8 @@ class MemberWatch:
         notices = self._notices
         # With secure aggregation, members whose scripts have ended do not count anyway.
         remembers_ended = not job.privacy.secure_aggregation
+        # The topics: REASON says why a member does not train, STATEMENT how much it has trained,
+        # and SCRIPT that it expects to run a script.
         reports = Reports(
             reason_codes=notices.read(REASON, run),
             withdrawals=local.progress.withdrawals,
@@ -109,14 +114,16 @@ class MemberWatch:
         report over their links.
         """
         overlay = self._local.overlay
-        if not job.study.sites and job.peers_needed <= 1:
+        is_study = bool(job.study.sites)
+        if not is_study and job.peers_needed <= 1:
             return frozenset()  # the job waits for no member
         if self._notices.is_large_network:
             silent = frozenset(record.peer_id for record in overlay.members.live())
-        elif job.study.sites:
-            silent = frozenset()  # older releases cannot read a job with a roster
+        elif is_study:
+            silent = frozenset()  # older releases cannot read a study, so they are never ready
         else:
             silent = self._older()
+        # `graph.wanted` has the members to which this peer should have links.
         return silent - overlay.graph.wanted if silent else silent
 
     def _ended_before(self, run: str) -> frozenset[str]:
@@ -128,8 +135,9 @@ class MemberWatch:
         """
         if run != self._stored_run or not self._stored_ended:
             return frozenset()
-        authors = {notice.peer for notice in self._notices.of_all(REASON.name, run)}
-        return frozenset(self._stored_ended) - authors - self._local.view.states().keys()
+        heard_by_notice = {notice.peer for notice in self._notices.of_all(REASON.name, run)}
+        heard_over_link = self._local.view.states().keys()
+        return frozenset(self._stored_ended) - heard_by_notice - heard_over_link
 
     def _store_ended(self, run: str, ended: frozenset[str]) -> None:
         before = self._stored_ended if run == self._stored_run else []

@@ -73,7 +73,7 @@ class NoticeTable:
         self._chain_uses = Counter[bytes]()
         self._topic_counts = Counter[str]()  # the number of notices of each member
         self._text_bytes = 0
-        self._unsaved: set[Key] = set()
+        self._unsaved: set[Key] = set()  # added or removed since the last `save`
         self.changes = Counter[str]()  # how often each topic has changed
 
     def __iter__(self) -> Iterator[Notice]:
@@ -130,6 +130,8 @@ class NoticeTable:
         del self._by_topic[notice.topic][notice.peer]
         del self._by_id[identifier]
         self._count(notice, identifier, -1)
+        # Delete the entries that have become empty. A member can invent topics without end, so an
+        # unknown topic must leave nothing behind. A known topic keeps its count of changes.
         if notice.topic not in TOPICS and not self._by_topic[notice.topic]:
             del self._by_topic[notice.topic]
             del self.changes[notice.topic]
@@ -157,7 +159,7 @@ class NoticeTable:
 
     def save(self, store: JobStore) -> None:
         """Write the changes since the last call, in one transaction. Raises StoreFailed."""
-        texts = {}
+        texts = {}  # an empty text deletes the stored notice
         for key in self._unsaved:
             notice = self.get(key)
             texts[key] = "" if notice is None else base64.b64encode(NOTES.encode(notice)).decode()

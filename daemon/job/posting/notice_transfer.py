@@ -116,7 +116,7 @@ class NoticeTransfer:
         """Send the offers and requests that are due. Returns the Trio time for the next call."""
         links = self._local.overlay.links
         now = trio.current_time()
-        # By neighbour: the Trio time before which it gets no further offer.
+        # By neighbour: the Trio time before which it gets no further offer. All jobs share this.
         next_offer_at = self._local.notice_turns
         # Delete the pauses that are over, so that a neighbour with an entry is one that must wait.
         for peer in [peer for peer in next_offer_at if next_offer_at[peer] <= now]:
@@ -204,7 +204,7 @@ class NoticeTransfer:
         """Send the page that a neighbour asks for. Raises WireError."""
         outgoing = self._outgoing.get(peer)
         # Ignore a request that does not belong to the open offer.
-        if outgoing is None or outgoing.offer is None or _name(outgoing.offer) != request.offer:
+        if outgoing is None or outgoing.offer is None or _checksum(outgoing.offer) != request.offer:
             return
         ids = outgoing.offer.split()
         if len(ids) != len(request.wishes):
@@ -274,7 +274,7 @@ class NoticeTransfer:
             else:
                 wishes.append(WITHOUT_CHAIN)
                 incoming.chains[chain_id(identifier)] = chain
-        incoming.request = NoticeRequest(_name(incoming.offer), bytes(wishes))
+        incoming.request = NoticeRequest(_checksum(incoming.offer), bytes(wishes))
         incoming.wanted = wanted
         incoming.deadline = now + PATIENCE_S
         self._local.send(peer, incoming.request)
@@ -306,7 +306,7 @@ class NoticeTransfer:
         return notices
 
 
-def _name(offer: NoticeOffer) -> int:
+def _checksum(offer: NoticeOffer) -> int:
     """Return the checksum by which a request and a page refer to their offer."""
     return zlib.crc32(offer.ids)
 

@@ -9,8 +9,8 @@ A peer passes a new notice to its neighbours, and all notices to a new neighbour
 the following notices are sent without an offer, as whole `Notice` messages:
 - a peer's own notices, so that they arrive before its later messages;
 - all notices in a network of at most MAX_FLOODED members;
-- a new neighbour's own *binding* notices (`Topic.is_binding`). If the neighbour no longer knows
-  them, it learns that it was restored from a snapshot;
+- a new neighbour's own *binding* notices: those that it must never forget, such as its withdrawal
+  from the job. If it no longer knows them, it learns that its disk was restored from a snapshot;
 - new notices on an URGENT topic, in a network of at most MAX_PROGRAMS members.
 
 A *revoked* member has been removed from the whole network. A *blocked* one is ignored only here, by
@@ -69,8 +69,9 @@ PASS_S = 0.5  # the pause between two forwarded notices of one member on one top
 # save only a few kB for each notice.
 MAX_FLOODED = 8
 URGENT = (PACE.name, ORDER.name, MERGE.name)  # the next round depends on these topics
-# Every member has a notice on the topics PROGRAM and FINAL, and renews it several times. In a
-# network with more members than this, only a member's neighbours get these notices.
+# Every member has a notice on the topics PROGRAM (its release) and FINAL (its final model), and
+# renews it several times. In a network with more members than this, only a member's neighbours get
+# these notices.
 MAX_PROGRAMS = 200
 
 
@@ -144,7 +145,10 @@ class Notices:
 
     def about(self, topic: str, run: str) -> Iterator[Notice]:
         """Return the notices on a topic for one run, without those of blocked or revoked members.
-        In a closed study, only its sites speak about the run."""
+
+        In a *closed study* (a job for listed members only), the notices of other members are left
+        out too, unless they are of a kind that all members get.
+        """
         local = self._local
         for notice in self.newest(topic):
             if notice.run != run or local.trust.blocks(notice.peer):
@@ -226,7 +230,8 @@ class Notices:
                 if known is not None and _rank(known) >= _rank(notice):
                     continue
                 self._verify(notice)
-                # Drop a relay's notices. An honest neighbour of an older release forwards them.
+                # A *relay* is a member that only joins the connections of others. Drop its notices,
+                # but keep the link: an honest neighbour of an older release forwards them.
                 if not is_relay(notice.proof.chain):
                     self._accept(notice, sender=sender)
         finally:
@@ -248,8 +253,9 @@ class Notices:
         """
         if not _is_binding_notice_of(notice, self._local.overlay.my_id):
             return False
-        is_forgotten = _is_superseded(notice.run, self._local.progress.run)
-        return not is_forgotten and self.own_notices.is_unknown(notice)
+        # The notices of earlier runs are deleted on purpose, so their loss is no such sign.
+        is_of_earlier_run = _is_superseded(notice.run, self._local.progress.run)
+        return not is_of_earlier_run and self.own_notices.is_unknown(notice)
 
     def _verify(self, notice: Notice) -> None:
         """Raise WireError unless the notice's member has signed it."""
@@ -271,7 +277,9 @@ class Notices:
         is_small = self._local.network_size <= MAX_FLOODED
         # Queue the URGENT notices last, because the end of a queue is sent first.
         for notice in sorted(self.table, key=lambda notice: notice.topic in URGENT):
-            self._pass_on(notice, [peer], unasked=is_small or _is_binding_notice_of(notice, peer))
+            self._pass_on(
+                notice, [peer], without_offer=is_small or _is_binding_notice_of(notice, peer)
+            )
         self._has_work.set()
 
     def begin_run(self, run: str) -> None:
@@ -318,7 +326,7 @@ class Notices:
                 # Up to this number of members, the notice is sent without an offer.
                 max_flooded_members = MAX_PROGRAMS if notice.topic in URGENT else MAX_FLOODED
                 self._pass_on(
-                    notice, peers, unasked=self._local.network_size <= max_flooded_members
+                    notice, peers, without_offer=self._local.network_size <= max_flooded_members
                 )
 
     def _end_pause(self, key: Key) -> None:
@@ -327,13 +335,13 @@ class Notices:
         if key in self._held:
             self._to_forward.setdefault(key, self._held.pop(key))
 
-    def _pass_on(self, notice: Notice, peers: Iterable[str], *, unasked: bool) -> None:
-        """Offer a notice to neighbours. If `unasked` is true, or the notice is this peer's own,
-        send it without an offer.
+    def _pass_on(self, notice: Notice, peers: Iterable[str], *, without_offer: bool) -> None:
+        """Offer a notice to neighbours. If `without_offer` is true, or the notice is this peer's
+        own, send the whole notice at once.
         """
         is_own = notice.peer == self._local.overlay.my_id
         for peer in peers:
-            if not (unasked or is_own):
+            if not (without_offer or is_own):
                 self._transfer.queue(peer, notice)
             elif self._may_send(peer, notice):
                 self._local.send(peer, notice)
@@ -343,8 +351,9 @@ class Notices:
         the neighbour's protocol version, and MAX_PROGRAMS.
         """
         overlay = self._local.overlay
-        is_optional = notice.topic in (PROGRAM.name, FINAL.name) and notice.peer != overlay.my_id
-        if is_optional and self.is_large_network:
+        is_frequent_topic = notice.topic in (PROGRAM.name, FINAL.name)
+        is_forwarded = notice.peer != overlay.my_id
+        if is_frequent_topic and is_forwarded and self.is_large_network:
             return False
         knows_notices = overlay.version_of(peer) >= FIRST_VERSION
         return knows_notices and self._local.gate.may_receive(peer, notice)

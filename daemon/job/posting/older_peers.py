@@ -5,12 +5,12 @@ Terms:
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
 - a *base* is a pretrained model that a job builds on.
 
-Rules kept here:
-- such a peer refuses the whole job, so the job cannot be submitted while a neighbour is too old;
-- a job that uses no new setting has the same text as in earlier releases (`Job.to_json`), and every
-  peer can read it;
-- if a job uses secure aggregation, a peer that joins later with a release that lacks it does not
-  get the job, and is told to upgrade.
+Such a peer would refuse the whole job. So `spreading` calls `unknown_to` for each neighbour before
+it submits a job. A job that leaves all new settings at their defaults has the same text as in
+earlier releases (`Job.to_json`), and every peer can read it.
+
+An older peer can still join later. If its release lacks the job's secure aggregation, `offer_to`
+tells it to upgrade, and does not give it the job.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ class Orders:
 
     def give(self, order: str) -> None:
         """Send an order to all peers. Raises NotAnAuthor."""
-        if reason := self._authors.own_objection():
+        if reason := self._authors.own_objection():  # why this peer may not submit jobs, or ''
             raise NotAnAuthor(reason)
         last = self._newest_valid()
         # Date the order after the last one, so that it counts even if this clock is behind.
@@ -60,7 +60,8 @@ class Orders:
         local = self._local
         newest = self._newest_valid()
         local.merges_for_all = self._newest_valid(MERGE) is not None
-        # Each holds the reason as text, or "" if there is no such order.
+        # These two fields say who has given the order, or are '' if there is no such order. So
+        # GO_ON needs no case of its own: it leaves both empty.
         before = local.paused_for_all, local.stopped_for_all
         local.paused_for_all = ""
         local.stopped_for_all = ""
@@ -93,6 +94,7 @@ class Orders:
     def _newest_valid(self, topic: Topic[str] = ORDER) -> Notice | None:
         """Return the current run's newest notice on a topic from a member that may give orders."""
         orders = self._notices.about(topic.name, self._local.progress.run)
+        # `proof.chain` has the sender's certificates, which name its role.
         allowed = [
             notice for notice in orders if not self._authors.objection_to(notice.proof.chain)
         ]

@@ -16,6 +16,8 @@ Terms:
 - the *owner* is the person or organization that runs a peer;
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
 - a network has a *first* job, and can have *added* jobs that run beside it;
+- a *closed* study is one in which only its sites train and get results;
+- a site is *expected* unless the job leaves it out (`study.without`);
 - `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 
 Rules kept here:
@@ -110,6 +112,7 @@ class Readiness:
         local = self._local
         start = local.progress.start
         job = posted.job
+        # Reserve the sites' names, so that no other member is shown under such a name.
         local.sites.listed.update(site.casefold() for site in job.study.sites)
         # Describe each site from its member's flags, and from its reason for not training.
         flags = self._notices.read(READY, posted.run)
@@ -209,6 +212,7 @@ class Readiness:
         study = posted.job.study
         # A member that has trained has sent a signed *statement* about its part.
         trained = {notice.peer for notice in self._notices.of_all(STATEMENT.name, posted.run)}
+        # `whole` is the network with all its members, also those that a closed study shuts out.
         live = local.closed_group.whole.members.live()
         peers = {record.peer_id for record in live if record.learner}
         peers |= trained | local.progress.withdrawals.keys()
@@ -252,18 +256,44 @@ class Readiness:
         """Return the standing of the site whose member is `peer`, and an explanation or ''.
 
         `reason` is the code with which the member has said why it does not train, or ''."""
-        local = self._local
-        overlay = self._local.overlay
+        has_reported = peer in flags or bool(reason)
+        if (obstacle := self._obstacle_of(peer, has_reported=has_reported)) is not None:
+            return obstacle
         member_flags = flags.get(peer, ReadyFlags())
-        record = overlay.members.get(peer)
-        # The first case that applies decides. First come the reasons why the site cannot take part
-        # at all.
+        # `lacks_members` counts only when every expected site has a member, because the owner of
+        # `peer` is not asked to approve members before that (`ApprovalKeeper.needed`).
+        if member_flags.lacks_members and all(
+            map(self._local.sites.members_of, posted.job.study.expected)
+        ):
+            return Standing.NOT_APPROVED, "its owner has yet to approve sites that joined later"
+        if not member_flags.is_ready:
+            return self._standing_if_not_ready(posted.job, reason)
+        if self._lacks_link(peer, posted.run):
+            return Standing.NOT_LINKED, Message(
+                "it is ready, but has no link to this peer yet",
+                page="it is ready, but not connected to your site yet",
+            )
+        return Standing.READY, ""
+
+    def _obstacle_of(
+        self, peer: str, *, has_reported: bool
+    ) -> tuple[Standing, Message | str] | None:
+        """Return the standing and explanation of a member whose own flags do not matter: it cannot
+        take part, or this peer cannot see its state. Returns None for any other member.
+
+        `has_reported` is true if the member has sent its flags or a reason code for this run.
+        """
+        local = self._local
+        overlay = local.overlay
+        record = overlay.members.get(peer)  # its entry in the member table
+        # The first case that applies decides.
         if kind := local.progress.withdrawals.get(peer):
             return Standing.DECLINED if kind == reasons.DECLINED else Standing.WITHDRAWN, ""
         if record is None or not overlay.members.is_live(peer):
             return Standing.AWAY, ""
-        # The member's release is too old for studies, and it has sent no notice about this run.
-        if peer in local.members.older and peer not in flags and not reason:
+        # `members.older` has the members whose releases seem too old for studies. A notice about
+        # this run proves that the member can read the study after all.
+        if peer in local.members.older and not has_reported:
             return Standing.TOO_OLD, Message(
                 "its gossipd cannot read a job with a roster",
                 page="its gossipd cannot read a study",
@@ -272,7 +302,8 @@ class Readiness:
             return Standing.TOO_OLD, "a closed study needs gossipd 0.4.0"
         if local.is_outside:
             return Standing.NOT_SHOWN, "only the sites of a closed study see each other's states"
-        # In a job that was added later, a member is a learner only once its owner has joined it.
+        # `record.learner` says whether the member trains this job. In an added job, that is true
+        # only once its owner has joined the job.
         if not record.learner and local is not self._first_job:
             return Standing.NOT_APPROVED, Message(
                 "it has not joined this job (gossipctl job join)",
@@ -286,28 +317,22 @@ class Readiness:
             return Standing.NOT_READY, Message(
                 "this peer's owner has blocked it", page="your site has blocked it"
             )
-        # `lacks_members` counts only when every expected site has a member, because the owner of
-        # `peer` is not asked to approve members before that (`ApprovalKeeper.needed`).
-        if member_flags.lacks_members and all(
-            map(local.sites.members_of, posted.job.study.expected)
-        ):
-            return Standing.NOT_APPROVED, "its owner has yet to approve sites that joined later"
-        if member_flags.is_ready:
-            # The site says that it is ready. Before the study begins, a site that will be this
-            # peer's neighbour must also have said so over a link. Otherwise the first round would
-            # go on without that partner.
-            needs_link = overlay.members.me.learner and peer in overlay.graph.wanted
-            if (
-                needs_link
-                and self._begun_run != posted.run
-                and not local.trainers.reports_ready(peer)
-            ):
-                return Standing.NOT_LINKED, Message(
-                    "it is ready, but has no link to this peer yet",
-                    page="it is ready, but not connected to your site yet",
-                )
-            return Standing.READY, ""
-        # The site is not ready. Explain that by its own reason, if it has given one.
+        return None
+
+    def _lacks_link(self, peer: str, run: str) -> bool:
+        """Whether the study has to wait for a link to a member that says that it is ready.
+
+        Before the study begins, a site that will be this peer's neighbour must also have said so
+        over a link. Otherwise the first round would go on without that partner.
+        """
+        overlay = self._local.overlay
+        needs_link = overlay.members.me.learner and peer in overlay.graph.wanted
+        has_begun = self._begun_run == run
+        return needs_link and not has_begun and not self._local.trainers.reports_ready(peer)
+
+    def _standing_if_not_ready(self, job: Job, reason: str) -> tuple[Standing, Message | str]:
+        """Explain why a member is not ready, by its reason code if it has given one."""
+        local = self._local
         if reason == reasons.APPROVAL:
             return Standing.NOT_APPROVED, ""
         if not reason and (local.paused_for_all or local.stopped_for_all):
@@ -319,4 +344,4 @@ class Readiness:
         codes = [entry.partition(":")[0] for entry in reason.split("|")]  # "code:detail|code"
         is_misfit = any(code in MISFIT_CODES for code in codes)
         site_standing = Standing.MISFIT if is_misfit else Standing.NOT_READY
-        return site_standing, reasons.text_of(reason, posted.job.data.columns)
+        return site_standing, reasons.text_of(reason, job.data.columns)

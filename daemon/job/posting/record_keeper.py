@@ -124,7 +124,9 @@ class RecordKeeper:
 
         With `at_once`, this peer's statement is renewed even if its rounds have not doubled."""
         local = self._local
-        local.run_table.put({})  # retry the writes that failed because the disk was full
+        # The table of runs keeps the writes that failed because the disk was full. An empty write
+        # tries them again.
+        local.run_table.put({})
         posted = self._posted
         tally = local.contribution.tally
         if posted is None or tally is None:
@@ -172,7 +174,8 @@ class RecordKeeper:
 
         Right after the run's end, this waits briefly for the final statements of the other
         sites."""
-        # No learner has loaded this run here, so this peer has no record of its own.
+        # The tally is None until the training process has loaded the run. Until then, this peer has
+        # no record of its own.
         if self._local.contribution.tally is None and run == self._current_run:
             return self.of_others()
         record = self.current()
@@ -209,7 +212,7 @@ class RecordKeeper:
         for signed in record.signed:
             is_live = self._local.overlay.members.is_live(signed.peer)
             takes_part = is_live and signed.peer not in self._local.members.left_out
-            if takes_part and not _is_final(signed.read()):
+            if takes_part and not signed.read().is_final:
                 return True
         return False
 
@@ -238,7 +241,7 @@ class RecordKeeper:
         """Bring the record in line with the received statements, by the rules of this module."""
         record = self._record
         # The first call with a final model still accepts sites. Later calls find the record frozen.
-        is_frozen = bool(tally.model_sha256) and tally.model_sha256 == record.model_sha256
+        is_frozen = tally.has_final_model and tally.model_sha256 == record.model_sha256
         record.model_sha256 = tally.model_sha256
         self._adopted_contributors = self._find_adopted_contributors(tally)
         tally.is_left_out = self._is_missing_from_adopted_model(self._local.overlay.my_id)
@@ -259,11 +262,11 @@ class RecordKeeper:
         if statement.is_empty:
             return False
         record = self._record
-        has_same_model = _is_final(statement) and statement.model_sha256 == record.model_sha256
+        has_same_model = statement.is_final and statement.model_sha256 == record.model_sha256
         previous = record.signed.get(peer)
         if previous is not None:
             # A frozen record replaces a final statement only by one about the record's own model.
-            return not is_frozen or has_same_model or not _is_final(previous.read())
+            return not is_frozen or has_same_model or not previous.read().is_final
         # The site is new. If there is room, accept it for one of three reasons: it has ended with
         # this peer's model; its training may be mixed into this peer's model, which is not final
         # yet; or it has contributed to the model that this peer has adopted.
@@ -277,7 +280,7 @@ class RecordKeeper:
 
         The set is empty until a final statement lists them. It has each contributor's short id and,
         where known, its full id and its id after a change of key."""
-        if not (tally.is_taken and tally.model_sha256):
+        if not (tally.is_taken and tally.has_final_model):
             return frozenset()
         my_id = self._local.overlay.my_id
         # Search the received statements, and the stored ones, whose notices may be gone.
@@ -326,12 +329,12 @@ class RecordKeeper:
         # the run has ended. A first statement is not sent if the others' records are full.
         has_sent_before = self._notices.own(STATEMENT.name) is not None
         has_room = has_sent_before or len(self._received_statements()) < MAX_SIGNED_SITES
-        if has_room and (statement.is_shared or _is_final(statement)):
+        if has_room and (statement.is_shared or statement.is_final):
             self._notices.send(notice, at_once=True)
 
     def _has_signed_with_old_key(self, statement: Statement) -> bool:
         """Whether the record has this peer's final statement already, under an earlier id."""
-        if not _is_final(statement):
+        if not statement.is_final:
             return False
         for signed in self._record.signed.values():
             earlier = signed.read()
@@ -395,7 +398,7 @@ def _is_renewal_due(previous: Statement, current: Statement, *, at_once: bool) -
     if current == previous:
         return False
     # A final statement is renewed only for another model, or when the model is first shared.
-    if _is_final(current):
+    if current.is_final:
         return (
             current.model_sha256 != previous.model_sha256 or current.is_shared != previous.is_shared
         )
@@ -403,10 +406,6 @@ def _is_renewal_due(previous: Statement, current: Statement, *, at_once: bool) -
     # less than half of the true number.
     have_rounds_doubled = previous.rounds > 0 and current.rounds >= 2 * previous.rounds
     return at_once or have_rounds_doubled or current.gaps != previous.gaps
-
-
-def _is_final(statement: Statement) -> bool:
-    return bool(statement.model_sha256)
 
 
 def _as_signed(notice: Notice) -> Signed:

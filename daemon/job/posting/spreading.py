@@ -9,6 +9,11 @@ Each submission starts a new *run*. A job is *void* if its author is no longer a
 job then replaces it. Of `LocalPeer`, `report` emits an event for the owner, and `remember` writes
 to the store on disk.
 
+A *snapshot* is an old copy of this peer's disk. Restoring it could undo a decision of the owner. So
+after such a decision, `timeline.mark()` sends all members a signed mark. If they later return a
+mark or a job that this peer has signed and does not know, it detects the restore
+(`daemon.snapshots`).
+
 This peer's *owner* makes three kinds of decision:
 - whether a job may train here (`approve`);
 - which members count as partners in secure aggregation, or "secure sums" (`approve_members`);
@@ -16,7 +21,8 @@ This peer's *owner* makes three kinds of decision:
   setting learner.allow (`allow`), and a stored list that the owner edits by command (`permit`).
 
 Rules kept here:
-- a job is stored before it becomes the current one, and is current before it is sent on;
+- this peer's own job is stored before it becomes the current one. Any job is written to the store,
+  and is current, before it is sent on;
 - a job whose author may not submit jobs here is reported, and neither accepted nor sent on;
 - a neighbour's job that this version cannot read is reported and ignored: it may be newer.
 """
@@ -172,7 +178,8 @@ class JobSpreader:
         approval = self.board.approval_by_submission(posted, is_repeat=is_repeat)
         entries = _job_entries(posted, own=True) | _approval_entries(approval)
         entries |= self.approval_keeper.entries_for_submission(posted)
-        # A peer whose own job is lost with the power would count as restored (`daemon.snapshots`).
+        # Write durably. If a power cut lost the job, neighbours would return it with this peer's
+        # signature, and the peer would conclude that it was restored from a snapshot.
         await self._store.in_thread(partial(self._store.put, entries, durable=True))
         return posted, approval
 
@@ -197,26 +204,28 @@ class JobSpreader:
         """
         # An approval that also covers later jobs is *standing*. It is stored as the job's `kind`:
         # its model, data and privacy settings.
+        is_standing = later or stays_standing
+        # A new standing approval also covers a small growth of the owner's data. One that merely
+        # stays covers that only if it did so before.
         covers_growth = later or (stays_standing and self.board.approval.covers_growth)
-        later = later or stays_standing
         approval = Approval(
             posted.run,
             posted.text,
-            kind_of(posted.job) if later else "",
+            kind_of(posted.job) if is_standing else "",
             lowered_for=posted.run if lowers else "",
             covers_growth="yes" if covers_growth else "",
         )
+        # WITHDRAWAL_UNKNOWN is the stored form of `board.is_restored`, which an approval ends.
         entries = _approval_entries(approval) | {WITHDRAWAL_UNKNOWN: ""}
         entries |= self.approval_keeper.entries_for_approval(posted, members)
         await self._store.in_thread(self._store.put, entries)
-        # The owner has ended a standing approval. Mark that, so that a restore from an older
-        # snapshot, which would bring the approval back, is detected (`daemon.snapshots`).
-        if self.board.approval.kind and not later:
+        # The owner has ended a standing approval, which an older snapshot would bring back.
+        if self.board.approval.covers_later_jobs and not is_standing:
             self._local.timeline.mark()
         self.board.approval = approval
         self.board.is_restored = False
         self.approval_keeper.load()
-        self._local.report("job.approved", {"run": posted.run, "later": later})
+        self._local.report("job.approved", {"run": posted.run, "later": is_standing})
 
     def end_approval(self) -> None:
         """Forget the owner's approval, including an approval of later jobs."""
@@ -282,7 +291,8 @@ class JobSpreader:
         job = as_chosen_for(job, open_keys(job), posted.job)
         if job.gossip.wire == "auto":
             job = with_wire(job, posted.job.gossip.wire)
-        if job.privacy.secure_aggregation and job.training.min_peers == 1:
+        leaves_group_size_open = job.training.min_peers == 1  # the default
+        if job.privacy.secure_aggregation and leaves_group_size_open:
             job = replace(job, training=replace(job.training, min_peers=posted.job.peers_needed))
         if posted.job != job:
             reason = (
@@ -391,9 +401,8 @@ class JobSpreader:
         if objection := self._authors.objection(offer):
             self._local.report("job.unauthorised", {"from": short(peer), "reason": objection})
             return
-        # This peer has signed that job and does not remember it, so it may have been restored from
-        # a snapshot.
-        if self._is_lost(posted):
+        # Report the sign of a restore from a snapshot, with the time of the forgotten signature.
+        if self._is_forgotten_own_job(posted):
             self._local.timeline.on_unknown_word(posted.proof.at)
         previous = self.board.posted
         self.board.post(posted)
@@ -410,7 +419,7 @@ class JobSpreader:
         self._on_posted()
         self._send_on(posted, but=peer)
 
-    def _is_lost(self, posted: PostedJob) -> bool:
+    def _is_forgotten_own_job(self, posted: PostedJob) -> bool:
         """Whether a job from a neighbour carries this peer's signature, but is newer than the last
         job that the store knows to have signed. That is a sign of a restore from a snapshot.
 

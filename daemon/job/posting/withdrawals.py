@@ -142,8 +142,9 @@ class Withdrawals:
         notice = self._notices.own(WITHDRAWAL.name)
         if board.withdrawal or notice is None or notice.text not in (DECLINED, WITHDRAWN):
             return
-        # Do not reinstate it if the owner has approved the job since the restore, or if the notice
-        # is newer than the restore (`stale_at`).
+        # Do not reinstate it if the owner has approved the job since the restore, which has cleared
+        # `is_restored`. Nor if the notice is newer than the restore: then the owner has taken it
+        # back since. `stale_at` is the time of the last restore, or 0 if there was none.
         has_approved_since = board.approval.run and not board.is_restored
         if has_approved_since or notice.proof.at > stale_at(self._local.store):
             return
@@ -166,9 +167,10 @@ class Withdrawals:
 
     def _update(self) -> None:
         """Announce the owner's decision if that is due, and collect the decisions of all owners."""
-        # Announce only with a valid certificate and a job. Neighbours treat a notice as forged if
-        # its certificate is not valid, or dates from before this peer joined their network. A peer
-        # that has a job joins no other network.
+        # Neighbours treat a notice as forged in two cases, so announce in neither:
+        # - it was signed before this peer joined their network. That cannot happen once this peer
+        #   has a job, because it then joins no other network;
+        # - this peer's certificate is not valid now, which `signer.knows` checks.
         if not self._is_announced and self._board.posted is not None:
             overlay = self._first_job.overlay
             me = overlay.members.me  # this entry has no address while no daemon runs

@@ -10,7 +10,10 @@ Terms:
 - the *store* is the daemon's database on disk;
 - a round *rests* if it takes no training steps, and only averages (*mixes*) models;
 - a *plan* (`PrivacyPlanned`) says with how much noise, and for how many more rounds, a run may
-  train.
+  train. Its `steps` are those of one round, `noise` is the noise multiplier of DP-SGD, and `rate`
+  is the sampling rate;
+- a script that does not use `gossipd.private` takes *uncounted* steps: gossipd cannot check their
+  privacy. The plan for such a script has the rate 0.
 
 Rules kept here:
 - the steps of a round are written to disk before the learner takes them. After `kill -9` at any
@@ -79,14 +82,14 @@ class Ledger:
         self._owner = owner  # the owner's limit for ε over all jobs; 0 for no limit
         self._plan: PrivacyPlanned | None = None  # None until the next round makes a plan
         self._rounds_left = 0  # how many more rounds the limits allow
-        self._is_counted = True  # False if this round's steps should be counted but cannot be
+        self._is_counted = True  # False while a private job's script takes uncounted steps
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
         self._replans = 0  # counts the calls of `replan`, to detect one during planning
         self._next_mark_at = -math.inf  # see MARK_S
         # The round whose steps were counted before that round began; 0 for none.
         self._counted_ahead = 0
         self.is_declared = False
-        """Whether a training script has taken steps whose privacy is not checked."""
+        """Whether a script has taken uncounted steps, so that its ε is only declared."""
         self.warning = NO_MESSAGE  # why the last round could not train; empty if it could
 
     @property
@@ -109,7 +112,7 @@ class Ledger:
         """Record that something not covered by ε enters the run's model. If the write fails, the
         store reports the error and the next round tries again."""
         self._unwritten.add(cause)
-        self._local.contribution.on_planned(None)
+        self._local.contribution.on_planned(None)  # this peer no longer reports an ε for the model
         await self._write_uncounted()
 
     async def _write_uncounted(self) -> None:
@@ -186,8 +189,7 @@ class Ledger:
                     self._rounds_left = new_plan.rounds
                     self._reserve(new_plan)
         plan = self._plan
-        # A plan has no sampling rate if a script trains without `gossipd.private`.
-        self._is_counted = bool(plan.rate)
+        self._is_counted = _has_counted_steps(plan)
         if not self._is_counted:
             return NO_MESSAGE
         # Step 2: check that the budget allows another round, and write the round's steps to disk.
@@ -211,7 +213,7 @@ class Ledger:
 
     def _reserve(self, plan: PrivacyPlanned) -> None:
         """Tell the other jobs which steps this run will still take."""
-        steps = plan.steps * self._rounds_left if plan.rate else 0
+        steps = plan.steps * self._rounds_left if _has_counted_steps(plan) else 0
         self._local.planned_steps[self._run] = PrivateSteps(self._run, plan.noise, plan.rate, steps)
 
     async def _make_plan(self, number: int) -> PrivacyPlanned:
@@ -229,15 +231,17 @@ class Ledger:
             (entry.run == self._run, entry.noise, entry.rate, entry.steps) for entry in taken
         )
         declared_by_run = await store.in_thread(declared, store)
-        # *Declared* ε is what the owner has stated as spent, apart from the counted steps. Subtract
-        # it from the owner's limit. The result must stay above 0, because 0 means no limit.
+        # `declared_by_run` has the ε that the owner has stated as spent, apart from the counted
+        # steps. Subtract it from the owner's limit. The result must stay above 0, because 0 means
+        # no limit.
         limit = max(1e-6, owner.epsilon - sum(declared_by_run.values())) if owner.epsilon else 0.0
         command = PlanPrivacy(
             number, steps, limit, owner.delta, declared_by_run.get(self._run, 0.0)
         )
         plan, _ = await self._learner.call(command, PrivacyPlanned)
+        # Note the ε that this peer reports to the other members for the run's model.
         self._local.contribution.on_planned(
-            await self._epsilon_of_model(plan) if plan.rate else None
+            await self._epsilon_of_model(plan) if _has_counted_steps(plan) else None
         )
         return plan
 
@@ -263,12 +267,10 @@ class Ledger:
         if plan.rounds:
             steps.append((plan.noise, plan.rate, plan.steps * plan.rounds))
         counted, _ = await self._learner.call(CountPrivacy(tuple(steps)), PrivacyCounted)
+        epsilon = counted.epsilon + sum(declared_by_run.get(run, 0) for run in runs)
         # Round up to two decimals. Further digits would reveal something about the number of
         # records.
-        return (
-            math.ceil(100 * (counted.epsilon + sum(declared_by_run.get(run, 0) for run in runs)))
-            / 100
-        )
+        return math.ceil(100 * epsilon) / 100
 
     def _why_spent(self) -> Message:
         spent = Message(
@@ -279,6 +281,11 @@ class Ledger:
             limit = f"your limit for all studies is ε = {self._owner.epsilon:g}"
             return spent.with_remedies(Remedy("see gossipctl privacy", page=limit))
         return spent.with_remedies(f"the job's limit is ε = {self._job.privacy.epsilon:g}")
+
+
+def _has_counted_steps(plan: PrivacyPlanned) -> bool:
+    """Whether the ledger can count a plan's steps, which needs their sampling rate."""
+    return bool(plan.rate)
 
 
 def uncounted(store: JobStore, run: str) -> list[str]:
