@@ -44,6 +44,7 @@ STABLE_S = 120.0
 # How long a script may take to save after it was told to finish, and to end after SIGTERM.
 SAVE_S = 30.0
 TERMINATE_S = 5.0
+COMMAND_NOT_FOUND = 127  # the exit code that a shell gives a command that cannot be started
 
 
 class ScriptProcess:
@@ -61,7 +62,9 @@ class ScriptProcess:
         # `_problem` says why the script is not restarted, and `_crash` why it is being restarted.
         self._problem = NO_MESSAGE
         self._crash = NO_MESSAGE
-        self._tries = 0  # the number of calls of `retry`
+        # Counts the calls of `retry`, which comes whenever training restarts, as for a new job. If
+        # the number changes while a script runs, that script was started for an earlier attempt.
+        self._attempt = 0
         self._scope = trio.CancelScope()  # cancelling this scope ends the running process
         self._ended = trio.Event()  # set while no script runs
         self._ended.set()
@@ -89,7 +92,7 @@ class ScriptProcess:
         """Allow the script to start again, even if it has ended by itself or has failed."""
         self._problem = NO_MESSAGE
         self._crash = NO_MESSAGE
-        self._tries += 1
+        self._attempt += 1
         self._local.touch()
 
     async def run(self) -> None:
@@ -99,20 +102,22 @@ class ScriptProcess:
             while not self._is_needed():
                 await self._local.news()
             began = trio.current_time()
-            tries = self._tries
-            code, tries_at_last_turn = await self._run_once()
-            had_turn = tries_at_last_turn is not None
+            attempt_at_start = self._attempt
+            code, attempt_at_last_turn = await self._run_once()
+            had_turn = attempt_at_last_turn is not None
             # A script can outlive a change of the job. It has crashed only if it had a turn in the
-            # current job.
-            has_crashed = code != 0 and tries_at_last_turn == self._tries
-            if tries != self._tries and not has_crashed:
+            # current attempt.
+            has_crashed = code != 0 and attempt_at_last_turn == self._attempt
+            if attempt_at_start != self._attempt and not has_crashed:
                 continue  # the script ran for an earlier job, or its owner ended it
+            # The script has finished, or has a mistake. `_problem` keeps it from starting again.
             if code == 0 or not had_turn:
                 self._problem = self._why_ended(code)
                 self._local.report(
                     "script.ended", {"exit_code": code, "reason": str(self._problem)}
                 )
                 continue
+            # The script has crashed: start it again after a delay.
             wait_s = FIRST_RESTART_S if trio.current_time() - began > STABLE_S else wait_s
             reason = last_line(self._log) or f"exit code {code}"
             self._local.report("script.died", {"reason": reason, "restart_in_s": wait_s})
@@ -147,24 +152,25 @@ class ScriptProcess:
     async def _run_once(self) -> tuple[int, int | None]:
         """Run the script to its end.
 
-        Returns its exit code, and the value of `_tries` at its last turn. That value is None if the
-        script had no turn.
+        Returns its exit code, and the value of `_attempt` at its last turn. That value is None if
+        the script had no turn.
         """
         code = 0
-        last_turn: int | None = None
+        attempt_at_last_turn: int | None = None
 
         async def watch() -> None:
-            nonlocal last_turn
+            nonlocal attempt_at_last_turn
             while True:
+                # Once the network has accepted the script's model, the script has its turns.
                 if self._local.progress.state.has_joined:
-                    last_turn = self._tries
+                    attempt_at_last_turn = self._attempt
                 await self._local.news()
 
         try:
             process, tree = await self._start()
         except (OSError, ValueError) as error:
             self._log.write_text(f"{self._config.learner.script}: {error}\n", encoding="utf-8")
-            return 127, None
+            return COMMAND_NOT_FOUND, None
         self._ended = trio.Event()
         try:
             async with trio.open_nursery() as nursery:
@@ -176,7 +182,7 @@ class ScriptProcess:
         finally:
             await _end(process, tree)
             self._ended.set()
-        return code, last_turn
+        return code, attempt_at_last_turn
 
     async def _start(self) -> tuple[trio.Process, ProcessTree]:
         """Start the script in a process tree of its own, with its output in a new log file.

@@ -10,7 +10,11 @@ Terms:
 - in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
   some other peers, its *partners*;
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *joint model* is a model of which all peers hold an identical copy.
+- the *exchange* sends and receives the models. It is `lockstep` if neighbours wait for each other
+  in each round; otherwise the mode is *async*. It `is_joint` if all peers hold an identical model,
+  as with secure aggregation. Its `lead` is how many rounds a partner may be ahead or behind;
+- `was_joint` means something else: that this peer has trained this run together with others;
+- the `view` has the states that the neighbours have reported.
 """
 
 from __future__ import annotations
@@ -85,7 +89,8 @@ class RoundCounter:
         linked = local.overlay.links.keys()
         if exchange.lockstep:
             return local.view.partners(own_state, linked, lead=exchange.lead)
-        leaders = self.leaders() if self.repeats else {}
+        was_cut_off = self.repeats > 0
+        leaders = self.leaders() if was_cut_off else {}
         ahead = {peer for peer, round in leaders.items() if round > own_state.round}
         return local.view.partners(own_state, linked - ahead, lead=math.inf)
 
@@ -102,16 +107,15 @@ class RoundCounter:
         # A round counts if it has partners, or if this peer has never trained with others.
         if partners or not self._position.was_joint:
             return True
-        # A peer that hears a stalled neighbour is not cut off from it.
+        # Without partners, the round still counts in two cases, in which this peer is not cut off:
+        # it skips a neighbour that makes no progress (STALLED), or a neighbour has completed this
+        # round already.
         skips_partner = any(
             state.run == own_state.run and state.state == STALLED and own_state.fits(state)
             for state in view.states().values()
         )
-        # A round without partners also counts if a neighbour is ahead, but not so far that this
-        # peer has to jump. In all other cases the round is repeated.
-        return (
-            skips_partner or view.progress(own_state.run) > own_state.round
-        ) and not self.leaders()
+        is_in_contact = skips_partner or view.progress(own_state.run) > own_state.round
+        return is_in_contact and not self.leaders()
 
     def end_round(self, number: int, *, counts: bool) -> None:
         """Advance to round `number` if it counts; otherwise count a repeat."""
@@ -138,7 +142,7 @@ class RoundCounter:
         # This peer belongs to the leader's group now, so it takes over that group's size
         # (`company`). With its earlier group size, it could jump back and forth for ever.
         if (state := view.state(leader)) is not None and state.company:
-            # This includes members that have gone.
+            # A group cannot be larger than the member table, which includes members that have gone.
             member_count = len(self._local.overlay.members.members())
             self._position.group_size = min(state.company, member_count)
         return self._position.round

@@ -101,7 +101,7 @@ class Rounds:
         self._sizes = KnownSizes(local, job)
         # The counters of sent and received bytes at the start of a discarded round. The next result
         # counts from there, so it includes that round's traffic.
-        self._unreported: tuple[int, int] | None = None
+        self._bytes_before_discarded: tuple[int, int] | None = None
         local.progress.position.is_spent = False  # until this learner has done a round
 
     async def run(
@@ -114,44 +114,24 @@ class Rounds:
         LearnerFailed or LearnerDied.
         """
         local = self._local
-        work = self._work
         counter = self._counter
-        # Step 1: begin the exchange. If it plans a turn of several rounds, `number` becomes the
-        # last of these rounds.
-        await self._sizes.before_round(work)
+        # Step 1: begin the exchange. If it plans a turn of several rounds, the result gets the
+        # number of the last of these rounds.
+        await self._sizes.before_round(self._work)
         started = trio.current_time()
         local.progress.waits.begin_round()
-        bytes_before = self._unreported or (local.bytes_sent, local.bytes_received)
+        bytes_before = self._bytes_before_discarded or (local.bytes_sent, local.bytes_received)
         have_peers_changed = await self._exchange.before_training(number)
+        # `planner` is None unless this turn has a plan. `Turn()` is a plain turn of one round.
         planner = self._planner if self._planner and self._planner.turn else None
         turn = (planner and planner.turn) or Turn()
         number += turn.span - 1
         self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         # Step 2: train, unless the privacy budget does not allow it.
-        rests = await self._ledger.rests(number, has_ended=bool(work.ended))
-        total_records = local.sizes.total
-        site_count = len(local.sizes.counted)
-        # With `training.round_s`, sites take unequal steps, and scale their updates to this number.
-        effective_steps = self._paces.effective_steps(number)
-        command = RunLocal(
-            number,
-            have_peers_changed,
-            self._lie_to,
-            rests,
-            total_records,
-            site_count,
-            effective_steps,
-            is_planned=planner is not None,
-            span=turn.span,
-            overlap=turn.overlap,
+        rests = await self._ledger.rests(number, has_ended=bool(self._work.ended))
+        done, vectors = await self._train(
+            number, turn, rests=rests, restart=have_peers_changed, is_planned=planner is not None
         )
-        done, vectors = await work.train(command)
-        self._paces.announce(number, done.steps)
-        if self._exchange.is_joint:
-            self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
-        if done.steps:
-            local.contribution.on_steps(number, local.progress.data.samples, span=turn.span)
-            await self._ledger.on_steps()
         # Step 3: prepare the message. With a plan, the partners first agree on its compression.
         if planner is not None:
             vectors = await planner.encode(done)
@@ -181,15 +161,45 @@ class Rounds:
             await self._leaks.end(number)
         # Step 5: evaluate, and collect the result. A discarded round has no result.
         if self._exchange.is_joint and not averaged.counts:
-            self._unreported = bytes_before
+            self._bytes_before_discarded = bytes_before
             return None
-        self._unreported = None
+        self._bytes_before_discarded = None
         # With secure aggregation, the partners are the members of the sum.
         partners = averaged.gathered.summed or partners
         counter.update_group_size(partners, trio.current_time() - started)
         averaged = await self._with_completed(averaged)
         await self._evaluator.after_mixing()
         return self._result(number, done, averaged, started=started, bytes_before=bytes_before)
+
+    async def _train(
+        self, number: int, turn: Turn, *, rests: bool, restart: bool, is_planned: bool
+    ) -> tuple[LocalDone, Buffer]:
+        """Let the learner take the turn that ends with round `number`, and record its steps.
+        Returns the learner's reply and this peer's message. The flags are those of `RunLocal`.
+        """
+        local = self._local
+        command = RunLocal(
+            number,
+            restart=restart,
+            lie_to=self._lie_to,
+            rests=rests,
+            records=local.sizes.total,
+            sites=len(local.sizes.counted),
+            # With `training.round_s`, sites take unequal steps, and scale their updates to this
+            # number.
+            effective_steps=self._paces.effective_steps(number),
+            is_planned=is_planned,
+            span=turn.span,
+            overlap=turn.overlap,
+        )
+        done, vectors = await self._work.train(command)
+        self._paces.announce(number, done.steps)
+        if self._exchange.is_joint:
+            self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
+        if done.steps:
+            local.contribution.on_steps(number, local.progress.data.samples, span=turn.span)
+            await self._ledger.on_steps()
+        return done, vectors
 
     async def finish(self) -> bool:
         """After the last round, complete the open exchanges. Returns whether another peer's model
@@ -394,7 +404,8 @@ def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, di
     A Byzantine-robust rule, or an algorithm that weights by age or by loss, may have changed the
     weights in `gathered`.
     """
-    # Keep the planned weights if the learner reports none, and for secure sums and push-sum.
+    # Keep the planned weights if the learner reports none, for a secure sum (`summed`), and for an
+    # algorithm that `pushes` (push-sum).
     if mixed.weights is None or gathered.summed or job.traits.pushes:
         return gathered.own_weight, gathered.weights
     used = dict(zip(gathered.received, mixed.weights, strict=True))

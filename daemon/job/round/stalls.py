@@ -64,7 +64,7 @@ class _Call:
     # The gap from which this command counts as stalled.
     limit_s: float
     # When it last made progress.
-    moved_at: float
+    progressed_at: float
     done: int = 0  # the number of steps that it has completed
     longest_gap_s: float = 0.0
     # Set while the daemon holds the learner between two batches; that time does not count.
@@ -73,7 +73,7 @@ class _Call:
     def gap_s(self) -> float:
         """Return how long the learner has worked on this command without progress."""
         now = trio.current_time() if self.interrupted_at is None else self.interrupted_at
-        return now - self.moved_at
+        return now - self.progressed_at
 
 
 class WatchedLearner:
@@ -108,13 +108,12 @@ class WatchedLearner:
         """Send the learner a command as `Learner.call` does, and track its progress."""
         gaps_s = self._gaps_s[type(command)]
         call = _Call(self._limit_s(gaps_s), trio.current_time())
-        # In an async job, a peer whose script has ended waits for the duration of a round on
-        # purpose. That is not a stall.
+        # `RunLocal` is a round's training. A peer whose script has ended is *idle* in it.
         is_idle = isinstance(command, RunLocal) and self._local.progress.ending.has_script_ended
 
         async def between_batches(working: Working) -> None:
             # Two waits count as progress: the wait for a script to connect, and an idle peer's
-            # round.
+            # round in an async job, where it lets the duration of a round pass on purpose.
             waits_on_purpose = working.no_script or (is_idle and self._job.training.mode == "async")
             if working.done != call.done or waits_on_purpose:
                 call.done = working.done
@@ -124,7 +123,7 @@ class WatchedLearner:
             if between is not None:
                 call.interrupted_at = trio.current_time()
                 await between(working)
-                call.moved_at += trio.current_time() - call.interrupted_at
+                call.progressed_at += trio.current_time() - call.interrupted_at
                 call.interrupted_at = None
 
         self._calls.append(call)
@@ -144,7 +143,7 @@ class WatchedLearner:
             while local.progress.state.is_finished:
                 await local.news()
             await trio.sleep(CHECK_S)
-            self._judge()
+            self._update_stall()
             if trio.current_time() >= report_at:
                 report_at = trio.current_time() + REPORT_S
                 if local.progress.state in (State.TRAINING, State.BOOTSTRAPPING):
@@ -164,11 +163,11 @@ class WatchedLearner:
     def _on_progress(self, call: _Call) -> None:
         """End a command's current gap, and end the stall if no other command is overdue."""
         call.longest_gap_s = max(call.longest_gap_s, call.gap_s())
-        call.moved_at = trio.current_time()
+        call.progressed_at = trio.current_time()
         if self._local.progress.health.stall is not None:
-            self._judge()
+            self._update_stall()
 
-    def _judge(self) -> None:
+    def _update_stall(self) -> None:
         """Begin a stall, move it to its second stage, or end it."""
         local = self._local
         health = local.progress.health
@@ -184,7 +183,7 @@ class WatchedLearner:
             return
         # First stage: the stall is shown, but the others still wait.
         if health.stall is None:
-            health.stall = Stall(since=overdue.moved_at)
+            health.stall = Stall(since=overdue.progressed_at)
             self._all_stalled_at = None
             local.report("train.stalled", {"round": position.round})
         # Second stage: tell the others to go on without this peer.

@@ -1,8 +1,8 @@
-"""Sends the learner its long commands, such as a round's local training, and handles the pauses
+"""Sends the learner its long commands, such as a round's local training, and handles the breaks
 between their batches.
 
-In such a pause the owner can pause training, checkpoints are saved, and
-other commands are answered.
+Between two batches the owner can pause training, checkpoints are saved, and other commands are
+answered.
 
 Terms:
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
@@ -135,7 +135,7 @@ class Work:
         Returns whether the algorithm has such a final call. `stage` shows the activity in the job's
         status. Raises LearnerFailed, LearnerDied.
         """
-        if not is_code_reference(self._job.algorithm.name):
+        if not is_code_reference(self._job.algorithm.name):  # a built-in algorithm
             return False
 
         async def between(working: Working) -> None:
@@ -152,7 +152,7 @@ class Work:
     async def call(
         self, command: Command, answer: type[R], payload: Sequence[Payload] = ()
     ) -> tuple[R, Buffer]:
-        """Send a command for long work, which pauses between batches."""
+        """Send a command for long work, which has a break between batches."""
         return await self._learner.call(command, answer, payload, between=self._between_batches)
 
     async def warn(self, kind: str, reason: Message | str) -> None:
@@ -185,6 +185,7 @@ class Work:
         # Evaluate the model first, so that the status shows its metrics during the pause.
         if self._local.progress.health.stall is None:  # a stalled script would not answer
             await evaluate_last(self._local, self._learner, is_mixed=False)
+        # The status shows "paused" until this block ends.
         with self._local.doing(None) as scope:
             await self._local.wait_while_paused(scope)
             if self._job.trains_script:

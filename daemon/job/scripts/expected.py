@@ -28,7 +28,7 @@ HAS_TRAINED_KEY = "trained last script run"  # the key in the daemon's database
 # The texts of the notice.
 STARTING = "starting"  # `gossipd run` has started the script, which has not found its run yet
 ATTACHED = "attached "  # followed by the id of the run to which the script was sent last
-EXPECTED = "expected"
+EXPECTED = "expected"  # any other expected member
 
 
 class ExpectedScript:
@@ -53,7 +53,8 @@ class ExpectedScript:
         self._starts_script = starts_script
         # The number of `gossipd run` commands that are running a script now.
         self._launchers = 0
-        self._script_run = ""
+        self._script_run = ""  # the run to which the script was sent last; '' before it has one
+        # Whether this peer has trained the current run or, until that has begun, the previous run.
         self._has_trained = bool(local.store.get(HAS_TRAINED_KEY))
 
     @contextlib.contextmanager
@@ -88,7 +89,9 @@ class ExpectedScript:
         return any(state.run == run and state.life is State.TRAINING for state in states)
 
     def is_starting_at_leader(self) -> bool:
-        """Whether the job was submitted by another live member, whose script is STARTING."""
+        """Whether the *leader* (the member that submitted the job) is another live member, and its
+        script is STARTING.
+        """
         posted = self._board.posted
         leader = None if posted is None else posted.brief()["author"]
         if leader not in self._local.trainers.live_others():
@@ -99,7 +102,7 @@ class ExpectedScript:
         """Keep the notice up to date, until cancelled."""
         local = self._local
         while True:
-            self._follow_run()
+            self._update_has_trained()
             text = self._text()
             if not self._notices.is_published(SCRIPT, text) and self._can_sign():
                 self._notices.publish(SCRIPT, text)
@@ -121,14 +124,14 @@ class ExpectedScript:
             return STARTING
         return EXPECTED if self._launchers or self._starts_script or self._has_trained else None
 
-    def _follow_run(self) -> None:
+    def _update_has_trained(self) -> None:
         """Update and store whether this peer trains the current run. It counts as not training once
         another peer has completed a round while this peer has no script.
         """
         local = self._local
         posted = self._board.posted
         has_trained = self._has_trained
-        tally = local.contribution.tally
+        tally = local.contribution.tally  # counts this peer's rounds with steps in the current run
         if posted is None or not posted.job.trains_script:
             has_trained = False
         elif tally is not None and tally.rounds:

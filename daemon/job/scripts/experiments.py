@@ -4,9 +4,10 @@ finds the runs that it has already done.
 Terms:
 - a *script* is a user's own training program, and its *config* is its hyperparameters;
 - an *experiment* is all *runs* (trainings) of a script with one config, such as the folds of a
-  cross-validation. It has a number, and each of its runs has a name;
+  cross-validation. It has a number (0 means no experiment), and each of its runs has a name;
 - each submission of the job is a *version*. A run has several versions if it was interrupted and
-  submitted again;
+  submitted again. Beware of two fields named `run`: `posted.run` is the id of a version, and
+  `experiment.run` is the name of a run;
 - a peer *leads* an experiment if it submits its runs. It makes them from the *template*: the job as
   the user wrote it (`daemon.job.training.templates`).
 
@@ -69,6 +70,7 @@ class Experiments:
         if not experiment.number or posted.run in self.versions(experiment):
             return
         known = self._known.get(experiment.number)
+        # A known number with another config belongs to another experiment, which this one replaces.
         if known is None or not are_equal(known.config, experiment.config):
             known = KnownExperiment(experiment.config)
             self._known[experiment.number] = known
@@ -112,7 +114,7 @@ class Experiments:
         contribution = self._local.contribution
         is_current = version == contribution.run
         tally = contribution.tally if is_current else read_tally(self._local.store, version)
-        return tally is not None and bool(tally.model_sha256)
+        return tally is not None and tally.has_final_model
 
     def newest_first(self) -> list[tuple[int, KnownExperiment]]:
         """List the experiments with their numbers."""
@@ -135,6 +137,8 @@ def template_digest(template: Job) -> str:
     Settings at their defaults are left out, so the digest stays the same when a release adds a
     setting.
     """
+    # Also leave out the settings that may change while a training goes on (`continues`). The rounds
+    # and the algorithm's keys count in any case, so they are added below.
     table = table_without(
         template, lambda setting, value: setting.continues or value == setting.default
     )

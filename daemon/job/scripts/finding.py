@@ -103,6 +103,11 @@ class Request:
         """Whether the script has neither a config nor a name for its run."""
         return not (self.name or self.config)
 
+    @property
+    def has_attached(self) -> bool:
+        """Whether the script has attached to a run before, and now asks for its next run."""
+        return self.experiment is not None
+
 
 @dataclass(frozen=True, slots=True)
 class Answer:
@@ -154,8 +159,9 @@ class RunFinder:
         self._has_script = has_script
         self._is_stopped = is_stopped
         self._why_interrupted = why_interrupted
-        # A version, and the Trio time since which the next run has waited for its end.
-        self._ending_since = ("", 0.0)
+        # The version for whose end the next run waits, and the Trio time at which that wait began.
+        self._ending_run = ""
+        self._ending_since = 0.0
         self.replaced_run = ""
         """The run that a script was told to replace by a new submission, even if the job
         is equal.
@@ -257,9 +263,7 @@ class RunFinder:
             return await self._find_plain(request, leads=leads)
         if reason := self.why_no_experiments():
             return Answer(Action.REFUSE, reason)
-        # `request.experiment` is set if the script has trained a run already, and asks for its
-        # next.
-        if request.experiment is not None and (reason := self._why_halted()):
+        if request.has_attached and (reason := self._why_halted()):
             return Answer(Action.REFUSE, INTERRUPTED.format(reason))
         answer = await self._lead(request) if leads else self._follow(request)
         if answer.action is Action.ATTACH and not answer.is_idle:
@@ -268,11 +272,10 @@ class RunFinder:
 
     def _why_halted(self) -> str:
         """Say what keeps a script that has begun its experiment from any further run, or ''."""
-        if self._board.withdrawal:
+        if self._board.withdrawal:  # the owner has left the job; `unapproved` says so in words
             return self._board.unapproved
-        stop = "by this peer's owner" if self._is_stopped() else self._local.stopped_for_all
-        # This is '' if training is not stopped.
-        return stop and f"training was stopped {stop}"
+        stopped_by = "by this peer's owner" if self._is_stopped() else self._local.stopped_for_all
+        return f"training was stopped {stopped_by}" if stopped_by else ""
 
     def _refusal_to_skip(self, request: Request) -> Answer | None:
         """Refuse a script that asks for its next run although the current run was interrupted.
@@ -294,21 +297,22 @@ class RunFinder:
             # The script will find nothing to attach to, and reports why.
             return Answer(Action.ATTACH)
         current = posted.job.experiment
-        # The script has attached before, and an experiment has replaced its run since.
-        if current.number and request.experiment is not None:
+        is_experiment = bool(current.number)
+        # An experiment has replaced the script's run.
+        if is_experiment and request.has_attached:
             return Answer(Action.REFUSE, f"{self._leader} has begun {current} in its place")
         is_finished = self._experiments.is_finished(posted.run)
         # The script was started with --fresh, and no run has been submitted since then.
         wants_newer_run = request.fresh_after is not None and posted.version <= request.fresh_after
         # The leader's script replaces an experiment, or a run that it does not want, by a new run.
-        if leads and (current.number or wants_newer_run):
+        if leads and (is_experiment or wants_newer_run):
             job = self._template()
             if wants_newer_run:
                 job = replace(job, training=replace(job.training, start="fresh"))
             return await self._submit(job, continues_experiment=False)
         # Other peers cannot replace the run. They wait if it belongs to an experiment, or if it is
         # finished and they want a newer run.
-        if current.number:
+        if is_experiment:
             return Answer(Action.WAIT, IS_PLAIN.format(leader=self._leader, run=current))
         if wants_newer_run and is_finished:
             return Answer(Action.WAIT, self._not_begun("a new run"))
@@ -339,7 +343,7 @@ class RunFinder:
         job = replace(template, training=training, experiment=wanted)
         is_current_experiment = posted is not None and posted.job.experiment.number == number
         return await self._submit(
-            job, continues_experiment=is_current_experiment and request.experiment is not None
+            job, continues_experiment=is_current_experiment and request.has_attached
         )
 
     def _follow(self, request: Request) -> Answer:
@@ -397,7 +401,11 @@ class RunFinder:
         return None
 
     async def _submit(self, job: Job, *, continues_experiment: bool) -> Answer:
-        """Let the script submit `job`, unless the current run has to go on."""
+        """Let the script submit `job`, unless the current run has to go on.
+
+        `continues_experiment` is true if the script has trained a run of the current experiment,
+        and `job` is its next run.
+        """
         local = self._local
         posted = self._board.posted
         answer = Answer(Action.SUBMIT, experiment=job.experiment.number, job=job)
@@ -413,7 +421,8 @@ class RunFinder:
                 return Answer(Action.WAIT, f"the run before is ending at {local.names_of(ending)}")
         elif await self._has_script():
             return Answer(Action.REFUSE, OTHER_SCRIPT)
-        elif continues_experiment and local.progress.state.has_joined:  # the script has left early
+        elif continues_experiment and local.progress.state.has_joined:
+            # The script has left its run early, but this peer still takes part with its last model.
             reason = f"the others still train {posted.job.experiment}"
             is_held_up = local.progress.state is State.WAITING
             return Answer(Action.WAIT, f"{reason}: {self._waits.now()}" if is_held_up else reason)
@@ -428,9 +437,10 @@ class RunFinder:
         local = self._local
         now = trio.current_time()
         # Start the time limit with the first call for this run.
-        if self._ending_since[0] != posted.run:
-            self._ending_since = (posted.run, now)
-        if now > self._ending_since[1] + MAX_ENDING_S:
+        if self._ending_run != posted.run:
+            self._ending_run = posted.run
+            self._ending_since = now
+        if now > self._ending_since + MAX_ENDING_S:
             return set()
         neighbours = {
             peer

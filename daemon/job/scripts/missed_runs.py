@@ -81,11 +81,14 @@ class MissedRuns:
         experiments: Experiments,
         path_of: Callable[[str], Path],
     ) -> None:
-        """`path_of(run)` returns the folder of a run's checkpoints."""
+        """`path_of(name)` returns a path among the job's checkpoints. For a version's id, that is
+        the folder of its checkpoints. Downloaded models lie beside these folders, under names that
+        begin with RECEIVED.
+        """
         self._local = local
         self._board = board
         self._experiments = experiments
-        self._stored_at = path_of
+        self._checkpoint_path = path_of
         self._experiment = 0  # the number of the last experiment
 
     async def provide(self, want: Want) -> tuple[str, Blob]:
@@ -104,7 +107,7 @@ class MissedRuns:
         tally = read_tally(self._local.store, version)
         if tally is not None and tally.is_replaced:
             raise FetchFailed("this run's model was replaced here")
-        folder = self._stored_at(version)
+        folder = self._checkpoint_path(version)
         try:
             metadata, weights = await trio.to_thread.run_sync(read_final_weights, folder)
         except (OSError, NoCheckpoint):
@@ -122,7 +125,7 @@ class MissedRuns:
         """Return the file name under which the training process finds a run's downloaded model; ''
         if it has not been downloaded.
         """
-        path = self._path_of(wanted)
+        path = self._download_path(wanted)
         return path.name if path.exists() else ""
 
     async def fetch(self, name: str, *, max_bytes: int) -> bool:
@@ -134,7 +137,9 @@ class MissedRuns:
         for peer in self._donors(posted):
             if (download := await self._download(peer, posted, name, max_bytes)) is not None:
                 wanted = replace(posted.job.experiment, run=name)
-                await trio.to_thread.run_sync(write_received, self._path_of(wanted), *download)
+                await trio.to_thread.run_sync(
+                    write_received, self._download_path(wanted), *download
+                )
                 return True
         return False
 
@@ -145,7 +150,7 @@ class MissedRuns:
 
         Yields None if no neighbour has given a model with the outcome's hash. Raises OSError.
         """
-        path = self._stored_at(f"{RECEIVED}final")
+        path = self._checkpoint_path(f"{RECEIVED}final")
         try:
             download = await self._download_final(version, outcome)
             if download is not None:
@@ -168,10 +173,13 @@ class MissedRuns:
         if experiment.number != posted.job.experiment.number:
             return None
         # The model cannot be larger than this peer's own checkpoint of that run.
-        max_bytes = checkpoint_files(self._stored_at(version))[0].stat().st_size
+        max_bytes = checkpoint_files(self._checkpoint_path(version))[0].stat().st_size
         for peer in self._donors(posted):
             download = await self._download(peer, posted, experiment.run, max_bytes)
-            if download is not None and await _is_final(download[1], outcome):
+            if download is None:
+                continue
+            _, weights = download
+            if await _is_final(weights, outcome):
                 return download
         return None
 
@@ -223,16 +231,15 @@ class MissedRuns:
         if number in (0, self._experiment):
             return
         self._experiment = number
-        # Downloaded models lie beside the checkpoint folders. Their names begin with RECEIVED and
-        # the experiment's number.
-        for path in self._stored_at(RECEIVED).parent.glob(f"{RECEIVED}*"):
+        # In the name of a downloaded model, the experiment's number follows RECEIVED.
+        for path in self._checkpoint_path(RECEIVED).parent.glob(f"{RECEIVED}*"):
             if not path.name.startswith(f"{RECEIVED}{number}-"):
                 with contextlib.suppress(OSError):  # a leftover file only uses disk space
                     path.unlink()
 
-    def _path_of(self, wanted: Experiment) -> Path:
+    def _download_path(self, wanted: Experiment) -> Path:
         """Return the path of the file for a run's downloaded model."""
-        return self._stored_at(f"{RECEIVED}{wanted.number}-{digest_of(str(wanted))}")
+        return self._checkpoint_path(f"{RECEIVED}{wanted.number}-{digest_of(str(wanted))}")
 
 
 async def _is_final(weights: memoryview, outcome: Outcome) -> bool:

@@ -118,15 +118,11 @@ class OptimizerCheck:
             shared = dict.fromkeys(shared, WITHHELD)
         self._notices.publish(OPTIMIZER, dict(shared) or None, run=self._run, at_once=True)
         differences_by_name = {
-            self._name_of(peer): differences
-            for peer, differences in differing.items()
-            if differences
+            self._name_of(peer): settings for peer, settings in differing.items() if settings
         }
-        return (
-            in_words(differences_by_name, self._name_of(author), reference)
-            if differences_by_name
-            else ""
-        )
+        if not differences_by_name:
+            return ""
+        return in_words(differences_by_name, self._name_of(author), reference)
 
     def _author(self) -> str:
         """Return the id of the job's author.

@@ -9,7 +9,10 @@ from the member table.
 Terms:
 - a *notice* is a member's signed message to all other members, on a named *topic*;
 - a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- a *statement* is a site's signed report of how much it has trained in a run.
+- a *statement* is a member's signed report of how much it has trained in a run;
+- the topics: SCRIPT says that a member's script is expected, and REASON why a member does not
+  train. At its end, a member sends UNMIXED (the rounds in which no partner used its update), SCORES
+  (its evaluation) and STEPS_SHARE (the fraction of its time in training steps).
 
 Rules kept here:
 - an owner is *missing* if it took part in less than MIN_SHARE of the rounds that any owner has
@@ -221,12 +224,16 @@ class RunOwners:
         local = self._local
         outcome = local.run_table.outcome_of(self._run)
         # Do nothing until the run has a final model, and its owners are stored or given.
-        if outcome is None or not outcome.shared_sha256 or not (outcome.owners or peers):
+        if outcome is None:
+            return
+        has_final_model = bool(outcome.shared_sha256)
+        if not has_final_model or not (outcome.owners or peers):
             return
         new = [Owner(peer=peer, name=self._name_of(peer)) for peer in peers]
-        # Work on copies of the stored entries (`replace` without changes makes a copy).
+        # Work on copies of the stored entries (`replace` without changes makes a copy). An entry's
+        # `missing` says why the owner is missing, and is '' if it is not.
         owners = [msgspec.structs.replace(owner) for owner in outcome.owners] or new
-        self._judge(owners, outcome.round)
+        self._count_and_mark_missing(owners, outcome.round)
         scores = self._notices.read(SCORES, self._run)
         shares = self._notices.read(STEPS_SHARE, self._run)
         for owner in owners:
@@ -245,7 +252,7 @@ class RunOwners:
         name = self._local.name_of(peer)
         return name if is_known else self._expected.get(peer, name)
 
-    def _judge(self, owners: list[Owner], last_round: int) -> None:
+    def _count_and_mark_missing(self, owners: list[Owner], last_round: int) -> None:
         """Count the owners' rounds, and say who is missing."""
         # Step 1: count the rounds of each owner that is not yet known to be missing. An exact
         # report replaces the stored number; an estimate can only raise it.
@@ -254,13 +261,13 @@ class RunOwners:
         for owner in present:
             report = reports.get(owner.peer, Rounds(0, None, has_ended=False))
             rounds = min(last_round, self._rounds_of(owner.peer, report, last_round))
-            is_exact = self._can_use_report(report)
+            is_exact = self._is_report_exact(report)
             owner.rounds = rounds if is_exact else max(owner.rounds, rounds)
         # Step 2: find how many rounds an owner needs. For example, if the most active member has
         # trained 100 rounds, an owner needs 90.
         known_rounds = [
             *(owner.rounds for owner in owners),
-            *(own.trained for own in reports.values()),
+            *(report.trained for report in reports.values()),
         ]
         needed_rounds = MIN_SHARE * min(last_round, max(known_rounds))
         ending = self._final_models.training() | self._final_models.merging()
@@ -275,26 +282,27 @@ class RunOwners:
                 was_alone = owner.peer in reports and reports[owner.peer].trained >= needed_rounds
                 owner.missing = WAS_ALONE if was_alone else self._why_missing(owner.peer)
 
-    def _can_use_report(self, count: Rounds) -> bool:
+    def _is_report_exact(self, report: Rounds) -> bool:
         """Whether an owner's own report can be used: it has said in how many rounds its update was
-        used, and in this job every update should be used.
+        used, and in this job every update should be used. The latter holds if all rounds have the
+        same partners, who wait for each other.
         """
         job = self._job
         is_steady = job.training.mode == "sync" and job.gossip.topology in STEADY_TOPOLOGIES
-        return is_steady and count.alone is not None
+        return is_steady and report.alone is not None
 
-    def _rounds_of(self, peer: str, count: Rounds, last_round: int) -> int:
+    def _rounds_of(self, peer: str, report: Rounds, last_round: int) -> int:
         """Return the number of rounds in which a member took part.
 
         For this peer, all its rounds with steps count: they are in its own model, even if no
         partner has got them.
         """
-        if self._can_use_report(count):
-            return count.trained if peer == self._me else count.trained - (count.alone or 0)
+        if self._is_report_exact(report):
+            return report.trained if peer == self._me else report.trained - (report.alone or 0)
         # Otherwise estimate. A member that trained in the last round that this peer has seen is
         # assumed to have trained the remaining rounds too.
         unseen = max(0, last_round - self._last_round) if peer in self._training else 0
-        return max(count.trained, self._seen_rounds[peer] + unseen)
+        return max(report.trained, self._seen_rounds[peer] + unseen)
 
     def _why_missing(self, peer: str) -> str:
         """Say why an owner has too few rounds: its own reason if it gave one, and otherwise what

@@ -90,7 +90,8 @@ class _Sum:
         """The members to blame for the failure. It is empty if most of the group seems to be at
         fault, because then this peer itself was cut off or stalled.
         """
-        return set() if 2 * len(self.blamed) > len(self.sessions) else self.blamed
+        other_count = len(self.sessions)
+        return set() if 2 * len(self.blamed) > other_count else self.blamed
 
 
 class Agreement:
@@ -108,27 +109,27 @@ class Agreement:
         # Whether training again would give the same update as the offered one. If so, this peer
         # sums only with exactly its approved members: two sums that differ by one member would
         # reveal that member's update.
-        self._repeats = False
+        self._update_repeats = False
         # Whether the others are to wait for this peer; false before its first round, during a
         # pause, and after its last round.
         self._takes_part = False
         # False while this peer's learner or training script is stuck.
-        self._works = True
+        self._makes_progress = True
         self._members: dict[str, Member] = {}
         # For each member that trains this run: the time until which this peer waits for it to get
         # into a group. A time in the past stays here, so that each member is waited for only once.
-        self._expected: dict[str, float] = {}
+        self._expected_until: dict[str, float] = {}
         self._sitting_out = SittingOut()
         # Identifies the joint model that this peer has.
         self.joint = Joint()
         # The group that this peer proposes; () if it finds no group.
         self.proposed: tuple[str, ...] = ()
         # The key and weight of the update that the learner has offered; None while it trains.
-        self._ready: Ready | None = None
+        self._offered: Ready | None = None
         # The groups that this peer has proposed for its current update, by their ids digests.
         self._proposals: dict[str, tuple[str, ...]] = {}
-        self._sum: _Sum | None = None  # the open sum
-        self._failed: _Sum | None = None  # the last failed sum, until the blame for it is assigned
+        self._open_sum: _Sum | None = None
+        self._failed_sum: _Sum | None = None  # kept until the blame for it is assigned
         self._summed = ""  # the sum digest of the last sum that this peer has completed
         self._terms = GroupTerms(run, session, (), (), (), 0)  # this peer's own; empty at first
         # The notes that were last sent to all members. (None, None) makes both be sent again.
@@ -148,13 +149,13 @@ class Agreement:
         """Handle several events that happen at once. No decision is made on the states between
         them.
         """
-        happened = [event for event in happened if not self._take_on_fast_path(event, now)]
-        if not happened:
+        remaining = [event for event in happened if not self._take_on_fast_path(event, now)]
+        if not remaining:
             return []
         self._now = now
         # Apply all events first. Then decide, in this order: whether to give the update up, whom to
         # blame for a failed sum, which group to propose, and whether to mask.
-        effects = [effect for event in happened for effect in self._apply(event)]
+        effects = [effect for event in remaining for effect in self._apply(event)]
         effects += self._give_up_if_hopeless()
         self._blame_silent_members()
         self._propose()
@@ -164,14 +165,14 @@ class Agreement:
     @property
     def wake_at(self) -> float:
         """When the next `Tick` is due: at the next heartbeat, or when the next timeout ends."""
-        times = [*self._expected.values()]
+        times = [*self._expected_until.values()]
         times += [
             until
             for member in self._members.values()
             for until in (member.heard_until, member.avoided_until)
         ]
-        if self._sum is not None:
-            times.append(self._sum.began_s + FOLLOW_S)
+        if self._open_sum is not None:
+            times.append(self._open_sum.began_s + FOLLOW_S)
         report_at = self._report_at if self._takes_part else math.inf
         return min([report_at, *(time for time in times if time > self._now)])
 
@@ -194,8 +195,8 @@ class Agreement:
     def waiting(self) -> Waiting:
         """Return for whom this peer waits, or would wait if it had finished training."""
         # Case 1: a sum is open, and only slices are missing.
-        if self._sum is not None:
-            return Waiting(dict.fromkeys(sorted(self._sum.missing), Awaited.SENDS))
+        if self._open_sum is not None:
+            return Waiting(dict.fromkeys(sorted(self._open_sum.missing), Awaited.SENDS))
         awaited = dict.fromkeys(self._starting(), Awaited.STARTS)
         terms_by_member, idle = self._candidates()
         # Case 2: no group is possible. If members are idle, that may change with their next update,
@@ -252,49 +253,51 @@ class Agreement:
         match event:
             case events.Received(peer, note):
                 return self._on_note(peer, note)
+            # This peer has got a joint model without its sum: at the start, or from a donor.
             case events.Holds(joint):
                 self._hold(joint)
             case events.TakesPart(does):
                 self._takes_part = does
             case events.Approved(approved):
                 self._approved = approved
+            # The learner has finished training, and offers its update.
             case events.Offered(joint, ready, repeats):
-                assert self._ready is None, "the last update is neither summed nor given up"
+                assert self._offered is None, "the last update is neither summed nor given up"
                 self.joint = joint
-                self._ready = ready
-                self._repeats = repeats
-                self._works = True
+                self._offered = ready
+                self._update_repeats = repeats
+                self._makes_progress = True
             case events.Summed(joint):
-                if self._sum is not None:
-                    self._summed = self._sum.mask.group
-                    self._sitting_out.on_sum(self._sum.mask.members)
+                if self._open_sum is not None:
+                    self._summed = self._open_sum.mask.group
+                    self._sitting_out.on_sum(self._open_sum.mask.members)
                 self._hold(joint)
             # The transfers or the learner have found that the open sum cannot be completed.
             case events.Failed(peers):
-                if self._sum is not None:
-                    self._sum.blamed.update(self._sum.sessions.keys() & peers)
+                if self._open_sum is not None:
+                    self._open_sum.blamed.update(self._open_sum.sessions.keys() & peers)
                     return self._give_up(Cause.STALLED if peers else Cause.INVALID, peers)
             case events.Tick(works):
-                self._works = works
+                self._makes_progress = works
                 if now >= self._report_at:
                     self._report_at = now + REPORT_S
                     if works and self._takes_part:
                         self._last_sent = None, None  # send both notes again, as a heartbeat
-            case events.Expected(peers):
+            case events.Expected(peers):  # these members train this run
                 for peer in sorted(peers - {self._me}):
-                    self._expected.setdefault(peer, now + SILENT_S)
+                    self._expected_until.setdefault(peer, now + SILENT_S)
             case events.Linked(peer):
-                return self._repeat(peer)
+                return self._resend_notes(peer)
             case events.Unlinked(peer):
                 if peer in self._members:
                     self._members[peer].on_unlinked(now)
             case events.Gone(peer):
                 self._members.pop(peer, None)
-                self._expected[peer] = now  # do not wait for this member any longer
-            case events.Arrived(peer):
-                if self._sum is not None:
-                    self._sum.missing.discard(peer)
-            case events.NotGiven(peer):
+                self._expected_until[peer] = now  # do not wait for this member any longer
+            case events.Arrived(peer):  # that member's slice
+                if self._open_sum is not None:
+                    self._open_sum.missing.discard(peer)
+            case events.NotGiven(peer):  # that donor has failed to give its model
                 if peer in self._members:
                     self._members[peer].avoid(now)
             case _:
@@ -314,30 +317,32 @@ class Agreement:
             return []
         self._members[peer] = Member(note)
         # The member is new or has restarted, so it has missed this peer's notes.
-        return self._repeat(peer)
+        return self._resend_notes(peer)
 
     def _hold(self, joint: Joint) -> None:
         """Adopt `joint` as this peer's joint model, and forget the update of the previous model."""
         self._count_failure()
         self.joint = joint
-        self._ready = None
-        self._sum = None
+        self._offered = None
+        self._open_sum = None
         self._proposals = {}
 
     # Giving up.
 
     def _give_up_if_hopeless(self) -> list[Effect]:
         """Give the update up if it can no longer be summed."""
-        if self._ready is None:
+        if self._offered is None:
             return []
         if not self._takes_part:
             return self._give_up(Cause.WITHDRAWN, ())
         # Before masking: the update is outdated if another member has a later joint model.
-        if self._sum is None:
+        if self._open_sum is None:
             return self._give_up(Cause.BEHIND, donors) if (donors := self.donors) else []
         # After masking: the sum has failed if one slice will never arrive. If there are several
         # causes, report the most basic one: members often give up only because another one is gone.
-        causes = {peer: self._why_failed(peer, self._sum) for peer in sorted(self._sum.missing)}
+        causes = {
+            peer: self._why_failed(peer, self._open_sum) for peer in sorted(self._open_sum.missing)
+        }
         for cause in (Cause.GONE, Cause.SILENT, Cause.GAVE_UP, Cause.DISAGREED):
             if peers := tuple(peer for peer in causes if causes[peer] is cause):
                 return self._give_up(cause, peers)
@@ -371,19 +376,18 @@ class Agreement:
         # The member still has that key, but has not masked for this sum. It can still do so if it
         # has not masked for another sum, and hears the whole group. It gets FOLLOW_S for that.
         can_still_mask = not standing.has_masked and mask.members.keys() <= set(member.terms.hears)
-        return (
-            None if can_still_mask and self._now < current.began_s + FOLLOW_S else Cause.DISAGREED
-        )
+        has_time_left = self._now < current.began_s + FOLLOW_S
+        return None if can_still_mask and has_time_left else Cause.DISAGREED
 
     def _give_up(self, cause: Cause, peers: tuple[str, ...]) -> list[Effect]:
-        """Forget the offered update. If it was masked, keep its sum in `_failed`, so that the blame
-        can be assigned later.
+        """Forget the offered update. If it was masked, keep its sum in `_failed_sum`, so that the
+        blame can be assigned later.
         """
-        failed = self._sum
-        self._sum = None
-        self._ready = None
+        failed = self._open_sum
+        self._open_sum = None
+        self._offered = None
         self._proposals = {}
-        self._failed = failed or self._failed
+        self._failed_sum = failed or self._failed_sum
         return [GiveUp(cause, peers, was_masked=failed is not None)]
 
     def _blame_silent_members(self) -> None:
@@ -392,7 +396,7 @@ class Agreement:
         The first member that gives up makes all others give up, before they can see why. So each
         peer goes on watching the members of the failed sum until the next sum begins.
         """
-        if (failed := self._failed) is None:
+        if (failed := self._failed_sum) is None:
             return
         for peer in failed.missing:
             if self._why_failed(peer, failed) in (Cause.GONE, Cause.SILENT):
@@ -406,12 +410,13 @@ class Agreement:
         leaves out is blamed too, if it has not even noticed the failure: its standing still has the
         key of the failed sum.
         """
-        if (failed := self._failed) is None:
+        if (failed := self._failed_sum) is None:
             return
-        for peer, standing in self._standings(failed.missing.difference(group or ())).items():
-            if group is not None and standing.ready == failed.mask.members[peer]:
-                failed.blamed.add(peer)
-        self._failed = None
+        if group is not None:
+            for peer, standing in self._standings(failed.missing.difference(group)).items():
+                if standing.ready == failed.mask.members[peer]:
+                    failed.blamed.add(peer)
+        self._failed_sum = None
         self._sitting_out.on_failure(failed.culprits, round=self.joint.round)
 
     # The group.
@@ -438,12 +443,12 @@ class Agreement:
         # Step 2: find which of these members are approved, and which should sit out.
         heard_and_approved = tuple(peer for peer in hears if peer in approved.members)
         sitting_out = self._sitting_out.after(
-            self.joint.round, self._failed.culprits if self._failed else ()
+            self.joint.round, self._failed_sum.culprits if self._failed_sum else ()
         )
         sit_out = tuple(peer for peer in hears if peer in sitting_out)
         # If this peer's update would repeat, it accepts only the group of all its approved members.
         # 0 means that it has no such condition (`GroupTerms.whole`).
-        required_size = len(approved.members) if self._repeats else 0
+        required_size = len(approved.members) if self._update_repeats else 0
         # Step 3: renew the terms if they have changed. `[2:]` skips the fields `run` and `session`,
         # which never change.
         own_conditions = hears, heard_and_approved, sit_out, approved.smallest, required_size
@@ -454,7 +459,7 @@ class Agreement:
             self._last_candidates = candidates
             self.proposed = best_group(self._me, *candidates)
         # The members of the proposed group have arrived, so the wait for their start ends now.
-        self._expected.update(dict.fromkeys(self.proposed, now))
+        self._expected_until.update(dict.fromkeys(self.proposed, now))
 
     def _has_completed(self, member: Member) -> bool:
         """Whether a member has completed the sum that is still open at this peer.
@@ -462,9 +467,9 @@ class Agreement:
         Such a member stays in this peer's terms even if it stops taking part. So the terms change
         only once, after that sum.
         """
-        if self._sum is None or member.standing is None:
+        if self._open_sum is None or member.standing is None:
             return False
-        return member.standing.summed == self._sum.mask.group
+        return member.standing.summed == self._open_sum.mask.group
 
     def _candidates(self) -> tuple[dict[str, GroupTerms], set[str]]:
         """Return the arguments for `best_group`: the terms of this peer and of the members that it
@@ -472,7 +477,7 @@ class Agreement:
         """
         terms = {self._me: self._terms}
         idle = set()
-        if self._ready is not None and not self._ready.counts:
+        if self._offered is not None and not self._offered.counts:
             idle.add(self._me)
         for peer, standing in self._standings(self._terms.hears).items():
             terms[peer] = self._members[peer].terms
@@ -487,13 +492,13 @@ class Agreement:
         Also mask if a member has already masked for a group that this peer proposed earlier,
         because that member cannot change its mind.
         """
-        if self._ready is None or self._sum is not None:
+        if self._offered is None or self._open_sum is not None:
             return []
         standings = self._standings(self._terms.hears)
         # Case 1: join a member that has masked, if this peer has the same keys for that group.
         for standing in standings.values():
             if standing.has_masked and standing.members in self._proposals:
-                mask = self._admitted(self._proposals[standing.members])
+                mask = self._admitted_mask(self._proposals[standing.members])
                 if mask is not None and mask.group == standing.group:
                     return self._begin(mask)
         # Case 2: all members propose this peer's group, and no further member is about to start.
@@ -502,24 +507,26 @@ class Agreement:
         do_all_agree = all(other.members == ids_digest and not other.has_masked for other in others)
         if self._starting() or not do_all_agree:
             return []
-        mask = self._admitted(self.proposed)
+        mask = self._admitted_mask(self.proposed)
+        if mask is None:
+            return []
         # After a failure, a member's standing may be older than the failed sum, and the key in it
         # may have been deleted. So wait until all members report the same sum digest, which shows
         # that all have the same keys.
-        if mask is None or (self._failed and any(other.group != mask.group for other in others)):
+        if self._failed_sum and any(other.group != mask.group for other in others):
             return []
         return self._begin(mask)
 
-    def _admitted(self, group: tuple[str, ...]) -> Mask | None:
+    def _admitted_mask(self, group: tuple[str, ...]) -> Mask | None:
         """Return the `Mask` effect for a group, if all its members are ready and this peer's
         approval admits it; otherwise None.
         """
-        if self._ready is None or self._me not in group or len(group) > MAX_MEMBERS:
+        if self._offered is None or self._me not in group or len(group) > MAX_MEMBERS:
             return None
         # This fixes the order of the ids, on which the digest depends. The loop replaces the other
         # members' values. Each member must be linked, heard, and ready with this peer's joint
         # model.
-        ready_by_member = dict.fromkeys(group, self._ready)
+        ready_by_member = dict.fromkeys(group, self._offered)
         for peer in group:
             if peer == self._me:
                 continue
@@ -532,7 +539,7 @@ class Agreement:
             ready_by_member[peer] = standing.ready
         not_idle = [peer for peer, ready in ready_by_member.items() if ready.counts]
         # A sum of only zeros reveals nothing, so it needs no approval.
-        if not_idle and not self._approved.admits(group, not_idle, repeats=self._repeats):
+        if not_idle and not self._approved.admits(group, not_idle, repeats=self._update_repeats):
             return None
         return Mask(_digest((self._run, self.joint, ready_by_member)), self.joint, ready_by_member)
 
@@ -541,14 +548,14 @@ class Agreement:
         self._count_failure(mask.members)
         others = mask.members.keys() - {self._me}
         sessions = {peer: self._members[peer].terms.session for peer in others}
-        self._sum = _Sum(mask, self._now, others, sessions)
+        self._open_sum = _Sum(mask, self._now, others, sessions)
         return [mask]
 
     def _starting(self) -> list[str]:
         """Return the members that train this run but have not been in a proposed group yet, as long
         as this peer still waits for them.
         """
-        return [peer for peer, until in self._expected.items() if self._now < until]
+        return [peer for peer, until in self._expected_until.items() if self._now < until]
 
     def _standings(self, peers: Iterable[str]) -> Mapping[str, SumState]:
         """Return the last `SumState` of each of these members, where one is known."""
@@ -569,16 +576,16 @@ class Agreement:
         # No group is reported while members are still starting. `mask` is None until all keys are
         # known.
         mask: Mask | None
-        if self._sum is not None:
-            ids = tuple(self._sum.mask.members)
-            mask = self._sum.mask
+        if self._open_sum is not None:
+            ids = tuple(self._open_sum.mask.members)
+            mask = self._open_sum.mask
         else:
             ids = () if self._starting() else self.proposed
-            mask = self._admitted(ids)
+            mask = self._admitted_mask(ids)
         ids_digest = _digest(ids) if ids else ""
         # Remember the proposal: a member may mask for it after this peer has proposed another
         # group, and `_mask` then has to look up its ids.
-        if ids and self._ready is not None:
+        if ids and self._offered is not None:
             self._proposals[ids_digest] = ids
             if len(self._proposals) > MAX_HEARD:  # drop the oldest proposal
                 del self._proposals[next(iter(self._proposals))]
@@ -587,11 +594,11 @@ class Agreement:
         standing = SumState(
             self._run,
             self.joint,
-            self._takes_part and self._works,
-            self._ready,
+            self._takes_part and self._makes_progress,
+            self._offered,
             ids_digest,
             group="" if mask is None else mask.group,
-            has_masked=self._sum is not None,
+            has_masked=self._open_sum is not None,
             summed=self._summed,
         )
         # Step 3: send what has changed. In an undisturbed round, the news that this peer has masked
@@ -608,7 +615,7 @@ class Agreement:
         #   terms that it is back in the group, and begin to train the old model;
         # - a sum is open. A member of that sum could otherwise conclude from the new terms that
         #   this peer will not mask.
-        if standing_before is not None and (standing_before.joint != self.joint or self._sum):
+        if standing_before is not None and (standing_before.joint != self.joint or self._open_sum):
             notes.reverse()
         return [Send(note) for note in notes]
 
@@ -618,12 +625,12 @@ class Agreement:
         That is so if it has masked for the group that it last proposed, and each other member has
         masked for that group, or will do so by itself.
         """
-        if self._sum is None or last_sent is None or not self._works:
+        if self._open_sum is None or last_sent is None or not self._makes_progress:
             return False
-        mask = self._sum.mask
+        mask = self._open_sum.mask
         ids_digest = _digest(tuple(mask.members))
         # The others can mask without news only if they already know this peer's key and group.
-        if (last_sent.ready, last_sent.members) != (self._ready, ids_digest):
+        if (last_sent.ready, last_sent.members) != (self._offered, ids_digest):
             return False
 
         def follows(peer: str) -> bool:
@@ -639,9 +646,10 @@ class Agreement:
             is_same = (standing.ready, standing.members) == (mask.members[peer], ids_digest)
             return is_same and not waits_for_all
 
-        return all(map(follows, self._sum.sessions))  # its keys are the other members of the sum
+        other_members = self._open_sum.sessions.keys()
+        return all(map(follows, other_members))
 
-    def _repeat(self, peer: str) -> list[Effect]:
+    def _resend_notes(self, peer: str) -> list[Effect]:
         """Send this peer's last notes to one member again."""
         return [Send(note, peer) for note in self._last_sent if note is not None]
 

@@ -4,7 +4,9 @@ function of the members' conditions (`GroupTerms`), so all members compute the s
 In a secure sum, each member of the group adds random masks to its update, so that only the sum is
 revealed. A member's *terms* say which members it *hears* (gets messages from), which of them its
 user has *approved*, and which it wants to *sit out* (be left out, because they caused failures). An
-*idle* member adds only zeros.
+*idle* member adds only zeros. The terms also give two sizes. `smallest` is the minimum number of
+approved members in a group. `whole` is normally 0; otherwise the member accepts only the group of
+all its approved members, and `whole` is their number.
 
 No member coordinates. Each member finds the best group that contains itself. A group's rank depends
 only on the terms of its own members, who all hear each other. So all members of the overall best
@@ -46,7 +48,7 @@ def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tupl
     for sits_out in (True, False) if should_any_sit_out else (False,):
         # A clique is a set of members that all want to sum with each other. Each clique that
         # contains `me` gives a few candidate groups.
-        wanted_neighbours = _links(terms, sits_out=sits_out)
+        wanted_neighbours = _mutual_wishes(terms, sits_out=sits_out)
         cliques = islice(
             _cliques(frozenset({me}), wanted_neighbours[me], frozenset(), wanted_neighbours),
             MAX_CLIQUES,
@@ -72,13 +74,14 @@ def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
         return len(group) >= terms.smallest
     # Only approved members with a real update hide this member's update in the sum.
     counted = len((group - idle) & set(terms.approved))
-    # If `whole` is not 0, the group must be exactly the `whole` approved members, none idle.
-    if terms.whole and not counted == len(group) == terms.whole:
+    needs_all_approved = terms.whole > 0
+    is_exactly_approved = counted == len(group) == terms.whole  # and none of them is idle
+    if needs_all_approved and not is_exactly_approved:
         return False
     return counted >= terms.smallest
 
 
-def _links(terms: Mapping[str, GroupTerms], *, sits_out: bool) -> dict[str, frozenset[str]]:
+def _mutual_wishes(terms: Mapping[str, GroupTerms], *, sits_out: bool) -> dict[str, frozenset[str]]:
     """Return the graph of members that want to sum with each other, as each member's set of
     neighbours. If `sits_out` is true, wishes to sit out are followed.
     """
@@ -125,18 +128,18 @@ def _groups(
     approvals = {frozenset(terms[peer].approved) for peer in clique if terms[peer].whole}
     for group in {clique, *(approved for approved in approvals if approved <= clique)}:
         if len(group) > MAX_MEMBERS:
-            group = _best_known(group, terms, idle)
-        is_idle = group <= idle
+            group = _cut_to_max_members(group, terms, idle)
+        was_all_idle = group <= idle
         # Removing a member can make the group too small for another member, so repeat.
         while refusing := {peer for peer in group if not accepts(terms[peer], group, idle)}:
             group -= refusing
         # Skip a group that has shrunk to only idle members. Otherwise they would use up the job's
         # rounds while the others cannot train.
-        if is_idle or not group <= idle:
+        if was_all_idle or not group <= idle:
             yield group
 
 
-def _best_known(
+def _cut_to_max_members(
     clique: frozenset[str], terms: Mapping[str, GroupTerms], idle: Set[str]
 ) -> frozenset[str]:
     """Reduce a clique to MAX_MEMBERS members. Prefer members that are not idle, and then members

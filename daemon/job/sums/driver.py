@@ -7,6 +7,11 @@ A *note* is a small message between members: their conditions for a group (`Grou
 progress in a round (`SumState`, also called a *standing*). The *learner* is the daemon's child
 process that trains.
 
+All members share one *joint* model. A member that has finished training puts a new public *key*
+into its standing (`ready`). Two models *fit* if they can be averaged: they have the same tensors
+and inputs. `local.touch()` wakes all tasks that wait for a change, and `local.touch_round()` only
+those that take part in a round.
+
 Rules kept here:
 - a member's notes count while its model fits this peer's. If notes arrive before the member's state
   of training, the last note of each kind is kept until then;
@@ -84,8 +89,8 @@ class Driver:
                 self.follow()
                 with trio.move_on_at(self.agreement.wake_at) as self._timer:
                     await local.news()
-                if self._timer.cancel_called:
-                    self.handle(events.Tick(self._works()))
+                if self._timer.cancel_called:  # the deadline has passed
+                    self.handle(events.Tick(self._makes_progress()))
                     local.touch_round()
         # The learner has ended. Tell the others, so that they need not wait until this peer counts
         # as silent.
@@ -145,8 +150,8 @@ class Driver:
             self.handle(events.Approved(approved))
         # Step 3: report whether the others are to wait for this peer. During a sum it takes part
         # even if it is paused or stalled, because the sum would fail without it.
-        is_active = state.takes_part and not local.pause
-        takes_part = self.has_rounds and ((is_active and self._works()) or self._is_summing)
+        is_active = state.takes_part and not local.pause and self._makes_progress()
+        takes_part = self.has_rounds and (is_active or self._is_summing)
         if takes_part != self._takes_part:
             self._takes_part = takes_part
             self.handle(events.TakesPart(takes_part))
@@ -246,7 +251,7 @@ class Driver:
             self._expected -= {peer}
             self.handle(events.Gone(peer))
 
-    def _works(self) -> bool:
+    def _makes_progress(self) -> bool:
         """Whether this peer makes progress: it is not skipped because of a stall."""
         stall = self._local.progress.health.stall
         return stall is None or not stall.is_skipped
@@ -256,6 +261,7 @@ def _can_be_masked(ready: Ready, job: Job) -> bool:
     """Whether the learner accepts a member's weight and exponents. Without this check, one member
     could make every sum fail."""
     in_range = all(MIN_EXPONENT <= exponent <= MAX_EXPONENT for exponent in ready.exponents)
-    # An update has one exponent for each kind of value in it. Scaffold adds a third kind.
+    # An exponent bounds the size of the values. There is one for the weights and one for the
+    # buffers. The algorithm scaffold has a third, for its gradients.
     kinds = 3 if job.algorithm.name == SCAFFOLD else 2
     return in_range and len(ready.exponents) == kinds and 1 <= ready.weight <= MAX_WEIGHT

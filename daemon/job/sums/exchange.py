@@ -95,13 +95,14 @@ class SumExchange:
         self._served = Served()
         self._models = self._new_outbox()
         self._has_model = False  # true after the first `take_up_model`
-        self._last: Mask | None = None  # the last complete sum
+        self._last_mask: Mask | None = None  # the last complete sum
         self._delay_s = 0.0  # the pause after the next sum in which this peer finds a problem
-        self._state_at = 0.0  # the earliest time at which this peer's state is sent again
+        self._next_state_at = 0.0  # the earliest time at which this peer's state is sent again
         self.epoch = 0  # a digest of the last group
         if not setup.configured.trained:
-            # Forget the last group: sums from a new, untrained model reveal nothing about the
-            # earlier sums. If that fails, the last group stays binding, and the owner is asked.
+            # While updates repeat, `_close_approval` stores their group, and later sums are bound
+            # to it. Sums from a new, untrained model reveal nothing about those sums, so forget the
+            # group. If that fails, it stays binding, and the owner is asked.
             with suppress(StoreFailed):
                 setup.local.approvals.keep_group(())
         setup.nursery.start_soon(self._driver.run)
@@ -168,8 +169,8 @@ class SumExchange:
         """Begin round `number`. Always returns False: no algorithm of these jobs restarts when
         members change.
         """
-        if (now := trio.current_time()) >= self._state_at:
-            self._state_at = now + STATE_S
+        if (now := trio.current_time()) >= self._next_state_at:
+            self._next_state_at = now + STATE_S
             self._local.send_state()
         self._driver.has_rounds = True
         self._driver.follow()
@@ -225,9 +226,11 @@ class SumExchange:
     async def finish_run(self) -> bool:
         """Stop taking part, but wait until the slower members have completed the last sum. They
         need this peer's slice, and the daemon may end with the run.
+
+        Always returns False, which means that no other peer's model was added meanwhile.
         """
         driver = self._driver
-        last = self._last
+        last = self._last_mask
         driver.has_rounds = False
         driver.follow()
         while last is not None and driver.still_summing(last):
@@ -261,8 +264,8 @@ class SumExchange:
         def is_decided() -> bool:
             # The learner has held back a harmful update, and offers zeros. If no group is large
             # enough without this peer's update, it trains the round again.
-            is_needed = offered.is_held_back and not driver.agreement.proposed
-            return driver.mask is not None or is_needed or trained.is_run_over()
+            must_train_again = offered.is_held_back and not driver.agreement.proposed
+            return driver.mask is not None or must_train_again or trained.is_run_over()
 
         # Step 1: wait for a group. If the wait ends without a decision of the agreement, take the
         # offer back.
@@ -361,9 +364,9 @@ class SumExchange:
         joint = await self._describe(trained.round)
         driver.handle(events.Summed(joint))
         driver.follow()
-        self._last = mask
+        self._last_mask = mask
         self._delay_s = 0.0
-        self.epoch = 1 + hash(others) % 2**48
+        self.epoch = 1 + hash(others) % 2**48  # never 0, which is the value before the first sum
         return averaged
 
     async def _discard(
