@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 State = dict[str, "torch.Tensor"]
 MODEL = "model.safetensors"
 ADAPTER = "adapter_model.safetensors"
-IN_PEFT = "base_model.model."  # PEFT's prefix for the tensors of the model that it wraps
+PEFT_PREFIX = "base_model.model."  # PEFT's prefix for the tensors of the model that it wraps
 
 
 def describe_to(channel: JsonChannel, model: Any, weights: Weights, tokenizer: Any) -> None:
@@ -77,32 +77,24 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
     state = {name: value for name, value in state.items() if isinstance(value, torch.Tensor)}
     exchanged = [name for name, _ in (*weights.parameters, *weights.buffers)]
     # Give the libraries tensors on the device `meta`, which have no values. So the libraries
-    # neither copy weights nor gather them from other processes. A tied tensor has several names;
-    # its canonical name is the name under which it is exchanged, or else its first name.
-    canonical_name_by_id: dict[int, str] = {}
-    for name in (*exchanged, *state):
-        canonical_name_by_id.setdefault(id(state[name]), name)
-    meta_tensors = {
-        key: torch.empty(state[name].shape, dtype=state[name].dtype, device="meta")
-        for key, name in canonical_name_by_id.items()
-    }
-    meta_state = {name: meta_tensors[id(tensor)] for name, tensor in state.items()}
+    # neither copy weights nor gather them from other processes.
+    meta_state, model_name_by_meta_id = _meta_copies(state, exchanged)
     has_adapter = _is_instance_of(model, "peft", "PeftModel") or getattr(
         model, "_hf_peft_config_loaded", False
     )
     if has_adapter:
         tensors_by_saved_name = _adapter_tensors(model, meta_state, exchanged, folder)
     else:
-        tensors_by_saved_name = _whole(model, meta_state, folder)
-    model_name_by_meta_id = {
-        id(meta_tensors[key]): name for key, name in canonical_name_by_id.items()
-    }
+        tensors_by_saved_name = _full_model_tensors(model, meta_state, folder)
+    # A tensor that is none of the meta copies was computed by the library. The learner could not
+    # repeat that computation when it exports the model.
     if computed_names := [
         name
         for name, tensor in tensors_by_saved_name.items()
         if id(tensor) not in model_name_by_meta_id
     ]:
         raise ValueError(f"its library computes {computed_names[0]} when it saves")
+    # By saved name: the tensor's name in the model (`source`), and the real tensor.
     tensors = {
         name: (source := model_name_by_meta_id[id(t)], state[source])
         for name, t in tensors_by_saved_name.items()
@@ -118,7 +110,27 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
     return archive.Saved(ADAPTER if has_adapter else MODEL, tensors, frozen_names, files)
 
 
-def _whole(model: Any, state: State, folder: Path) -> State:
+def _meta_copies(state: State, exchanged: list[str]) -> tuple[State, dict[int, str]]:
+    """Copy `state` to the device `meta`. Also return a map from each copy's `id()` to the name of
+    its original.
+
+    A tied tensor has several names, which share one copy. The map has its canonical name: the name
+    under which it is exchanged, or else its first name.
+    """
+    import torch
+
+    canonical_name_by_id: dict[int, str] = {}
+    for name in (*exchanged, *state):
+        canonical_name_by_id.setdefault(id(state[name]), name)
+    meta_tensors = {
+        key: torch.empty(state[name].shape, dtype=state[name].dtype, device="meta")
+        for key, name in canonical_name_by_id.items()
+    }
+    meta_state = {name: meta_tensors[id(tensor)] for name, tensor in state.items()}
+    return meta_state, {id(meta_tensors[key]): name for key, name in canonical_name_by_id.items()}
+
+
+def _full_model_tensors(model: Any, state: State, folder: Path) -> State:
     """Return the tensors that `save_pretrained` writes for a model without an adapter, by their
     saved names. Also write the model's configuration to `folder`.
     """
@@ -126,6 +138,7 @@ def _whole(model: Any, state: State, folder: Path) -> State:
         raise ValueError("it is quantized")
     config = copy.deepcopy(model.config)
     setattr(config, "dtype" if hasattr(config, "dtype") else "torch_dtype", model.dtype)
+    # FSDP2 gives the model a subclass whose name begins with "FSDP".
     config.architectures = [type(model).__name__.removeprefix("FSDP")]
     if getattr(model, "_auto_class", None) is not None:
         from transformers.dynamic_module_utils import custom_object_save
@@ -171,6 +184,7 @@ def _adapter_tensors(model: Any, state: State, exchanged: list[str], folder: Pat
     """
     import peft
 
+    # Either a PeftModel wraps the model, or transformers has loaded the adapter into the model.
     is_wrapped = isinstance(model, peft.PeftModel)
     active = model.active_adapters if is_wrapped else model.active_adapters()
     inactive_adapters = set(model.peft_config) - {active[0]}
@@ -207,7 +221,7 @@ def _adapter_tensors(model: Any, state: State, exchanged: list[str], folder: Pat
     return (
         tensors_by_saved_name
         if is_wrapped
-        else {IN_PEFT + name: tensor for name, tensor in tensors_by_saved_name.items()}
+        else {PEFT_PREFIX + name: tensor for name, tensor in tensors_by_saved_name.items()}
     )
 
 

@@ -7,6 +7,12 @@ base's features. If the base was fine-tuned, the file also has the LoRA adapters
 the base's own files supply the rest.
 
 `facts` is the description of the model from the file's metadata (`gossipd.inputs.model_file`).
+Two of its entries decide the cases here:
+- `facts["model"]["trained"]` is "head" for a frozen base, "adapters" for LoRA, or "all";
+- `facts["columns"]` exists if a record is a table's row, in which the base reads the texts or the
+  pictures. Without it, a record is one picture.
+
+The private methods override those of `Model`, which explains them.
 """
 
 from __future__ import annotations
@@ -45,6 +51,7 @@ class ModelWithBase(Model):
     def __init__(
         self, facts: Mapping[str, Any], tensors: dict[str, Tensor], search: Search
     ) -> None:
+        """`search` describes the base, and finds its files on this machine or on the hub."""
         super().__init__(facts, tensors)
         self.base = search.base
         self._search = search
@@ -124,13 +131,15 @@ class ModelWithBase(Model):
         return self.encoded(readable()), damaged
 
     def _is_table(self, records: Any) -> bool:
+        # A named tuple has `_fields`. It is one row, not a list of records.
         is_list = isinstance(records, list | tuple) and not hasattr(records, "_fields")
         return is_list or (is_frame(records) and bool(self.facts.get("columns")))
 
     def _rows(self, columns: rules.Columns, records: Any) -> list[Mapping[str, Any]]:
         input_columns = rules.read_columns(columns)
         rows = list[Mapping[str, Any]]()
-        for record in records if self._is_table(records) and not is_frame(records) else [records]:
+        is_list = self._is_table(records) and not is_frame(records)
+        for record in records if is_list else [records]:
             is_text = isinstance(record, str | Path) and len(input_columns) == 1
             rows += [{input_columns[0]: record}] if is_text else super()._rows(columns, record)
         return rows
@@ -138,6 +147,7 @@ class ModelWithBase(Model):
     def _encoded_texts(
         self, columns: rules.Columns, rows: Sequence[Mapping[str, Any]]
     ) -> tuple[rules.Columns, rules.Features]:
+        # The distinct cells that the base reads. For a base of pictures, these texts are paths.
         texts = [*dict.fromkeys(text for row in rows for text in rules.texts_in(columns, row))]
         if self.base.kind == PICTURES:
             x, damaged = self.picture_inputs(texts)

@@ -23,6 +23,9 @@ from gossipd.inputs.model_file import Model
 from gossipd.inputs.preparation import AS_STORED
 
 WEIGHTS_ONLY = "this file has only weights"
+# The indices of the two convolutions and the two linear layers in the network `cnn`.
+CNN_LAYERS = [0, 2, 6, 8]
+CNN_LAYERS_WITH_DROPOUT = [0, 2, 7, 10]
 
 
 class BareModel(Model):
@@ -34,7 +37,7 @@ class BareModel(Model):
 
     def __init__(self, tensors: dict[str, Tensor]) -> None:
         facts = {"model": {"name": "", "options": {}}, "preparation": AS_STORED}
-        super().__init__(facts | _built_in(tensors), tensors)
+        super().__init__(facts | _guess_facts(tensors), tensors)
         self.facts: dict[str, Any]
 
     def inputs(self, given: Any) -> Tensor:
@@ -50,7 +53,7 @@ class BareModel(Model):
             return super().inputs(given)
         x = given if isinstance(given, Tensor) else torch.from_numpy(numpy.array(given))
         x = x.float() / 255 if x.dtype == torch.uint8 else x.float()
-        x = x[None] if x.ndim == 2 else x
+        x = x[None] if x.ndim == 2 else x  # a grey picture gets a dimension for its channel
         self.take_shape(tuple(x.shape))
         return x[None]
 
@@ -76,7 +79,7 @@ class BareModel(Model):
         return super()._maker(factory)
 
 
-def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
+def _guess_facts(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
     """Guess the facts of a built-in network from its tensors; {} if no built-in network has such
     tensors.
     """
@@ -92,28 +95,46 @@ def _built_in(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
     gaps = {b - a for a, b in itertools.pairwise(layer_indices)}
     if not all(math.prod(shape) for shape in shapes):
         return {}
-    # Linear layers are 2 indices apart, or 3 with dropout. Dropout does nothing in a trained model,
-    # but it must be rebuilt so that the later layers get the right indices.
+    # In `linear` and `mlp`, index 0 is Flatten. Linear layers are 2 indices apart, or 3 with
+    # dropout. Dropout does nothing in a trained model, so its probability does not matter. But it
+    # must be rebuilt, so that the later layers get the right indices.
     if layer_indices[0] == 1 and set(dimensions) == {2} and gaps in (set(), {2}, {3}):
-        options = {
-            "hidden": [shape[0] for shape in shapes[:-1]],
-            "dropout": 0.5 if 3 in gaps else 0.0,
-        }
-        model = {"name": "mlp", "options": options} if gaps else {"name": "linear", "options": {}}
-        facts = {"model": model, "shape": shapes[0][1:]}
-        # If the number of inputs is 3·side², assume square colour pictures.
-        if 3 * (side := math.isqrt(shapes[0][1] // 3)) ** 2 == shapes[0][1]:
-            facts["images"] = {"size": side}
-    elif layer_indices in ([0, 2, 6, 8], [0, 2, 7, 10]) and dimensions == [4, 4, 2, 2]:
-        first, second, hidden, _ = (shape[0] for shape in shapes)
-        options = {
-            "channels": [first, second],
-            "hidden": hidden,
-            "dropout": 0.5 if 7 in layer_indices else 0.0,
-        }
-        side = 2 * math.isqrt(shapes[2][1] // second) + 4  # the side may also be one pixel longer
-        facts = {"model": {"name": "cnn", "options": options}, "shape": (shapes[0][1], side, side)}
+        facts = _linear_or_mlp_facts(shapes, has_dropout=3 in gaps)
+    elif layer_indices in (CNN_LAYERS, CNN_LAYERS_WITH_DROPOUT) and dimensions == [4, 4, 2, 2]:
+        facts = _cnn_facts(shapes, has_dropout=layer_indices == CNN_LAYERS_WITH_DROPOUT)
     else:
         return {}
     outputs = shapes[-1][0]
     return facts | {"outputs": outputs, "target": "class" if outputs > 1 else "value"}
+
+
+def _linear_or_mlp_facts(shapes: list[tuple[int, ...]], *, has_dropout: bool) -> dict[str, Any]:
+    """Describe a network of linear layers, whose weights have the `shapes` [outputs, inputs]."""
+    options = {
+        "hidden": [shape[0] for shape in shapes[:-1]],
+        "dropout": 0.5 if has_dropout else 0.0,
+    }
+    is_mlp = len(shapes) > 1
+    model = {"name": "mlp", "options": options} if is_mlp else {"name": "linear", "options": {}}
+    inputs = shapes[0][1]
+    facts: dict[str, Any] = {"model": model, "shape": (inputs,)}
+    # If the number of inputs is 3·side², assume square colour pictures.
+    side = math.isqrt(inputs // 3)
+    if 3 * side**2 == inputs:
+        facts["images"] = {"size": side}
+    return facts
+
+
+def _cnn_facts(shapes: list[tuple[int, ...]], *, has_dropout: bool) -> dict[str, Any]:
+    """Describe the network `cnn` from the `shapes` of its four weights, for square pictures."""
+    first, second, hidden, _ = (shape[0] for shape in shapes)
+    options = {
+        "channels": [first, second],
+        "hidden": hidden,
+        "dropout": 0.5 if has_dropout else 0.0,
+    }
+    # The first linear layer gets `second` channels of pooled pixels. The pooling has halved the
+    # side, and the convolutions have removed 4 pixels. The true side may be one pixel longer.
+    pooled_side = math.isqrt(shapes[2][1] // second)
+    side = 2 * pooled_side + 4
+    return {"model": {"name": "cnn", "options": options}, "shape": (shapes[0][1], side, side)}

@@ -24,8 +24,9 @@ Example: the column "age" has `typical` 60, `spread` 20 and `flag`. The column "
 north and south, with the shares 0.25 and 0.75. The row {"age": 70, "ward": "north"} gives the
 inputs [0.5, 0, 0.75, −0.75]: age, age missing, ward=north and ward=south.
 
-A numeric column's `levels` are its usual numbers, if there are only a few. A *remark* is a text in
-brackets at the end of a column's name that is not a unit, as in "Death (30 days)".
+A numeric column's `levels` are its usual numbers, if there are only a few. A column with `predict`
+is the outcome, and gives no input. A *remark* is a text in brackets at the end of a column's name
+that is not a unit, as in "Death (30 days)".
 
 This module is plain Python, without numpy.
 """
@@ -179,7 +180,7 @@ def matched(wanted: Iterable[str], present: Iterable[str]) -> dict[str, str]:
     present = dict.fromkeys(present)
     pairs = {name: name for name in wanted if name in present}
     # Each pass normalizes more strongly, and looks only at the names that are still unmatched.
-    for normalize in (one_line, _letters, plain):
+    for normalize in (one_line, _plain_with_remark, plain):
         used = set(pairs.values())
         unmatched_present = _by_simple_name(
             (name for name in present if name not in used), normalize
@@ -188,15 +189,14 @@ def matched(wanted: Iterable[str], present: Iterable[str]) -> dict[str, str]:
             (name for name in wanted if name not in pairs), normalize
         )
         for normalized, wanted_names in unmatched_wanted.items():
-            # Match only if exactly one name on each side has this normalized form.
-            if len(wanted_names) == len(unmatched_present.get(normalized, ())) == 1 and not _differ(
-                wanted_names[0], unmatched_present[normalized][0]
-            ):
-                pairs[wanted_names[0]] = unmatched_present[normalized][0]
+            present_names = unmatched_present.get(normalized, [])
+            is_unambiguous = len(wanted_names) == len(present_names) == 1
+            if is_unambiguous and not _have_different_remarks(wanted_names[0], present_names[0]):
+                pairs[wanted_names[0]] = present_names[0]
     return pairs
 
 
-def _letters(name: str) -> str:
+def _plain_with_remark(name: str) -> str:
     """Normalize a name like `plain`, but keep a remark in brackets. A unit in brackets is still
     dropped.
     """
@@ -205,7 +205,7 @@ def _letters(name: str) -> str:
     return plain(f"{name}_") if remark_in(name) else plain(name)
 
 
-def _differ(name: str, other: str) -> bool:
+def _have_different_remarks(name: str, other: str) -> bool:
     """Check whether both names end in brackets with different contents, of which at least one is
     not a unit.
     """
@@ -367,7 +367,9 @@ def doubts(columns: Columns, row: Mapping[str, Any], source: str = "the job") ->
         cell_inputs = _cell_inputs(name, column, text)
         if column.get("kind") == "category":
             values = column.get("values", ())
-            is_unlisted = not _is_unknown(text, column) and _place(text, column) is None
+            is_unlisted = (
+                not _is_missing_in_column(text, column) and _listed_index(text, column) is None
+            )
             # A float cannot tell the code 345.10 from 345.1.
             if column.get("exact") and isinstance(cell, float) and not is_missing(text):
                 yield f"{name} has codes whose zeros count; give them as texts, not as numbers"
@@ -433,7 +435,7 @@ def _has_value(text: str) -> bool:
     return not is_missing(text) and text.lower() != NONE
 
 
-def _is_unknown(text: str, column: Mapping[str, Any]) -> bool:
+def _is_missing_in_column(text: str, column: Mapping[str, Any]) -> bool:
     """Whether a cell is missing. If the column has the setting `missing_words`, words such as
     "unknown" count as missing too.
     """
@@ -453,17 +455,17 @@ def _cell_inputs(
     """
     kind = column.get("kind", "number")
     inputs = [0.0] * inputs_of(column)
-    has_value = _has_value(text) and not _is_unknown(text, column)
+    has_value = _has_value(text) and not _is_missing_in_column(text, column)
     if kind == "category":
         # The inputs are [one for each listed value, one for each bucket, the flag].
         values = column.get("values", ())
         shares = column.get("shares", {})
         word = folded(text, exact=column.get("exact", False))
-        listed_index = _place(text, column)
+        listed_index = _listed_index(text, column)
         for place, value in enumerate(values):
             inputs[place] = float(place == listed_index) - shares.get(value, 0.0)
         # A listed value is never missing, even if it is a word such as "none" or "NA".
-        has_value = listed_index is not None or not _is_unknown(text, column)
+        has_value = listed_index is not None or not _is_missing_in_column(text, column)
         if has_value and listed_index is None and column.get("buckets"):
             inputs[len(values) + bucket(word, column["buckets"])] = 1.0
     elif has_value and features is not None:
@@ -478,14 +480,14 @@ def _cell_inputs(
     return inputs
 
 
-def _place(text: str, column: Mapping[str, Any]) -> int | None:
+def _listed_index(text: str, column: Mapping[str, Any]) -> int | None:
     """Return the index of a text among the category's listed values, or None."""
     exact = column.get("exact", False)
-    return _places(tuple(column.get("values", ())), exact).get(folded(text, exact=exact))
+    return _indices_by_value(tuple(column.get("values", ())), exact).get(folded(text, exact=exact))
 
 
 @functools.lru_cache(maxsize=256)
-def _places(values: tuple[str, ...], exact: bool) -> dict[str, int]:
+def _indices_by_value(values: tuple[str, ...], exact: bool) -> dict[str, int]:
     """Map each listed value of a category, normalized by `folded`, to its index."""
     return {folded(value, exact=exact): place for place, value in enumerate(values)}
 

@@ -63,8 +63,11 @@ class Model:
     - `outputs`: the number of the network's outputs;
     - `inputs`: the names of the input columns, for a table without `columns`;
     - `normal`: the mean and deviation with which pixels are normalized;
+    - `have_pixels`: true if arrays have pixels from 0 to 255 although they are not uint8;
+    - `event`: which of two classes is the positive one;
     - `site_intercepts`: the names of the sites that have their own *intercept*, a bias that is
       added to the outputs;
+    - `site_without_intercept`: the exporting site, if it had too few records for an intercept;
     - `baseline`: a survival model's baseline hazard, which belongs to the site `figures_at`.
     """
 
@@ -73,6 +76,11 @@ class Model:
         self.tensors = tensors
         self._network: nn.Module | None = None  # built at the first call of `network`
         self._site = ""
+
+    @property
+    def _is_from_script(self) -> bool:
+        """Whether a training script made the model, as is assumed if the facts have no `shape`."""
+        return "shape" not in self.facts
 
     @property
     def sites(self) -> tuple[str, ...]:
@@ -95,7 +103,8 @@ class Model:
         if site.casefold() == str(self.facts.get("site_without_intercept", "")).casefold():
             site = ""  # the exporting site had too few records, and has trained with the median
         # A survival model has the baseline hazard of only one site, so no other site can be named.
-        if site and "baseline" in self.facts:
+        is_survival_model = "baseline" in self.facts
+        if site and is_survival_model:
             if not (exporting_site := str(self.facts.get("figures_at", ""))):
                 raise ValueError(
                     "this file gives the risks at the site that exported it, which it does not"
@@ -143,7 +152,7 @@ class Model:
         Raises ValueError if the record cannot be read. Warns about cells that are unlike the values
         in training.
         """
-        if "shape" not in self.facts:
+        if self._is_from_script:
             raise ValueError(f"{BY_SCRIPT}: prepare its inputs as the script does")
         shape = tuple(self.facts["shape"])
         # Case 1: a table's rows, for a model whose file describes each column.
@@ -163,8 +172,13 @@ class Model:
                                  " array like those of the training data")  # fmt: skip
             pixel_array = pixels(given, **image_settings, preparation=self.preparation)
             return self._normalize(torch.from_numpy(pixel_array)[None].float() / 255)
-        # Case 4: an array. `numpy.array` makes a copy, because torch does not accept read-only
-        # arrays, such as those from pictures.
+        # Case 4: an array.
+        return self._array_inputs(given, shape)
+
+    def _array_inputs(self, given: Any, shape: tuple[int, ...]) -> Tensor:
+        """Convert one array or tensor to the input [1, *shape]. Raises ValueError."""
+        # `numpy.array` makes a copy, because torch does not accept read-only arrays, such as those
+        # from pictures.
         x = given if isinstance(given, Tensor) else torch.from_numpy(numpy.array(given))
         are_pixels = x.dtype == torch.uint8 or self.facts.get("have_pixels")
         x = self._normalize(x.float() / 255) if are_pixels else x
@@ -281,7 +295,7 @@ class Model:
     def _maker(self, factory: Callable[..., nn.Module] | None) -> Callable[..., nn.Module]:
         """Return the function that builds the network, without its weights."""
         name = self.facts.get("model", {}).get("name", "")
-        if "shape" not in self.facts:
+        if self._is_from_script:
             raise ValueError(f"{BY_SCRIPT}: give the script's module, model.network(module)")
         if factory is not None:
             return factory
@@ -324,7 +338,7 @@ class Model:
             reason = printable_lines(str(error).replace("\t", ""))
             raise ValueError(f"the weights are not of this network: {reason}") from None
         trained = {name for name, weight in module.named_parameters() if weight.requires_grad}
-        needs_all_weights = "shape" in self.facts
+        needs_all_weights = not self._is_from_script
         missing = [name for name in report.missing_keys if needs_all_weights or name in trained]
         if wrong := [*missing, *report.unexpected_keys]:
             named = ", ".join(wrong[:MAX_NAMED])

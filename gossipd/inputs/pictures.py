@@ -10,6 +10,7 @@ get the inputs that it was trained on (`gossipd.inputs.preparation`):
 - version 3 (BY_RECORD) adds DICOM, HEIC, colour profiles, and a background behind transparent
   pictures. It refuses files with several pages (`gossipd.inputs.picture_files`);
 - version 5 (REDUCED) lets the JPEG decoder leave out the detail that resizing would remove.
+The other versions change nothing in this module.
 
 Several functions take these settings of the job:
 - `white`: the value that stands for white in pictures of more than 8 bits; 0 for the default;
@@ -96,6 +97,7 @@ def each_seen(
     with ThreadPoolExecutor(threads) as pool:
         for start in range(0, len(files), threads):
             batch = files[start : start + threads]
+            # None marks a file that this thread reads itself, as it does a batch of one file.
             ready = [*pool.map(read, batch)] if len(batch) > 1 else [None]
             for file in batch:
                 picture = ready.pop(0) or read(file, is_alone=True)
@@ -104,6 +106,7 @@ def each_seen(
 
 
 def _shown(image: Image, white: float) -> Image:
+    """Return an upright copy in the colours that a viewer shows: RGB or L."""
     from PIL import Image
 
     upright = _upright(image)
@@ -136,7 +139,8 @@ def pixels(
         conversion = Colours.of(image, white) if preparation >= BY_RECORD else Colours(white)
 
         def converted(part: Image) -> Image:
-            if preparation >= BY_RECORD or (preparation >= AS_SEEN and part.mode in WHITE):
+            has_more_than_8_bits = part.mode in WHITE
+            if preparation >= BY_RECORD or (preparation >= AS_SEEN and has_more_than_8_bits):
                 part = conversion.shown(part)
             if colours == "grey" and part.mode not in ("L", "1"):
                 part = part.convert("RGB")  # also for palettes
@@ -194,6 +198,7 @@ def opened(
             if preparation >= BY_RECORD:
                 formats.check_whole(image, white)
             if side and image is not file and image.format in ("JPEG", "MPO"):
+                # `draft` makes the decoder skip detail. A caller's own image is left as it is.
                 image.draft(None, (side, side))
             yield image
     except Image.DecompressionBombError as error:

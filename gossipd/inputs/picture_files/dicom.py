@@ -89,20 +89,21 @@ def ids_of(file: Path) -> Ids:
     be used, and PictureDamaged."""
     with _quietly("its DICOM header is damaged"):
         header = _read(file, with_pixels=False)
-        _decoder(header)
+        _decoder(header)  # only for its checks
         return Ids(*(str(header.get(name) or "") for name in ("PatientID", "StudyInstanceUID")))
 
 
 def ct_window(file: Path) -> tuple[float, float] | None:
-    """The centre and width in HU of a CT's own window; None for other pictures. Raises
-    PictureDamaged."""
+    """The centre and width in HU of a CT's own window, or WIDE_WINDOW if it has no usable one.
+    Returns None for other pictures. Raises PictureDamaged.
+    """
     with _quietly("its DICOM header is damaged"):
         header = _read(file, with_pixels=False)
         if not _is_ct(header):
             return None
-        view = _header_part(header, "FrameVOILUTSequence")
-        centre = _first_number(view, "WindowCenter")
-        width = _first_number(view, "WindowWidth") or 0.0
+        voi_settings = _header_part(header, "FrameVOILUTSequence")
+        centre = _first_number(voi_settings, "WindowCenter")
+        width = _first_number(voi_settings, "WindowWidth") or 0.0
         is_sound = centre is not None and abs(centre) < MAX_HU and 1 <= width < MAX_HU
         return (centre or 0.0, width) if is_sound else WIDE_WINDOW
 
@@ -284,26 +285,20 @@ def _brightness(
     # Step 2: choose the measured values `low` and `high` that become black and white. In order of
     # preference: the window, the range from air to bone for a CT, the job's `white`, or the
     # picture's own range.
+    is_sigmoid = False
     if centre is not None and width > 0:
-        # DICOM's default function LINEAR reaches white one unit earlier (C.11.2.1.2.1).
-        is_exact = function in ("LINEAR_EXACT", "SIGMOID") or width <= 1
-        low = centre - width / 2
-        high = centre + width / 2
-        if not is_exact:
-            high -= 1
+        low, high = _window_ends(centre, width, function)
+        is_sigmoid = function == "SIGMOID"
     elif _is_ct(data):
         low = AIR_HU
         high = BONE_HU
-        function = None
     elif white and data.BitsAllocated > 8:
         low = 0.0
         high = white
-        function = None
     else:
         measured_values = measured(_usual_values(data, stored))
         low = float(measured_values.min())
         high = float(measured_values.max())
-        function = None
     is_negative = data.PhotometricInterpretation == "MONOCHROME1"
     is_negative = is_negative or data.get("PresentationLUTShape") == "INVERSE"
 
@@ -315,10 +310,21 @@ def _brightness(
             level = (measured(part) - low) / (high - low or 1.0)
             # This equals DICOM's sigmoid, 1 / (1 + exp(−4 (x − centre) / width)), but cannot
             # overflow.
-            level = (1 + numpy.tanh(2 * level - 1)) / 2 if function == "SIGMOID" else level
+            level = (1 + numpy.tanh(2 * level - 1)) / 2 if is_sigmoid else level
         return 1 - level if is_negative else level
 
     return brightness
+
+
+def _window_ends(centre: float, width: float, function: str | None) -> tuple[float, float]:
+    """Return the measured values that a window shows as black and as white. `function` is the
+    header's VOILUTFunction: LINEAR (the default), LINEAR_EXACT or SIGMOID.
+    """
+    low = centre - width / 2
+    high = centre + width / 2
+    # LINEAR reaches white one unit earlier (C.11.2.1.2.1).
+    is_exact = function in ("LINEAR_EXACT", "SIGMOID") or width <= 1
+    return low, high if is_exact else high - 1
 
 
 def _usual_values(data: Any, stored: Values) -> Values:
@@ -382,7 +388,7 @@ def _header_part(data: Any, name: str) -> Any:
 
 
 def _first_number(part: Any, name: str) -> float | None:
-    """The first number of an element, None if it is empty or missing."""
+    """The first number of an element, None if it is empty or missing. `VM` counts its values."""
     if name not in part or not part[name].VM:
         return None
     return float(part[name].value[0] if part[name].VM > 1 else part[name].value)
