@@ -45,7 +45,7 @@ class GossipHandler:
         self._optimizer = optimizer
         self._options = options
         self._planned_steps = 0  # the trainer's optimizer steps; 0 if its data have no length
-        self._iterations = 0  # the trainer's iterations, before `_prolong` added any
+        self._iterations = 0  # the trainer's iterations, before `_raise_limits` added any
         # Each schedule, and whether it counts epochs instead of iterations.
         self._schedules: list[tuple[Schedule, bool]] = []
         self._has_begun = False
@@ -58,7 +58,7 @@ class GossipHandler:
             (Events.ITERATION_STARTED, self._follow_run),
             (Events.ITERATION_COMPLETED, self._after_iteration),
             (Events.EPOCH_COMPLETED, self._after_epoch),
-            (Events.TERMINATE, self._wait),
+            (Events.TERMINATE, self._wait_for_joint_model),
             (Events.COMPLETED, self._on_end),
             (Events.EXCEPTION_RAISED, self._on_exception),
         ):
@@ -84,13 +84,15 @@ class GossipHandler:
                 " GossipHandler(model, optimizer) to the trainer"
             )
         self._iterations = _planned_iterations(engine.state)
-        self._planned_steps = _steps(engine, self._iterations)
+        self._planned_steps = _optimizer_steps(engine, self._iterations)
         self._has_begun = True
-        resumed_at = _steps(engine, engine.state.iteration)
+        resumed_at = _optimizer_steps(engine, engine.state.iteration)
         defaults: dict[str, Any] = _sizes(engine)
+        # Propose the trainer's remaining steps as the run's length. The proposal counts only if
+        # this peer begins the run.
         if "steps" not in self._options:
-            # With epochs=0, a large number of epochs does not count as "endless". Segmentation
-            # models are often really trained for a thousand epochs.
+            # `founding_steps` takes a very large `epochs` for "no limit". Pass 0 to turn that off,
+            # because segmentation models are often really trained for a thousand epochs.
             defaults["steps"] = founding_steps(
                 self._planned_steps, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
@@ -136,11 +138,12 @@ class GossipHandler:
         called."""
         assert self.peer is not None
         self.peer.step(loss=_loss(engine.state.output))
-        # If rounds last a fixed time, the run decides when the training ends.
+        # `round_s` is set if rounds last a fixed time. The number of steps is then not known in
+        # advance, so the trainer must not stop at its own limits.
         if self.peer.round_s and self.peer.is_in_job:
-            _prolong(engine.state)
+            _raise_limits(engine.state)
         if engine.state.iteration == _planned_iterations(engine.state):
-            self._wait(engine)
+            self._wait_for_joint_model(engine)
         if self.peer.finished:
             engine.terminate_epoch()
 
@@ -148,11 +151,11 @@ class GossipHandler:
         """After the last epoch, wait for the joint model. Stop the trainer if the run has ended."""
         assert self.peer is not None
         if engine.state.epoch == engine.state.max_epochs:
-            self._wait(engine)
+            self._wait_for_joint_model(engine)
         if self.peer.finished:
             engine.terminate()
 
-    def _wait(self, engine: Any) -> None:
+    def _wait_for_joint_model(self, engine: Any) -> None:
         """Wait for the joint model, also if another handler, such as EarlyStopping, ends the
         trainer before the run."""
         if self.peer is not None:
@@ -162,7 +165,7 @@ class GossipHandler:
         """Take the joint model. Attach first if necessary: a trainer that is resumed after its last
         epoch does not begin to train."""
         self._begin(engine)
-        self._wait(engine)
+        self._wait_for_joint_model(engine)
         if self.peer is not None and self.peer.finished:
             say(
                 "the final checkpoint (save_final, Events.COMPLETED) is the joint model. Earlier"
@@ -191,7 +194,7 @@ def _planned_iterations(state: Any) -> int:
     return getattr(state, "max_iters", 0) or (state.max_epochs or 0) * (state.epoch_length or 0)
 
 
-def _prolong(state: Any) -> None:
+def _raise_limits(state: Any) -> None:
     """Raise the trainer's limits when it reaches them, so that only the run's end stops it."""
     if state.epoch == state.max_epochs:
         state.max_epochs += 1
@@ -199,7 +202,7 @@ def _prolong(state: Any) -> None:
         state.max_iters += 1
 
 
-def _steps(engine: Any, iterations: int) -> int:
+def _optimizer_steps(engine: Any, iterations: int) -> int:
     """Return the number of optimizer steps in `iterations` iterations, with gradient accumulation.
     MONAI also takes a step at the end of each epoch.
     """
@@ -213,7 +216,9 @@ def _steps(engine: Any, iterations: int) -> int:
 
 
 def _sizes(engine: Any) -> dict[str, int]:
-    """`found_samples` and `batch_size` for `attach`, as far as the data loader tells them."""
+    """Return two arguments for `attach`: `batch_size`, the records in one optimizer step of all
+    processes (0 if unknown), and `found_samples`, the training records (left out if unknown).
+    """
     loader = engine.state.dataloader
     batch = (getattr(loader, "batch_size", None) or 0) * getattr(engine, "accumulation_steps", 1)
     sizes = {"batch_size": batch * getattr(getattr(loader, "sampler", None), "num_replicas", 1)}

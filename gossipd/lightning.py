@@ -24,7 +24,7 @@ from gossipd.script.terminal import say
 from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_plan, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
 
-BY_CLOCK = "gossipd_by_clock"  # marks a checkpoint that was saved with raised limits
+RAISED_LIMITS_KEY = "gossipd_by_clock"  # marks a checkpoint with raised limits
 
 
 def _callback_of_both_packages() -> type:
@@ -59,7 +59,7 @@ class GossipCallback(Callback):
         self._schedules: list[tuple[Schedule, Any]] = []
         self._has_begun = False  # whether `on_train_start` has run in this `fit()`
         # The Trainer's original max_epochs and max_steps; None until `_raise_limits` raises them.
-        self._own_limits: tuple[int | None, int] | None = None
+        self._original_limits: tuple[int | None, int] | None = None
         # Whether the joint model arrived in `on_train_batch_end`. That is before the Trainer saves
         # the epoch's checkpoint, so that checkpoint can hold the joint model.
         self._ends_in_batch = False
@@ -72,27 +72,12 @@ class GossipCallback(Callback):
 
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         """Attach to the daemon, and wait until the first round begins."""
-        data = getattr(trainer.train_dataloader, "dataset", None)
-        batch = getattr(trainer.train_dataloader, "batch_size", None) or 0
-        limits = self._own_limits or (trainer.max_epochs, trainer.max_steps)
+        limits = self._original_limits or (trainer.max_epochs, trainer.max_steps)
         self._planned_step_count = _planned_steps(trainer, *limits)
         self._has_begun = True
         # `global_step` counts the steps of all optimizers; gossipd counts those of one optimizer.
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
-        tokenizers = (
-            getattr(owner, "tokenizer", None) for owner in (pl_module, trainer.datamodule)
-        )
-        # Arguments for `attach` that are read from the Trainer. The user's options override them.
-        # `found_samples` is the number of training records, or 1 if that is unknown. `batch_size`
-        # is the number of records in one optimizer step, over all processes.
-        defaults: dict[str, Any] = {
-            "found_samples": len(data) if isinstance(data, Sized) else 1,
-            "batch_size": batch * trainer.accumulate_grad_batches * trainer.world_size,
-            "optimizer": trainer.optimizers,
-            "tokenizer": next(
-                (tokenizer for tokenizer in tokenizers if tokenizer is not None), None
-            ),
-        }
+        defaults = _attach_defaults(trainer, pl_module)  # the user's options override these
         # Propose the Trainer's remaining steps as the run's length. The proposal counts only if
         # this peer begins the run.
         if "steps" not in self._options and not trainer.fast_dev_run:
@@ -151,10 +136,8 @@ class GossipCallback(Callback):
         if self.peer.round_s and self.peer.is_in_job and not trainer.fast_dev_run:
             self._raise_limits(trainer, trainer.current_epoch, trainer.global_step)
         is_last_epoch = trainer.current_epoch + 1 == trainer.max_epochs
-        # Was this the Trainer's last batch, by either limit? `max_steps` is -1 if it is not set.
-        if 0 <= trainer.max_steps <= trainer.global_step or (
-            is_last_epoch and trainer.is_last_batch
-        ):
+        has_reached_max_steps = 0 <= trainer.max_steps <= trainer.global_step  # -1 is no limit
+        if has_reached_max_steps or (is_last_epoch and trainer.is_last_batch):
             wait_for_joint_model(self.peer)
         if self.peer.finished:
             self._ends_in_batch = True
@@ -162,18 +145,18 @@ class GossipCallback(Callback):
 
     def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
         """Mark a checkpoint that may lie beyond the Trainer's own limits."""
-        if self._own_limits is not None:
-            checkpoint[BY_CLOCK] = True
+        if self._original_limits is not None:
+            checkpoint[RAISED_LIMITS_KEY] = True
 
     def on_load_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
         """Raise the limits again, or Lightning would refuse to resume beyond them."""
-        if checkpoint.get(BY_CLOCK):
+        if checkpoint.get(RAISED_LIMITS_KEY):
             self._raise_limits(trainer, checkpoint["epoch"], checkpoint["global_step"])
 
     def _raise_limits(self, trainer: Any, epoch: int, step: int) -> None:
         """Raise the Trainer's limits when it reaches them, so that only the run's end stops it."""
-        if self._own_limits is None:
-            self._own_limits = (trainer.max_epochs, trainer.max_steps)
+        if self._original_limits is None:
+            self._original_limits = (trainer.max_epochs, trainer.max_steps)
         if 0 < (trainer.max_epochs or 0) <= epoch + 1:
             trainer.fit_loop.max_epochs = epoch + 2
         if 0 <= trainer.max_steps <= step:
@@ -211,6 +194,23 @@ class GossipCallback(Callback):
         if self.peer is not None and self.peer.is_in_job:
             self.peer.close()
             say(f"training was interrupted: {NOT_JOINT}")
+
+
+def _attach_defaults(trainer: Any, pl_module: Any) -> dict[str, Any]:
+    """Read arguments for `attach` from the Trainer.
+
+    `found_samples` is the number of training records, or 1 if that is unknown. `batch_size` is the
+    number of records in one optimizer step, over all processes.
+    """
+    data = getattr(trainer.train_dataloader, "dataset", None)
+    batch = getattr(trainer.train_dataloader, "batch_size", None) or 0
+    tokenizers = (getattr(owner, "tokenizer", None) for owner in (pl_module, trainer.datamodule))
+    return {
+        "found_samples": len(data) if isinstance(data, Sized) else 1,
+        "batch_size": batch * trainer.accumulate_grad_batches * trainer.world_size,
+        "optimizer": trainer.optimizers,
+        "tokenizer": next((tokenizer for tokenizer in tokenizers if tokenizer is not None), None),
+    }
 
 
 def _epoch_steps(trainer: Any) -> float:

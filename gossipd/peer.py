@@ -71,7 +71,16 @@ MAY_BE_CAPTURED = (
 
 @dataclass(frozen=True)
 class _Training:
-    """All parts of a peer that refer to the script's tensors, optimizers or processes."""
+    """All parts of a peer that refer to the script's tensors, optimizers or processes.
+
+    - `trained`: the script's model, with the tensors that are exchanged;
+    - `optimizers`: None if `attach` was given no optimizer;
+    - `handover`: copies the weights to the learner, and the mixed weights back;
+    - `connection`: carries the messages to and from the learner;
+    - `evaluations`: calls the script's `evaluate`;
+    - `turns`: counts the steps of each turn, and answers the learner's messages;
+    - `late_edits`: notices a script that changes its weights after the optimizer's step.
+    """
 
     trained: TrainedModel
     optimizers: Optimizers | None
@@ -101,13 +110,17 @@ class Peer:
     ) -> None:
         """Create the peer, and wait for its first turn.
 
+        - `ranks`: the script's processes, if it uses torch.distributed. Only the first process is
+          connected to the learner;
         - `attach`: connects to the learner, and raises NotRunning if there is no daemon. It is None
           for a script that trains alone;
         - `steps`: the number of steps that the script plans; 0 if it is unknown;
         - `evaluate`: returns metrics of the current weights;
         - `in_trainer`: true for a trainer's callback, which needs no advice on when to save the
           model;
-        - `late_reports`: sends the metrics that are reported after the run's end.
+        - `late_reports`: sends the metrics that are reported after the run's end;
+        - `privately`: given only for a private script;
+        - `correction`: SCAFFOLD's correction of the gradients, given only for a Flower client.
         """
         self.finished = False
         """Whether the job is finished: its rounds are done, or its owner stopped it."""
@@ -147,7 +160,6 @@ class Peer:
             end_warnings=self._end_warnings,
             on_left=weakly(self._on_left),
         )
-        # Notices a script that changes its weights after the optimizer's step.
         late_edits = None if optimizers is None else LateEdits(trained, optimizers)
         # None after the peer has left its job (`_on_left`).
         self._training: _Training | None = _Training(
@@ -162,11 +174,12 @@ class Peer:
         # first step this is assumed: if it is wrong, `may_step` does the exchange.
         self._was_step_called = privately is not None
         self._is_replaced = False  # whether a later `attach` has taken this peer's place
-        self._idle_calls = 0  # calls of `step` since the last optimizer step
+        self._calls_since_optimizer_step = 0  # of `step`
         # Keep `torch.compile` from tracing this class's methods.
         _hider.hide()
         if optimizers is None and trained.exchanged():
             listen_to_steps(_hider)
+        # An earlier peer of this process may still watch these optimizers (`_on_left`). End that.
         claim_steps([] if optimizers is None else optimizers.with_wrappers)
         if attach is not None:  # this blocks until the first turn begins
             turns.connect(attach())
@@ -174,10 +187,13 @@ class Peer:
         # A script that attaches to a finished run must not change that run's stored metrics.
         if not self.finished and ranks.is_first:
             self._late_reports = late_reports
-        self._seen_version = turns.weights_version  # at the last call of `step`
+        # The version changes whenever the network or a rollback of bad steps changes the weights.
+        self._seen_weights_version = turns.weights_version
         if optimizers is not None:
             optimizers.on_step(self._on_optimizer_step)
-            if privately is None:  # another optimizer would add no noise
+            # Also count an optimizer that the script makes later. A private script is excepted,
+            # because such an optimizer would add no noise.
+            if privately is None:
                 optimizers.follow(trained.tensors)
             if self.is_in_job and optimizers.may_be_captured:
                 say(MAY_BE_CAPTURED)
@@ -194,7 +210,7 @@ class Peer:
         this peer, or during the capture of a CUDA graph.
         """
         self._refuse_if_replaced()
-        if (training := self._training) is None:
+        if (training := self._training) is None:  # the peer has left its job
             if not self._sees_later_steps:
                 self._on_later_step()
             return False
@@ -214,12 +230,15 @@ class Peer:
             turns.after_step()
         # Warn if the script keeps calling `step` while its optimizer takes no steps.
         if training.optimizers is not None:
-            self._idle_calls += 1
-            training.handover.check_idling(self._idle_calls)
-            if self._idle_calls == SKIPPED_CALLS and not turns.local.losses.is_finite():
+            self._calls_since_optimizer_step += 1
+            training.handover.check_idling(self._calls_since_optimizer_step)
+            if (
+                self._calls_since_optimizer_step == SKIPPED_CALLS
+                and not turns.local.losses.is_finite()
+            ):
                 say(ALL_SKIPPED)
-        has_changed = turns.weights_version != self._seen_version
-        self._seen_version = turns.weights_version
+        has_changed = turns.weights_version != self._seen_weights_version
+        self._seen_weights_version = turns.weights_version
         return has_changed
 
     def end_turn(self, *, loss: float | None, samples: int) -> None:
@@ -260,7 +279,7 @@ class Peer:
             return
         self._refuse_if_captured()
         self._turns.steps.taken += steps
-        self._idle_calls = 0
+        self._calls_since_optimizer_step = 0
         # If the script has called `step` after its previous optimizer step, it will probably do so
         # again. Then that call does the work, because it brings the loss. Otherwise do it now.
         if self.is_in_job and not self._was_step_called:

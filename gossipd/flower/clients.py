@@ -198,7 +198,11 @@ class App:
     def _count_and_metrics(
         self, reply: Any, kind: str, count_key: str
     ) -> tuple[int, dict[str, Any]]:
-        """A reply's number of examples, and its other metrics."""
+        """Return a reply's number of examples, and its other metrics.
+
+        An app with a `client_fn` names its records by the `kind` of the reply, "fitres" or
+        "evaluateres". Any other app has the number in its metric `count_key`.
+        """
         metrics = {k: v for record in reply.metric_records.values() for k, v in record.items()}
         if self._has_client_fn:
             return _count(metrics.pop("num_examples")), {**reply[f"{kind}.metrics"], **metrics}

@@ -56,7 +56,7 @@ AMBIGUOUS = "several arrays have the values of one weight, as with tied weights"
 
 
 @dataclass
-class _Steps:
+class _FitOptimizer:
     """What is known about the optimizer of the current fit.
 
     - `weights`: the tensors that the optimizer trains;
@@ -81,26 +81,28 @@ class FitCorrection:
         """Why the gradients cannot be corrected; '' once the early fit has matched all weights. The
         learner shows this reason to the peer's owner.
         """
-        # For each weight, the position of its array. None stands for a weight that never moves.
+        # For each weight, the position of its array, or None for a weight that never moves. The
+        # whole list is None until the early fit has found the matches.
         self._matches: list[int | None] | None = None
-        self._is_early = not why_off  # whether the next or current fit is the early fit
+        self._is_early_fit = not why_off  # whether the next or current fit is the early fit
         self._is_wanted = False  # whether the learner has asked to correct this turn
-        # The correction and the lookahead, [2, values]. They are bfloat16, viewed as uint16.
-        self._shared: Array | None = None
+        # [2, values], in the order of the arrays. numpy lacks bfloat16, so the bits are uint16.
+        self._correction_and_lookahead: Array | None = None
         self._mean: Array | None = None  # the last fit's mean gradient, float32 [values]
-        # The reasons that were printed already.
-        self._reasons: set[str] = set()
+        self._printed_reasons: set[str] = set()
         # Within a fit:
         # The arrays from which the current fit starts; None between fits.
         self._start: list[Array] | None = None
-        self._steps: _Steps | None = None
+        self._fit_optimizer: _FitOptimizer | None = None  # None before the fit's first step
         # Why the current fit cannot be corrected, or ''.
         self._obstacle = ""
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
-        """See `GradientCorrection`. The correction is copied, so `in_place` is not used."""
+        """Correct the next fit. `shared` is the memory in which the learner has put the correction
+        and the lookahead; None means zeros. They are copied, so `in_place` is not used.
+        """
         self._is_wanted = True
-        self._shared = (
+        self._correction_and_lookahead = (
             None if shared is None else np.frombuffer(shared, np.uint16).reshape(2, -1).copy()
         )
 
@@ -114,12 +116,12 @@ class FitCorrection:
     def end(self) -> None:
         """Leave the gradients as they are until the next turn."""
         self._is_wanted = False
-        self._shared = None
+        self._correction_and_lookahead = None
 
     def around(self, fit: Callable[[], Result], arrays: Named) -> Result:
         """Call `fit`, which trains from `arrays`, and correct its steps."""
         self._mean = None
-        if not (self._is_early or self._is_wanted):
+        if not (self._is_early_fit or self._is_wanted):
             return fit()
         if "torch" in sys.modules:
             listen_to_steps(self)
@@ -130,9 +132,9 @@ class FitCorrection:
             if result.count:  # the number of examples on which the client has trained
                 self._end_fit(list(result.arrays.values()))
         finally:
-            self._is_early = False
+            self._is_early_fit = False
             self._start = None
-            self._steps = None  # this frees the client's model, and ends the hooks
+            self._fit_optimizer = None  # this frees the client's model, and ends the hooks
         return result
 
     def before_step(self, optimizer: Any) -> None:
@@ -141,13 +143,13 @@ class FitCorrection:
         """
         if self._start is None or self._obstacle:
             return
-        if self._steps is None:
-            self._obstacle = self._follow(optimizer, self._start)
-        elif optimizer is not self._steps.optimizer:
+        if self._fit_optimizer is None:
+            self._obstacle = self._begin_correcting(optimizer, self._start)
+        elif optimizer is not self._fit_optimizer.optimizer:
             self._obstacle = SEVERAL_OPTIMIZERS
-            self._steps.correction.end()
+            self._fit_optimizer.correction.end()
 
-    def _follow(self, optimizer: Any, start: list[Array]) -> str:
+    def _begin_correcting(self, optimizer: Any, start: list[Array]) -> str:
         """Correct an optimizer from its first step on. Returns why that is not possible, or ''."""
         groups = optimizer.param_groups
         weights = [weight for group in groups for weight in group["params"] if weight.requires_grad]
@@ -174,19 +176,19 @@ class FitCorrection:
         correction = GradientCorrection(optimizers, lambda: weights, current_ranks())
         correction.begin_turn(self._correction_of(weights, start))
         correction.join_step(optimizer)
-        self._steps = _Steps(optimizer, weights, matching, correction)
+        self._fit_optimizer = _FitOptimizer(optimizer, weights, matching, correction)
         return ""
 
     def _correction_of(self, weights: list[Tensor], start: list[Array]) -> memoryview | None:
         """Return the turn's correction and lookahead, in the order of the optimizer's weights."""
-        if self._shared is None or self._matches is None:
+        if self._correction_and_lookahead is None or self._matches is None:
             return None
         places = _slices([array.size for array in start])
-        # `_shared` is in the order of the arrays. A weight without a match gets zeros.
+        # A weight without a match gets zeros.
         parts = [
             np.zeros((2, weight.numel()), np.uint16)
             if match is None
-            else self._shared[:, places[match]]
+            else self._correction_and_lookahead[:, places[match]]
             for weight, match in zip(weights, self._matches, strict=True)
         ]
         return np.concatenate(parts, axis=1).reshape(-1).data
@@ -196,34 +198,34 @@ class FitCorrection:
         arrays that the fit has returned.
         """
         reason = self._obstacle or self._keep_mean(returned)
-        if self._is_early:
+        if self._is_early_fit:
             self.why_uncorrected = reason
-        elif reason and reason not in self._reasons:
-            self._reasons.add(reason)
+        elif reason and reason not in self._printed_reasons:
+            self._printed_reasons.add(reason)
             say(f"this round's model is only averaged, as by FedAvg, because {reason}")
 
     def _keep_mean(self, returned: list[Array]) -> str:
         """Match the weights to the `returned` arrays, and store the mean gradient in the arrays'
         order. Returns the reason if that fails, else ''.
         """
-        steps = self._steps
+        fitted = self._fit_optimizer
         start = self._start
-        if steps is None or start is None:
+        if fitted is None or start is None:
             return NO_OPTIMIZER
         if [array.shape for array in returned] != [array.shape for array in start]:
             return OTHER_RESULT
         # Step 1: get the mean gradient, in the order of the optimizer's weights.
-        weight_places = _slices([weight.numel() for weight in steps.weights])
-        gradients = np.zeros(sum(weight.numel() for weight in steps.weights), np.float32)
-        if not gradients.size or not steps.correction.write_mean(gradients.data):
+        weight_places = _slices([weight.numel() for weight in fitted.weights])
+        gradients = np.zeros(sum(weight.numel() for weight in fitted.weights), np.float32)
+        if not gradients.size or not fitted.correction.write_mean(gradients.data):
             return NO_OPTIMIZER
 
         # Step 2: keep the candidates that still equal their weight after the fit. Several
         # candidates are harmless only if the weight has no gradient; it then stays unmatched.
-        equal = _equal_arrays(steps.weights, steps.candidates, returned)
+        equal = _equal_arrays(fitted.weights, fitted.candidates, returned)
         matches: list[int | None] = []
         for candidates, remaining, place in zip(
-            steps.candidates, equal, weight_places, strict=True
+            fitted.candidates, equal, weight_places, strict=True
         ):
             if candidates and not remaining:
                 return OTHER_RESULT

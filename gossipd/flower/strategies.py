@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
 import flwr.server.strategy
@@ -100,9 +100,7 @@ class MessageStrategy:
             messages = list(configure(round, array_record(arrays), config, self._grid))
         if not messages:
             return None
-        # The strategy writes a message for each sampled node. Choose one by the index of this
-        # peer's part of the data.
-        message = messages[part()[0] % len(messages)]
+        message = _own_entry(messages)
         return Request(message.metadata.message_type, copy.deepcopy(message.content))
 
 
@@ -140,9 +138,20 @@ class LegacyStrategy:
             pairs = configure(round, legacy_parameters(arrays), self._client_manager)
         if not pairs:
             return None
-        _, instruction = pairs[part()[0] % len(pairs)]
+        # There is a pair (client, instruction) for each sampled client.
+        _, instruction = _own_entry(pairs)
         sent = named(parameters_to_ndarrays(instruction.parameters))
         return app.request(message_type, sent, instruction.config, round)
+
+
+def _own_entry(entries: Sequence[Any]) -> Any:
+    """Choose this peer's entry from those that a strategy has written for its sampled clients.
+
+    Peers that are simulated on one machine have different parts of the data, so the index of that
+    part gives each its own entry. Elsewhere the index is 0.
+    """
+    index, _ = part()
+    return entries[index % len(entries)]
 
 
 def legacy_parameters(arrays: Named) -> Any:

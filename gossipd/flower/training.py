@@ -43,7 +43,7 @@ from gossipd.script.terminal import say
 # The seconds between two reports of activity. A daemon reports a stall after 5 s without a step.
 SIGN_S = 2.0
 # A process counts as working if it uses more than this fraction of a core. This is a guess.
-BUSY = 0.01
+MIN_BUSY_FRACTION = 0.01
 
 
 class Training:
@@ -89,6 +89,7 @@ class Training:
         if not start:
             raise Refused(NO_PARAMETERS)
         self.parameters = Parameters(start)
+        """The current parameters. The daemon's averaging changes them."""
 
     def attach(
         self,
@@ -191,7 +192,7 @@ def signs_of_work(peer: Peer) -> Iterator[None]:
         while not is_done.wait(SIGN_S):
             before_s = used_s
             used_s = time.process_time()
-            if used_s - before_s > BUSY * SIGN_S:
+            if used_s - before_s > MIN_BUSY_FRACTION * SIGN_S:
                 peer.tell_of_work()
 
     thread = threading.Thread(target=watch, name="gossipd", daemon=True)
