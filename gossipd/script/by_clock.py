@@ -59,6 +59,7 @@ class Deadline:
 
     def steps_beyond(self, steps: int) -> int:
         """Return how many of the turn's `steps` were taken after its deadline had passed."""
+        # Once the turn is over, `_next_check` stays at the step that has ended it.
         return max(0, steps - self._next_check)
 
     def _further_steps(self, steps: int) -> int:
@@ -149,7 +150,8 @@ class StepScaler:
         """Scale the change since the last call."""
         if not self._before:
             return
-        # There are no values if the script has replaced an array by one that cannot be changed.
+        # `_values` returns an empty list if the script has replaced an array by one that cannot be
+        # changed in place. The lengths then differ, and nothing is scaled.
         for value, before in zip(self._values(), self._before, strict=False):
             # Compute the scaled result in `before`, which is then also the start of the next step.
             before += self._factor * (value - before)

@@ -68,12 +68,14 @@ class DeclaredConfig:
     """The hyperparameters with which this process trains.
 
     - `values`: the hyperparameters, by name;
+    - `followed`: the number of the leader's experiment that the values are from; 0 if they are
+      this script's own;
     - `experiments`: for each daemon's socket path, the number of the experiment to which the
       process has attached with these values.
     """
 
     values: Config = field(default_factory=dict)
-    followed: int = 0  # the experiment that the values are from; 0 if they are this script's own
+    followed: int = 0
     experiments: dict[str, int] = field(default_factory=dict)
 
 
@@ -128,6 +130,7 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     # Step 4: combine the values. Flags override the defaults, and the experiment overrides both.
     chosen = declared | flag_values | {key: _widened(values[key], declared[key]) for key in values}
     source = "the founder's experiment" if followed else "--set"
+    # `set_values` writes them into argparse's namespace, if the script has passed one.
     positional.set_values(chosen, source="" if inherited else source)
     return chosen
 
@@ -145,7 +148,9 @@ def declared_config() -> DeclaredConfig:
 
 
 def fresh_after() -> int | None:
-    """Return the job's version at the start of `gossipd run --fresh`; None without that flag."""
+    """Return the job's version at the start of `gossipd run --fresh`; None without that flag. The
+    flag asks for a new run in place of the one that the job had then.
+    """
     text = os.environ.get(FRESH, "")
     return int(text) if text.isdecimal() else None
 
@@ -236,27 +241,28 @@ def _inherited_config(call_key: str | None = None) -> tuple[int, Config] | None:
 
 
 def _find_config(
-    data_dir: str | os.PathLike[str] | None, declared: Config, own: Config
+    data_dir: str | os.PathLike[str] | None, declared: Config, flag_values: Config
 ) -> tuple[int, Config]:
     """Return the number of the experiment that this script follows, and the run's values. The
-    number is 0 if the script uses its own values. `own` has the values of the flags --set.
+    number is 0 if the script uses its own values. `flag_values` come from the flags --set.
     """
-    answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), own)
+    answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), flag_values)
     # A script without a daemon, and the leader's script, use their own defaults and flags.
     if answer is None or answer["leads"]:
-        return 0, declared | own
+        return 0, declared | flag_values
     _check_followed(answer["config"], declared)
     return answer["experiment"], answer["config"]
 
 
-def _await_experiment(target: Target, own: Config) -> FoundConfig | None:
+def _await_experiment(target: Target, flag_values: Config) -> FoundConfig | None:
     """Return the answer of `script.config` once there are values; None without a daemon."""
     waiting = Waiting()
     while True:
         # Stop waiting if a scheduler has told this script to end.
         refuse_if_preempted()
         try:
-            answer = call(target, "script.config", {"values": own, "fresh_after": fresh_after()})
+            params = {"values": flag_values, "fresh_after": fresh_after()}
+            answer = call(target, "script.config", params)
         except ControlError as error:
             if error.exit_code == UNREACHABLE:
                 return None  # `attach` says so, unless the script trains alone

@@ -6,7 +6,9 @@ Terms:
   to memory that is shared with the *learner*, the daemon's process that mixes them;
 - with a *delay*, the script trains on while its weights are mixed. These steps are the *lag*;
 - the *lookahead* is a shift of the weights by the outer momentum (`gossipd.script.lookahead`);
-- a *bucket* holds several tensors in one flat tensor (`gossipd.script.buckets`).
+- a *bucket* holds several tensors in one flat tensor (`gossipd.script.buckets`);
+- `ranks` are the script's processes under torch.distributed. A process may have only a *shard* of a
+  tensor: `local_part` returns that shard, and `own_part` cuts it out of the first process's tensor.
 
 With non-IID data, each peer's gradients pull towards that peer's own optimum. SCAFFOLD (Karimireddy
 et al., ICML 2020) adds a *correction* to each gradient: an estimate of the mean gradient of all
@@ -106,10 +108,10 @@ class GradientCorrection:
         """`parameters` returns the exchanged parameters, in the order of the shared vector."""
         self._parameters = parameters
         self._ranks = ranks
-        self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty without a turn
+        self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty after `end`
         self._groups: list[_Group] = []
         self._is_in_place = False  # whether the sums are stored directly in the shared memory
-        self._is_written = False  # true from `write_mean` until the next `begin_turn`
+        self._is_mean_written = False  # true from `write_mean` until the next `begin_turn`
         # By fused optimizer: how many steps of the current sum GradScaler has skipped.
         self._skipped: dict[Any, Tensor] = {}
         # The lookaheads that were added in the running step, for `after_step`.
@@ -127,17 +129,16 @@ class GradientCorrection:
         import torch
 
         weights = self._parameters()
-        # Build the slots anew if the shared memory may no longer be used, or if the model has other
-        # parameter tensors than before.
-        has_left_place = self._is_in_place and in_place is None
-        if has_left_place or list(self._slots) != list(map(id, weights)):
+        must_leave_shared_memory = self._is_in_place and in_place is None
+        has_other_weights = list(self._slots) != list(map(id, weights))
+        if must_leave_shared_memory or has_other_weights:
             with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
                 self._make_slots(weights, in_place)
         # If `write_mean` has cleared the sums, they now hold the steps of the lag, which must stay.
         # In all other cases, the sums begin at zero.
-        if self._is_in_place or not self._is_written:
+        if self._is_in_place or not self._is_mean_written:
             self._clear_sums()
-        self._is_written = False
+        self._is_mean_written = False
         self._drop_lookaheads()
         for group in self._groups:
             group.correction = None
@@ -157,7 +158,7 @@ class GradientCorrection:
         if has_steps:
             self._zero_stale_sums()
             self._divide_into(out)
-        self._is_written = True
+        self._is_mean_written = True
         self._drop_lookaheads()  # the learner overwrites them now
         if not self._is_in_place:
             self._clear_sums()
@@ -185,12 +186,12 @@ class GradientCorrection:
         """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
         import torch
 
-        # Do nothing outside a turn. Also leave an optimizer with a line search alone. This is
+        # Do nothing after `end`. Also leave an optimizer with a line search alone. This is
         # checked at each step, because the script may have created such an optimizer since it
         # attached.
         if not self._slots or searches_line(optimizer):
             return
-        if self._is_in_place and self._is_written:  # the learner uses the shared memory now
+        if self._is_in_place and self._is_mean_written:  # the learner uses the shared memory now
             return
         # `sign` is −1 for a parameter that the optimizer maximizes, and otherwise 1.
         trained = [(slot, sign, slot.weight.grad) for slot, sign in self._slots_of(optimizer)]

@@ -52,7 +52,7 @@ class Evaluations:
         ranks: Ranks | None = None,
     ) -> None:
         """`models` are the torch modules that `evaluate` uses."""
-        self._evaluate = evaluate
+        self._evaluate = evaluate  # None also after a result that could not be read
         self._ranks = ranks or Ranks()
         # Estimates the number of records behind an accuracy, from the models' forward passes.
         self._record_counter = RecordCounter(models)
@@ -117,7 +117,9 @@ class Evaluations:
             if records:
                 answer["counted"] = records
             return answer
-        if arrays or metrics:  # there is nothing to count
+        # Records are counted only for a bare accuracy. This script returns something else, so its
+        # forward passes need not be watched any longer.
+        if arrays or metrics:
             self._record_counter.stop()
         try:
             if arrays:
@@ -293,6 +295,7 @@ def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
         outputs = torch.cat([torch.zeros_like(outputs), outputs], dim=1)
     try:
         y = task.targets(y.squeeze(1))
+        # The number of outputs that these targets need.
         needed = int(y.max()) + 1 if task.has_classes else task.width(y, y, ())
         # More outputs than needed are allowed only for classes, because these records may lack the
         # highest classes.

@@ -63,10 +63,10 @@ COMPARISONS = 2
 class Stage(enum.Enum):
     """Which model's loss an inquiry needs next, or how the inquiry has ended."""
 
-    WATCH = enum.auto()  # needs the suspected model's loss
-    GOOD = enum.auto()  # needs the last good model's loss
-    GOOD_AFTER_STEP = enum.auto()  # needs the loss of the last good model after one step
-    CONFIRM = enum.auto()  # needs the suspected model's loss once more
+    WATCH = enum.auto()  # stage 1: needs the suspected model's loss
+    GOOD = enum.auto()  # stage 2: needs the last good model's loss
+    GOOD_AFTER_STEP = enum.auto()  # stage 2: needs the last good model's loss after one step
+    CONFIRM = enum.auto()  # stage 3: needs the suspected model's loss once more
     # Ended: the steps have done no harm.
     KEEP = enum.auto()
     # Ended: the steps have made the model worse.
@@ -77,7 +77,7 @@ class Stage(enum.Enum):
 class LossHistory:
     """The recent losses of a script, without those of discarded steps."""
 
-    max_weighted = MAX_WEIGHTED
+    max_weighted = MAX_WEIGHTED  # the subclass for squared gradient norms overrides this
 
     def __init__(self) -> None:
         self.first: float | None = None  # the first finite loss, usually of the untrained model
@@ -165,7 +165,7 @@ class Inquiry:
         self._has_bad_momentum = has_bad_momentum
         self._is_recurring = is_recurring
         self._good_losses: list[float] = []  # the good model's loss in the current comparison
-        self._comparisons = 0  # the number of the current try of stage 2; 0 before that stage
+        self._comparison_number = 0  # the current try of stage 2, from 1; 0 before that stage
 
     @property
     def is_single_batch(self) -> bool:
@@ -226,8 +226,9 @@ class Inquiry:
         # These stages are reached only after the good model has proved better.
         if self.stage in (Stage.GOOD_AFTER_STEP, Stage.CONFIRM):
             return Stage.WORSE
-        # A comparison has shown no harm, or the latest watched loss was normal.
-        if self._comparisons > 1 or (self.watched and not self._is_worse(self.watched[-1])):
+        # A second comparison begins only after the first has shown no harm.
+        has_passed_comparison = self._comparison_number > 1
+        if has_passed_comparison or (self.watched and not self._is_worse(self.watched[-1])):
             return Stage.KEEP
         # The loss is worse, and nothing was compared. A change of the data would have left the loss
         # near the jump, so a loss far from the jump is taken as harm.
@@ -238,7 +239,8 @@ class Inquiry:
     def _watch(self, loss: float, steps_left: int, *, is_latest: bool, is_due: bool) -> None:
         """Handle a loss in stage 1: keep watching, keep the steps, or go on to stage 2."""
         self.watched.append(loss)
-        # Without a jump, the earlier losses have shown the harm of all steps but the last one.
+        # A jump's harm shows only after a few steps. If a large update has opened the inquiry, the
+        # harm of all its steps but the last has had time to show, so one loss is enough.
         has_waited = self.jump is None or len(self.watched) >= WATCHED_STEPS
         if not self._is_worse(loss):
             needs_more_steps = self.is_extreme and len(self.watched) < EXTREME_WATCHED_STEPS
@@ -248,7 +250,7 @@ class Inquiry:
         elif is_latest and steps_left and (has_waited or steps_left == 1):
             # The loss is worse. Compare with the good model once enough steps were watched, or if
             # only one step is left to do that.
-            self._comparisons = 1
+            self._comparison_number = 1
             self.stage = Stage.GOOD
 
     def _is_rate_ruled_out(self) -> bool:
@@ -260,8 +262,8 @@ class Inquiry:
     def _compare_again(self, steps_left: int) -> None:
         """End a comparison that has shown no harm. Try another one, or keep the steps."""
         self._good_losses = []
-        self._comparisons += 1
-        is_over = self._comparisons > COMPARISONS or not steps_left
+        self._comparison_number += 1
+        is_over = self._comparison_number > COMPARISONS or not steps_left
         self.stage = Stage.KEEP if is_over else Stage.GOOD
 
     def _limit(self) -> float:
@@ -280,7 +282,8 @@ class Inquiry:
     def _is_worse(self, loss: float) -> bool:
         """Check whether a loss shows that its model is worse than the good models."""
         # A small loss is harmless if the jump was moderate too, or if a rare class explains it.
-        if loss <= MIN_SCALE and (self._is_recurring or (self.jump or 0.0) <= JUMP * MIN_SCALE):
+        is_jump_moderate = (self.jump or 0.0) <= JUMP * MIN_SCALE
+        if loss <= MIN_SCALE and (self._is_recurring or is_jump_moderate):
             return False
         # If a good loss was 0 or negative, the loss may not measure an error. Then a higher loss
         # counts only if its size is far from the jump's.

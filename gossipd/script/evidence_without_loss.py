@@ -21,6 +21,12 @@ model with dead or saturated units has a small gradient. Hence the rules:
   of what it had learnt. That counts as harm, whatever its gradients are;
 - nothing is discarded if the good model's gradient is large too, or if nothing was compared.
 
+A turn's *change* is the distance by which it has moved the weights. From the base classes, an
+inquiry has `jump`, the suspicious value; `watched`, the suspected model's later values;
+`_earlier_losses`, the values before the jump, which are empty if the run's first value was the
+jump; and `_good_losses`, the good model's value on a new batch. An inquiry ends in the stage KEEP,
+WORSE (the steps are discarded) or UNKNOWN.
+
 No tensors and no I/O. Inquiries take gradients and steps as squared norms.
 """
 
@@ -71,11 +77,16 @@ class ChangeHistory:
         self._turns_since_discard = math.inf
 
     @property
+    def _is_first_turn(self) -> bool:
+        """Whether there is no earlier turn to compare with."""
+        return not self._recent
+
+    @property
     def needs_distance(self) -> bool:
         """Whether `add_distance` needs a value. Before the first turn has ended, the distances
         after the first two steps take the place of earlier turns.
         """
-        return not self._recent and len(self._first_distances) < 2
+        return self._is_first_turn and len(self._first_distances) < 2
 
     def add_distance(self, distance: float) -> None:
         """Note how far the steps so far have moved the weights."""
@@ -103,7 +114,7 @@ class ChangeHistory:
         if self.is_large(change, norm) and change > GROSS_CHANGE * norm:
             return Movement.WRECKED if change > JUMP * scale else Movement.FAR
         # The first turn has no earlier change to compare with. It is far if it exceeds the norm.
-        return Movement.FAR if not self._recent and change > scale else Movement.USUAL
+        return Movement.FAR if self._is_first_turn and change > scale else Movement.USUAL
 
     def inquiry_into(
         self, change: float, norm: float, *, steps: int, has_gradients: bool
@@ -112,8 +123,9 @@ class ChangeHistory:
         has a harmless explanation. `change` is the distance moved in `steps` steps, and `norm` is
         the norm of the weights.
         """
-        if self._recent:
-            # A warm-up or a restart of the rate seldom moves the weights by their whole norm.
+        if not self._is_first_turn:
+            # With gradients, `GradientInquiry` judges the turn. Without them, a warm-up or a
+            # restart of the learning rate explains a change of up to the weights' whole norm.
             is_explained = has_gradients or change <= max(norm, MIN_SCALE)
         elif self.needs_distance:
             is_explained = True  # one step can be compared with nothing
@@ -126,7 +138,8 @@ class ChangeHistory:
             is_explained = not is_first_bad and (has_gradients or change < JUMP * steps * first)
         if is_explained:
             return None
-        # A model that leaves a plateau may look wrecked, but does so again after a discard.
+        # A model that leaves a plateau may look wrecked. Unlike an accident, that happens again
+        # after a discard. So soon after a discard, a change counts only as FAR.
         is_repeated = self._turns_since_discard < RECENT_TURNS
         movement = Movement.FAR if is_repeated else self.movement(change, norm)
         usual = max(self._recent, default=0.0)
@@ -198,7 +211,8 @@ class GradientInquiry(Inquiry):
     def accepted(self) -> list[float]:
         if not self._earlier_losses and not self.is_single_batch:
             return super().accepted
-        # A bad record does no harm at a rate of 0, and must still be noticed in the next epoch.
+        # Keep the jump out of the history. A bad record does no harm at a learning rate of 0, as in
+        # a warm-up, and must still look like a jump in the next epoch.
         return self.watched[-1:]
 
     def conclusion(self) -> Stage:
@@ -243,7 +257,7 @@ class StepInquiry(GradientInquiry):
 
     @property
     def is_single_batch(self) -> bool:
-        return False  # a turn's change does not tell
+        return False  # the change of a whole turn does not show which batch has caused it
 
     @property
     def is_extreme(self) -> bool:
@@ -264,4 +278,6 @@ class StepInquiry(GradientInquiry):
         return back * back if math.isfinite(distance) else math.inf
 
     def _is_rate_ruled_out(self) -> bool:
-        return True  # the length of the good model's first step has shown the rate
+        # If the learning rate were the cause, the good model's step in the stage GOOD would have
+        # been long too. So no further test is needed.
+        return True

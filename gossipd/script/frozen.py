@@ -94,7 +94,8 @@ def hash_tensor(name: str, tensor: torch.Tensor) -> str:
 
     precision = str(tensor.dtype).removeprefix("torch.")
     flat = _flat_values(comparable(tensor))
-    # Everything else is exact in bfloat16, or is compared as it is.
+    # Floats of other formats are also hashed as bfloat16. For bfloat16 itself, and for dtypes such
+    # as integers, the exact hash serves as both hashes.
     is_rounded = flat.dtype in (torch.float64, torch.float32, torch.float16) or (
         flat.is_floating_point() and flat.element_size() == 1
     )
@@ -163,6 +164,7 @@ def agree(first: str, second: str) -> bool:
     first_dtypes, *first_hashes = first.split(":")
     second_dtypes, *second_hashes = second.split(":")
     dtypes_differ = first_dtypes != second_dtypes
+    # The hashes are [exact, bf16]. With equal dtypes, the exact hashes would have had to be equal.
     bf16_hashes_match = first_hashes[1:] == second_hashes[1:]
     return dtypes_differ and bf16_hashes_match
 

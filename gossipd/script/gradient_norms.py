@@ -59,14 +59,19 @@ class GradientNorms:
     def _measure(self, optimizer: Any) -> None:
         import torch
 
-        if not self.is_on or (self._largest and "line_search_fn" in optimizer.defaults):
+        if not self.is_on:
+            return
+        # LBFGS computes gradients several times in one step. Only the first is at the real weights;
+        # the later ones are trials.
+        if self._largest and "line_search_fn" in optimizer.defaults:
             return
         for (device, dtype), gradients in _gradients(optimizer).items():
             # In float16, the norm of finite values can overflow.
             wider = torch.float32 if dtype == torch.float16 else None
             norms = torch._foreach_norm(gradients, 2, dtype=wider)  # noqa: SLF001
             norm = torch.linalg.vector_norm(torch.stack(norms).float())
-            # GradScaler sets both for a fused optimizer. The scale is None after `unscale_`.
+            # A fused optimizer gets gradients that are still scaled. GradScaler sets its attributes
+            # `grad_scale` (None after `unscale_`) and `found_inf` (above 0 for a skipped step).
             if (scale := getattr(optimizer, "grad_scale", None)) is not None:
                 norm = norm / scale.to(device)
             square = norm.square()

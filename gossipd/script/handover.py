@@ -11,6 +11,11 @@ Terms:
 - the *correction* is the term that the algorithm SCAFFOLD adds to each gradient
   (`gossipd.script.correction`).
 
+The segment `model` holds the weights, `sent` a copy of them from before the mixing, `gradient` the
+turn's mean gradient, and `correction` the correction. If the script has several processes, only the
+first has the segments; in the others, `attachment.segments` is None. `attachment.welcome` is the
+learner's first message, and says which features the job uses.
+
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
 `gossipd.script.unshared` finds tensors that are trained and not exchanged.
@@ -58,6 +63,7 @@ class Handover:
         correction: WholeTurnCorrection | None = None,
     ) -> None:
         """`correction` is given only by a script that makes a new optimizer in each turn."""
+        # Measures and restores the weights and the optimizers' state for the guard.
         self._recovery = Recovery(trained, optimizers, ranks)
         self.guard = ScriptGuard(trained, self._recovery, ranks)
         self._trained = trained
@@ -70,7 +76,7 @@ class Handover:
         # A few values of the weights before and after the last mixing, until the next step has
         # been checked with them (`_check_optimizer`).
         self._mixing_samples: tuple[list[float], list[float]] | None = None
-        self._has_moved = False  # whether the script's steps have changed the weights yet
+        self._has_ever_moved = False  # whether the script's steps have changed the weights yet
         # The watcher exists only in the first process, and only while the script trains.
         self._unshared_watcher: UnsharedWatcher | None = None
         self._ranks = ranks
@@ -175,12 +181,12 @@ class Handover:
             self._unshared_watcher.after_turn()
         if (sent := self._sent(attachment)) is not None:
             sent[:] = segments.model
-        if not has_moved and not self._has_moved:
+        if not has_moved and not self._has_ever_moved:
             say(
                 f"{steps} steps have changed no weight. Call peer.step() after"
                 " loss.backward() and optimizer.step(), and attach the model that they train"
             )
-        self._has_moved = self._has_moved or has_moved
+        self._has_ever_moved = self._has_ever_moved or has_moved
 
     def expect_lag(self, attachment: Attachment) -> None:
         """Note that from this turn on, the script may take steps between `snapshot` and `apply`.
@@ -212,7 +218,8 @@ class Handover:
         segments = attachment.segments
         if segments is None:
             self._correction.begin_turn(None)
-        elif segments.correction is None:  # a daemon of release 0.5.0
+        elif segments.correction is None:
+            # A daemon of release 0.5.0 puts the correction into the segment `gradient`.
             self._correction.begin_turn(None if is_zero else segments.gradient)
         else:
             # During a lag, the learner uses the shared memory while the script takes steps. So the

@@ -108,14 +108,14 @@ class Laboratory:
         # lost the connection. The laboratory supports neither.
         if self._has_connected:
             raise SystemExit(f"gossipd: {HAS_GROWN if hello.has_grown else HAS_LEFT}")
-        # A sampling rate means that the script trains with differential privacy.
-        if hello.processes > 1 or hello.sampling_rate:
-            raise SystemExit(f"gossipd: {IS_PRIVATE if hello.sampling_rate else SEVERAL_PROCESSES}")
+        is_private = bool(hello.sampling_rate)  # only differential privacy has a sampling rate
+        if hello.processes > 1 or is_private:
+            raise SystemExit(f"gossipd: {IS_PRIVATE if is_private else SEVERAL_PROCESSES}")
         proposal = {
             "job": self._job,
             # Why the script's gradients cannot be corrected by SCAFFOLD, or ''.
             "uncorrected": hello.why_uncorrected or "",
-            # Whether the script's number of records is known.
+            # Whether the script's number of records is known; 1 stands for an unknown number.
             "has_samples": hello.samples > 1,
             "has_gradients": self._has_gradients,
             # False for a Flower client, which trains a whole round in one call.

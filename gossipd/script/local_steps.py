@@ -38,6 +38,8 @@ class LocalSteps:
         self._ranks = ranks
         self._momentum: QuasiGlobalMomentum | None = None  # if the job's algorithm replaces it
         self._steps_at_last_loss = 0  # `steps.taken` when the guard last got a loss
+        # Two ways to apply a factor to the learning rate: within the optimizer's step or, if
+        # gossipd knows no optimizer, by scaling the change of the weights after each step.
         self._rate_scaler = RateScaler(optimizers)
         self._step_scaler = StepScaler(handover.writable)
 
@@ -47,19 +49,22 @@ class LocalSteps:
         """
         self.steps.per_round = turn.steps
         self.steps.per_turn = turn.total_steps
-        if turn.delay:
+        if turn.delay:  # the steps of the lag that follows this turn
             self._handover.expect_lag(attachment)
-        if turn.discards and self._optimizers is not None:
+        if turn.discards and self._optimizers is not None:  # the learner has undone the last turn
             drop_momentum(self._optimizers.all)
+        # `mu` is above 0 if the job's algorithm replaces the optimizer's momentum in each round.
         if turn.mu and self._optimizers is not None:
             self._momentum = self._momentum or QuasiGlobalMomentum(self._optimizers)
             self._momentum.begin_round(turn.mu)
         self._handover.take_correction(attachment, is_zero=not turn.corrected)
-        if turn.seconds:  # after the momentum, whose hook has to see the script's own rate
+        # In a turn by the clock, `share` is a factor for the learning rate. The scaler's hook is
+        # added after the momentum's hook, which has to see the script's own rate.
+        if turn.seconds:
             self._rate_scaler.begin_turn(turn.share, self._handover.exchanged())
             if self._optimizers is None:
                 self._step_scaler.begin_turn(turn.share)
-        if turn.judges:
+        if turn.judges:  # whether the guard watches this turn
             self._guard.begin_turn(attachment, turn.norm)
         self.steps.start_clock(turn.seconds)
 
@@ -76,7 +81,7 @@ class LocalSteps:
         `later_rounds` is the number of rounds after this turn, and `is_done` is true if the turn
         has its planned steps. During a lag the guard judges nothing, and only keeps the loss.
         """
-        if self.steps.taken == self._steps_at_last_loss:
+        if self.steps.taken == self._steps_at_last_loss:  # the guard has seen this step already
             return
         guard = self._guard
         if (loss := self.losses.take_step()) is not None:
@@ -85,8 +90,12 @@ class LocalSteps:
         turn_left, run_left = self.steps.steps_left(later_rounds, is_complete=is_done)
         changes_before = guard.changes
         guard.after_step(self.steps.taken, turn_left=turn_left, run_left=run_left)
-        if guard.changes != changes_before:  # the guard's change must not be scaled like a step
-            self._step_scaler.begin_turn(self._step_scaler.end_turn())
+        # If the guard has overwritten the weights, that change must not be scaled like a step. So
+        # restart the scaler from the current weights, with the same factor.
+        if guard.changes != changes_before:
+            factor = self._step_scaler.end_turn()
+            self._step_scaler.begin_turn(factor)
+        # If all steps so far were discarded, their losses must not count in the turn's mean.
         if guard.discarded == self.steps.taken:
             self.losses = Losses()
 
@@ -130,6 +139,7 @@ class LocalSteps:
         # gradient.
         if guard.has_interfered:
             self._handover.end_correction()
+        # Only the first process can measure how far the turn has moved the weights.
         guard.end_turn(self._ranks.share(sizes["change"]) if sizes else None)
         self.steps.end_turn()
         self._steps_at_last_loss = 0
@@ -151,7 +161,7 @@ class LocalSteps:
 
     def forget_steps(self) -> None:
         """Count steps and losses from zero."""
-        self.times.take(0)
+        self.times.take(0)  # resets the times
         self.steps.taken = 0
         self.losses = Losses()
 

@@ -1,5 +1,5 @@
-"""Collects the losses and metrics that a training script reports with `peer.step` during one round.
-At the end of the round, they are sent to the daemon.
+"""Collects the losses and metrics that a training script reports with `peer.step` and `peer.report`
+during one round. At the end of the round, they are sent to the daemon.
 
 Rules kept here:
 - a tensor is only added to a sum and is not read, so that no step has to wait for the GPU;
@@ -15,12 +15,14 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
+TOTAL = ""  # the name under which the whole loss is summed
+
 
 class Losses:
     """Sums of losses, and their number."""
 
     def __init__(self) -> None:
-        self._sums: dict[str, Any] = {}  # by name; '' for the whole loss
+        self._sums: dict[str, Any] = {}  # by the loss's name, or TOTAL
         self._count = 0
         self._first: Any = None
         self._step_sum: Any = 0.0  # since `take_step`
@@ -31,14 +33,14 @@ class Losses:
         or a dictionary of these.
         """
         if not isinstance(loss, Mapping):
-            self._add("", _as_scalar(loss))
+            self._add(TOTAL, _as_scalar(loss))
         elif loss:
             values = {str(name): _as_scalar(value) for name, value in loss.items()}
             total = sum(values.values())
-            for name, value in [("", total), *values.items()]:
+            for name, value in [(TOTAL, total), *values.items()]:
                 self._add(name, value)
         if not self._count:
-            self._first = self._sums.get("")
+            self._first = self._sums.get(TOTAL)
         self._count += 1
 
     def take_step(self) -> Any:
@@ -55,7 +57,7 @@ class Losses:
 
     def is_finite(self) -> bool:
         """Check the losses since `take`. Waits for the device."""
-        return math.isfinite(float(self._sums.get("", 0.0)))
+        return math.isfinite(float(self._sums.get(TOTAL, 0.0)))
 
     def first(self) -> float | None:
         """Return the first loss since `take`, or None if there was no loss."""
@@ -68,11 +70,11 @@ class Losses:
         means = {name: float(total) / self._count for name, total in self._sums.items()}
         self._sums = {}
         self._count = 0
-        return means.pop("", None), means
+        return means.pop(TOTAL, None), means
 
     def _add(self, name: str, value: Any) -> None:
         self._sums[name] = self._sums.get(name, 0.0) + value
-        if not name:
+        if name == TOTAL:
             self._step_sum = self._step_sum + value
             self._step_count += 1
 

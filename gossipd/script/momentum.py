@@ -75,13 +75,13 @@ class QuasiGlobalMomentum:
             return
         self._not_yet_stepped = set(range(len(self._optimizers)))
         with torch.no_grad():
-            for optimizer, rates in zip(self._optimizers, self._rate_sums, strict=True):
+            for optimizer, sums in zip(self._optimizers, self._rate_sums, strict=True):
                 for index, group in enumerate(optimizer.param_groups):
                     # A group that was added after the last step has no sum yet.
-                    rate = float(rates[index]) if index < len(rates) else 0.0
+                    rate_sum = float(sums[index]) if index < len(sums) else 0.0
                     for weight in group["params"]:
-                        self._replace_momentum(weight, optimizer.state[weight], rate, mu)
-                rates[:] = [0.0] * len(optimizer.param_groups)
+                        self._replace_momentum(weight, optimizer.state[weight], rate_sum, mu)
+                sums[:] = [0.0] * len(optimizer.param_groups)
 
     @property
     def beta(self) -> float:
@@ -96,24 +96,24 @@ class QuasiGlobalMomentum:
         m has caused must be equal at all peers. So the weights first move by −carry·Ση·m. The
         daemon computes `carry`.
         """
-        for optimizer, rates in zip(self._optimizers, self._rate_sums, strict=True):
-            for group, rate in zip(optimizer.param_groups, rates, strict=False):
+        for optimizer, sums in zip(self._optimizers, self._rate_sums, strict=True):
+            for group, rate_sum in zip(optimizer.param_groups, sums, strict=False):
                 for weight in group["params"]:
                     if carry and weight in self._momentum:
                         momentum = self._momentum[weight].to(weight.device)
-                        add_to(local_part(weight), momentum, alpha=-carry * float(rate))
+                        add_to(local_part(weight), momentum, alpha=-carry * float(rate_sum))
             # The daemon scales the change by `counts`, so Ση in the module's formula is scaled too.
-            rates[:] = [rate * counts for rate in rates]
+            sums[:] = [rate_sum * counts for rate_sum in sums]
 
     def _replace_momentum(
         self,
         weight: torch.Tensor,
         state: dict[str, Any],
-        rate: float,
+        rate_sum: float,
         mu: float,
     ) -> None:
         """Apply the module's formula to one weight, and write m into the optimizer's `state` for
-        that weight. `rate` is Ση.
+        that weight. `rate_sum` is Ση.
         """
         import torch
 
@@ -125,8 +125,8 @@ class QuasiGlobalMomentum:
         if momentum is None or before is None:
             momentum = current * 0
             before = current
-        elif rate:
-            momentum.mul_(1 - mu).add_(before.sub_(current), alpha=mu / rate)
+        elif rate_sum:
+            momentum.mul_(1 - mu).add_(before.sub_(current), alpha=mu / rate_sum)
             before = current
         self._momentum[weight] = momentum
         self._round_start[weight] = before
@@ -143,12 +143,12 @@ class QuasiGlobalMomentum:
         if index in self._not_yet_stepped:
             self._not_yet_stepped.remove(index)
             _move_momentum(optimizer)
-        rates = self._rate_sums[index]
+        sums = self._rate_sums[index]
         groups = optimizer.param_groups
         # The script may have added groups of parameters.
-        rates += [0.0] * (len(groups) - len(rates))
+        sums += [0.0] * (len(groups) - len(sums))
         for number, group in enumerate(groups):
-            rates[number] = rates[number] + group["lr"]
+            sums[number] = sums[number] + group["lr"]
 
 
 def _move_momentum(optimizer: torch.optim.Optimizer) -> None:

@@ -1,9 +1,10 @@
 """Reads, changes and copies the state of a training script's optimizers, whichever library has made
 them. gossipd needs this to undo steps that have harmed the model (`gossipd.script.recovery`).
 
-A *wrapper* is such a subclass of Tensor as the first rule below describes. `plain` returns a
-tensor's values as an ordinary tensor, which is a copy only for a wrapper. `local_part` returns this
-process's shard of a tensor. `is_ordinary` is true for a dense tensor of real numbers.
+A *wrapper* is a subclass of Tensor that keeps its values in other tensors, such as quantized ones.
+`plain` returns a tensor's values as a `torch.Tensor`, which is a copy only for a wrapper.
+`local_part` returns this process's shard of a tensor. `is_ordinary` is true for a dense tensor of
+real numbers.
 
 Rules kept here:
 - a subclass of Tensor, such as torchao's, may support only the operations that its library needs.

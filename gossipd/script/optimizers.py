@@ -82,7 +82,7 @@ class Optimizers:
         self._is_perturbed = False  # whether SAM has moved the weights to its trial point
         # Whether the innermost optimizer has done a step that is not reported yet.
         self._has_stepped = False
-        self._unreported = 0  # steps of a new optimizer before it was recognised
+        self._unreported_steps = 0  # of a new optimizer, before it was recognised
         # The optimizers that `before_step` need not examine: they are in a nest or have been, or
         # they train another model.
         self._known = weakref.WeakSet(self.with_wrappers)
@@ -157,8 +157,13 @@ class Optimizers:
         self._has_streaks = True
         # An unknown optimizer is examined twice: at its second step in a row, and again after
         # PATIENCE steps in a row if it has replaced no optimizer the first time.
-        if streak not in (2, PATIENCE):
-            return
+        if streak in (2, PATIENCE):
+            self._examine(optimizer, streak)
+
+    def _examine(self, optimizer: torch.optim.Optimizer, streak: int) -> None:
+        """Decide about an unknown optimizer that has begun `streak` steps in a row: ignore it for
+        good, let it replace a known nest, or leave that open.
+        """
         nest = nest_of(optimizer)
         model_ids = {id(weight) for weight in self._weights()}
         trained_ids = weights_in(nest)
@@ -174,14 +179,16 @@ class Optimizers:
         ]
         # It replaces the counted nest even without common weights in two cases: the counted nest
         # has been idle for PATIENCE steps, or the only nest trains no weight of the model.
-        if streak == PATIENCE or (counted_index == 0 and not ids_by_nest[0]):
+        is_only_nest_unrelated = len(self._nests) == 1 and not ids_by_nest[0]
+        if streak == PATIENCE or is_only_nest_unrelated:
             replaceable_nests = [counted_index]
         if not replaceable_nests:
             return
         self._known.update(nest)
-        self._nests[replaceable_nests[-1]] = nest
-        if replaceable_nests[-1] == counted_index:
-            self._unreported = 1  # its first step has passed without hooks
+        replaced_index = replaceable_nests[-1]
+        self._nests[replaced_index] = nest
+        if replaced_index == counted_index:
+            self._unreported_steps = 1  # its first step has passed without hooks
             self._stepping.clear()
             self._watch(nest)
         if streak == PATIENCE:
@@ -217,6 +224,7 @@ class Optimizers:
         # Hooks run twice if `step` calls that of a base class.
         if id(optimizer) not in self._stepping:
             return
+        # GradScaler sets `found_inf` on a fused optimizer. It is above 0 if the step was skipped.
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             self._skipped = (found_inf > 0) + (0 if self._skipped is None else self._skipped)
         self._is_perturbed = False
@@ -230,8 +238,8 @@ class Optimizers:
         self._stepping.discard(id(optimizer))
         if self._stepping or not self._has_stepped or self._callback is None:
             return
-        steps = 1 + self._unreported
-        self._unreported = 0
+        steps = 1 + self._unreported_steps
+        self._unreported_steps = 0
         self._has_stepped = False
         # The counted optimizer is still in use, so no unknown optimizer has had steps in a row.
         if self._has_streaks:

@@ -20,6 +20,11 @@ the last good model. An inquiry loads the good model into the script for a step 
 the suspected model aside meanwhile. A turn is not handed in while an inquiry is open. The next turn
 is shorter by the extra steps.
 
+An inquiry's `stage` says which model it needs next: the suspected model (WATCH, and later CONFIRM),
+or the good model (GOOD and GOOD_AFTER_STEP). It ends in KEEP, WORSE or, undecided, in UNKNOWN. A
+plain `Inquiry` judges losses, a `GradientInquiry` gradient norms, and a `StepInquiry` the lengths
+of steps. `Recovery` does all work on the tensors.
+
 Example: the losses are 0.4, 0.5, 0.4 and then 900, which opens an inquiry. The next three losses
 are about 8. The guard loads the good model, whose loss on the next batch is 0.4. It brings the
 suspected model back, whose loss is still 8. So it discards the turn's steps, and the script goes on
@@ -76,8 +81,8 @@ class _Turn:
     earlier_losses: list[float]  # the losses of earlier turns
     checked_steps: int = 0  # the turn's number of steps at the last check
     has_loss: bool = False  # whether the script has reported a loss in this turn
-    # Whether `_judge_size` has checked how far the turn has moved the weights.
-    is_size_judged: bool = False
+    # Whether `_judge_change` has checked how far the turn has moved the weights.
+    is_change_judged: bool = False
     # False once the weights have a NaN or an infinity. The guard then stops judging the turn,
     # because the learner discards it anyway.
     is_finite: bool = True
@@ -166,7 +171,8 @@ class ScriptGuard:
         turn = self._turn
         if turn is None or not turn.is_finite or steps == turn.checked_steps:
             return
-        # The count falls when the steps that GradScaler has skipped become known.
+        # At least one step is new. `steps` may still have fallen, because the steps that GradScaler
+        # has skipped are subtracted only when they become known.
         self._signals.add_steps(max(1, steps - turn.checked_steps))
         turn.checked_steps = steps
         self._recovery.measure_first_step()
@@ -188,8 +194,8 @@ class ScriptGuard:
             is_due = is_latest and turn_left <= 0
             self._judge(turn, value, steps_left, is_latest=is_latest, is_due=is_due)
         # Second check, at the turn's end: how far the weights have moved.
-        if turn.is_finite and turn_left <= 0 and not turn.is_size_judged:
-            self._judge_size(turn)
+        if turn.is_finite and turn_left <= 0 and not turn.is_change_judged:
+            self._judge_change(turn)
         # Third check: BatchNorm's running statistics. `check` returns True if it has repaired them.
         if turn.is_finite and needs_check and self._inquiry is None and turn.statistics.check():
             self.finding = self.finding or "statistics"
@@ -282,20 +288,20 @@ class ScriptGuard:
         inquiry = self._inquiry
         assert inquiry is not None
         # Gradients alone are weak evidence, so this inquiry also needs to know how far the
-        # suspected model has moved. Subclasses are excluded on purpose.
+        # suspected model has moved. A `StepInquiry` keeps the movement with which it began.
         if type(inquiry) is GradientInquiry and inquiry.stage is Stage.WATCH:
             inquiry.movement = self._movement(turn)
         inquiry.add(value, steps_left=steps_left, is_latest=is_latest, is_due=is_due)
         self._apply_stage(turn, inquiry)
 
-    def _judge_size(self, turn: _Turn) -> None:
+    def _judge_change(self, turn: _Turn) -> None:
         """Open an inquiry if the turn has moved the weights unusually far. This catches a bad
         record that does not have a large loss itself.
         """
         # The change says nothing about the turn while the good model is loaded, or after a discard.
         if self._suspect is not None or self.discarded:
             return
-        turn.is_size_judged = True
+        turn.is_change_judged = True
         change = self._change(turn)
         is_large = self._turn_changes.is_large(change, turn.norm)
         inquiry = self._inquiry
@@ -315,18 +321,28 @@ class ScriptGuard:
             return
         if not is_large or change == math.inf:  # the learner holds back what is not finite
             return
-        # Step 3: open the inquiry. Without losses, it compares the lengths of the steps.
+        # Step 3: open the inquiry.
         if self._signals.lacks_losses or not turn.has_loss:
-            step_inquiry = self._turn_changes.inquiry_into(
-                change, turn.norm, steps=turn.checked_steps, has_gradients=self._has_gradients(turn)
-            )
-            if step_inquiry is not None:
-                self._inquiry = step_inquiry
-                turn.statistics.drop_suspicion()
-            return
-        # With losses, it needs to know which losses count as good. A higher learning rate may raise
-        # the loss slowly, but not beyond an untrained model's loss. So MIN_SCALE and the run's
-        # first loss count as good too. In the first turn, that first loss is not trusted.
+            self._inquire_by_steps(turn, change)
+        else:
+            self._inquire_by_losses(turn)
+
+    def _inquire_by_steps(self, turn: _Turn, change: float) -> None:
+        """Open an inquiry into a large change of a script without losses, unless the change has a
+        harmless explanation. The inquiry compares the lengths of further steps.
+        """
+        inquiry = self._turn_changes.inquiry_into(
+            change, turn.norm, steps=turn.checked_steps, has_gradients=self._has_gradients(turn)
+        )
+        if inquiry is not None:
+            self._inquiry = inquiry
+            turn.statistics.drop_suspicion()
+
+    def _inquire_by_losses(self, turn: _Turn) -> None:
+        """Open an inquiry into a large change of a script that reports losses."""
+        # The losses of earlier turns count as good. A higher learning rate may raise the loss
+        # slowly, but not beyond an untrained model's loss. So MIN_SCALE, which is about that loss,
+        # and the run's first loss count as good too. In the first turn, that loss is not trusted.
         good_losses = [MIN_SCALE, *turn.earlier_losses]
         if turn.earlier_losses and self._history.first is not None:
             good_losses.append(self._history.first)
@@ -357,7 +373,7 @@ class ScriptGuard:
         the inquiry, and discard or keep the steps.
         """
         # Load the good model: for a comparison (GOOD), which first saves the suspected model, or
-        # for good (WORSE).
+        # to discard the steps (WORSE).
         if inquiry.stage in (Stage.GOOD, Stage.WORSE):
             if self._suspect is None and inquiry.stage is Stage.GOOD:
                 self._suspect = self._recovery.set_aside(turn.attachment)
@@ -386,9 +402,9 @@ class ScriptGuard:
         self._history.forget_turn()
         if inquiry.jump is not None and not isinstance(inquiry, StepInquiry):
             self._history.on_undone(inquiry.jump)
-        # The inquiry was opened by the size of the first turn, so all recorded values may come from
-        # a spoilt model.
         elif not turn.earlier_losses:
+            # The first turn's large change has opened the inquiry, so all recorded values may come
+            # from a spoilt model. Begin an empty history of the same kind.
             self._history = type(self._history)()
         if inquiry.is_single_batch and not self._recovery.knows_optimizers:
             self._bad_momentum_steps = BAD_MOMENTUM_STEPS

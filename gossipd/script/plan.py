@@ -75,9 +75,9 @@ class _ScriptJob:
     chosen_keys: tuple[str, ...] = ()
     fallback: str = ""
     written_length: Mapping[str, Any] | None = None
-    # Extra parameters for `job.submit`. They keep a changed copy of this job from replacing a newer
-    # job.
-    guard: dict[str, str] = field(default_factory=dict)
+    # The parameter `copy_of` for `job.submit`, if the daemon knows it. It keeps a changed copy of
+    # this job from replacing a newer job.
+    submit_condition: dict[str, str] = field(default_factory=dict)
 
     @property
     def knows_plans(self) -> bool:
@@ -87,9 +87,17 @@ class _ScriptJob:
         return self.written_length is not None
 
     @property
+    def takes_script_facts(self) -> bool:
+        """Whether the daemon's `job.submit` is known to accept the parameters `uncorrected` and
+        `has_samples`. A daemon that shows chosen keys or a written length is new enough.
+        """
+        return bool(self.chosen_keys) or self.knows_plans
+
+    @property
     def may_change(self) -> bool:
-        """Whether this peer may submit a plan for the job. A run of an experiment has its plan
-        already."""
+        """Whether this peer may submit a plan for the job. A run of a numbered experiment (see
+        `gossipd.config`) got its plan when it was submitted, in `Planner.submit`.
+        """
         is_planned = bool(self.settings.get("experiment", {}).get("number"))
         # An older daemon would accept a late plan and restart the run. So with such a daemon, this
         # peer checks for itself that no round has been trained.
@@ -155,8 +163,8 @@ class Planner:
         # itself, and may choose better when it knows the script. That is useless after a round.
         if not has_other_length and (job.has_rounds or not job.chosen_keys):
             return
-        params: dict[str, Any] = {"job": planned, **job.guard}
-        if job.chosen_keys or job.knows_plans:  # older daemons do not know these parameters
+        params: dict[str, Any] = {"job": planned, **job.submit_condition}
+        if job.takes_script_facts:
             params |= {"uncorrected": uncorrected, "has_samples": self._has_samples}
         try:
             self._planned_run = call(self._target, "job.submit", params)["run"]
@@ -193,14 +201,14 @@ class Planner:
         if self._fit_job is not None:
             return self._fit_job(written)
         length = _length_of(written)
-        if self.steps and not _sets_own(written, "rounds"):
+        if self.steps and not _owner_has_set(written, "rounds"):
             local_steps = min(length["local_steps"], self.steps)
             length = {"rounds": self.steps // local_steps, "local_steps": local_steps}
         return _with_length(written, length)
 
     def _announce_length(self, written: JobTable, planned: JobTable) -> None:
         """Say what length the script's steps have given a run, and what that leaves out."""
-        if not self.steps or _sets_own(written, "rounds"):
+        if not self.steps or _owner_has_set(written, "rounds"):
             return
         training = planned["training"]
         local_steps = training["local_steps"]
@@ -237,7 +245,7 @@ class Planner:
             f"this script's steps={self.steps} is ignored: the run has"
             f" {_length_in_words(job.settings['training'])}"
         )
-        if _sets_own(job.as_written(job.settings), "rounds"):
+        if _owner_has_set(job.as_written(job.settings), "rounds"):
             text += f", because the job has training.rounds = {rounds}"
             if job.is_own:
                 text += LEAVE_ROUNDS_OUT
@@ -248,7 +256,9 @@ class Planner:
         say(text)
 
     def explain(self) -> None:
-        """Say once why the job has not the default algorithm, and if it ignores `samples`."""
+        """Tell the owner if the job lacks the default algorithm or ignores `samples`, and why. No
+        line is printed twice.
+        """
         job = _script_job(self._target)
         lines = [job.fallback]
         if self._passes_samples and job.settings:
@@ -259,7 +269,7 @@ class Planner:
                 say(line)
 
 
-def _sets_own(written: JobTable, key: str) -> bool:
+def _owner_has_set(written: JobTable, key: str) -> bool:
     """Check whether the owner has set this key of the length to another value than the default. No
     script changes such a value.
     """
@@ -302,8 +312,8 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
     if not current.may_change:
         return
     job = current.settings
-    script_params = dict(current.guard)
-    if current.chosen_keys or current.knows_plans:
+    script_params = dict(current.submit_condition)
+    if current.takes_script_facts:
         script_params["uncorrected"] = IS_FLOWER
     planned = _with_one_step_a_round(current.as_written(job), rounds)
     training = planned["training"]
@@ -332,13 +342,14 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
 
 def _with_one_step_a_round(written: JobTable, rounds: int) -> JobTable:
     """Return the job with `rounds` rounds (unless that is 0) of one step each. Values that the
-    owner has set are kept. So are the steps of a job with a delay.
+    owner has set are kept. So are the steps of a job with a `delay`, the number of steps that
+    peers take while their models are exchanged.
     """
     training = written["training"]
     length = _length_of(written)
-    if rounds and not _sets_own(written, "rounds"):
+    if rounds and not _owner_has_set(written, "rounds"):
         length["rounds"] = rounds
-    if not _sets_own(written, "local_steps") and not training["delay"]:
+    if not _owner_has_set(written, "local_steps") and not training["delay"]:
         length["local_steps"] = 1
     return _with_length(written, length)
 
@@ -400,5 +411,5 @@ def _script_job(target: Target) -> _ScriptJob:
         chosen_keys=tuple(job_reply.get("chosen_keys", ())),
         fallback=job_reply.get("fallback", ""),
         written_length=job_reply.get("written_length"),
-        guard={"copy_of": run} if "chosen_keys" in job_reply else {},
+        submit_condition={"copy_of": run} if "chosen_keys" in job_reply else {},
     )

@@ -108,6 +108,7 @@ class PooledGradients:
 
     def _read(self) -> None:
         rows = zip(self._parameters, self._shared, self._has_gradient.tolist(), strict=True)
+        # The flags were averaged too, so a flag is 0 only if no owner has a gradient.
         for weight, mean, share_with_gradient in rows:
             if not share_with_gradient:
                 continue

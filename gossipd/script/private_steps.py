@@ -124,16 +124,22 @@ class PrivateSteps:
         self._freeze_batch_norm_statistics()
 
     def guard(self, peer: CountingPeer) -> None:
-        """From now on, the optimizer takes only the steps that `peer` counts."""
+        """From now on, the optimizer takes only the steps that `peer` counts.
+
+        opacus' `step` first calls its `pre_step`, which clips the gradients and adds the noise.
+        Only if that returns True does it call the `step` of the original optimizer inside it. So
+        `pre_step` is wrapped to check each step. A hook on the original optimizer refuses an update
+        that has not come through `pre_step`.
+        """
         optimizer = self._optimizer
-        prepare = weakly(optimizer.pre_step)
+        clip_and_add_noise = weakly(optimizer.pre_step)
 
         def pre_step(*arguments: Any) -> bool:
             if not peer.may_step():
                 self._say_once(NO_MORE_STEPS)
                 return False
-            self._records += len(optimizer.grad_samples[0])
-            if not prepare(*arguments):  # more parts of the batch follow
+            self._records += len(optimizer.grad_samples[0])  # one gradient for each record
+            if not clip_and_add_noise(*arguments):  # more parts of the batch follow
                 return False
             records = self._records
             self._records = 0
@@ -186,16 +192,18 @@ class PrivateSteps:
         trained weights."""
         from torch.nn.modules.batchnorm import _BatchNorm
 
-        def evaluate(layer: nn.Module, _: Any) -> None:
+        def set_evaluation_mode(layer: nn.Module, _: Any) -> None:
+            # The copies exist from the first turn on, so a script that trains alone is not changed.
             if layer.training and self._untrained_copies:
                 self._say_once(FIXED_STATISTICS)
                 layer.eval()
 
         for name, layer in self._model.named_modules():
             if isinstance(layer, _BatchNorm):
+                # Without running statistics, it uses the batch's even in evaluation mode.
                 if layer.running_mean is None:
                     raise Refused(OVER_BATCH.format(name))
-                layer.register_forward_pre_hook(evaluate)
+                layer.register_forward_pre_hook(set_evaluation_mode)
 
     def _say_once(self, text: str) -> None:
         if text not in self._printed:

@@ -77,7 +77,9 @@ class Ranks:
         """Return the complete tensor, which is gathered if it is sharded."""
         complete: Any = tensor.detach()
         if (mesh := _mesh_of(tensor)) is not None:
-            if is_wrapper(shard := complete.to_local()):  # which may have no collectives
+            # A tensor subclass, such as a quantized one, may not support collective operations. So
+            # rebuild the DTensor from a plain copy of the shard.
+            if is_wrapper(shard := complete.to_local()):
                 complete = type(complete).from_local(
                     plain(shard),
                     mesh,
@@ -142,12 +144,15 @@ class DistributedRanks(Ranks):
     def check_same_model(
         self, shapes: Sequence[tuple[str, tuple[int, ...]]], tensors: Sequence[torch.Tensor]
     ) -> None:
+        # The names of the tensors whose name or shape is not as in the first process.
         differing = [
             (own or first)[0]
             for own, first in itertools.zip_longest(shapes, self.share(shapes))
             if own != first
         ]
-        for (name, _), tensor in zip(shapes, tensors, strict=False):  # arrays have no tensors
+        # Add the DTensors whose mesh leaves this process out. `tensors` is empty if the script
+        # trains arrays of another framework.
+        for (name, _), tensor in zip(shapes, tensors, strict=False):
             if (mesh := _mesh_of(tensor)) is not None and mesh.get_coordinate() is None:
                 differing.append(name)
         for names in self._all_gather(differing[:1]):
@@ -157,9 +162,10 @@ class DistributedRanks(Ranks):
     def mean(self, total: torch.Tensor, count: int) -> torch.Tensor:
         import torch
 
-        if hasattr(total, "to_local"):
+        if hasattr(total, "to_local"):  # a DTensor: FSDP2 has averaged the gradients already
             return self.whole(total) / max(1, count)
-        # With ZeRO, only one process steps each weight.
+        # With ZeRO, only one process steps each weight, and the others have a count of 0. So add up
+        # the counts as well as the totals, in one operation.
         values = plain(total)
         total_and_count = torch.cat([values.flatten(), values.new_tensor([count])])
         self._distributed.all_reduce(total_and_count, group=self._group_for(total))
@@ -180,6 +186,7 @@ class DistributedRanks(Ranks):
         return answers
 
     def _group_for(self, tensor: torch.Tensor) -> Any:
+        """Return gossipd's gloo group for a CPU tensor, and else None: the default group."""
         return self._group if tensor.is_cpu else None
 
 
@@ -194,7 +201,8 @@ def _sharded_like(like: Any, whole: torch.Tensor) -> torch.Tensor:
         return whole
     from torch.distributed.tensor import distribute_tensor
 
-    # PyTorch 2.6 lacks this option, and sends the shards once more.
+    # With `src_data_rank=None`, each process cuts out its own shard and nothing is sent. PyTorch
+    # 2.6 lacks this option, and sends the shards once more.
     can_stay_local = "src_data_rank" in inspect.signature(distribute_tensor).parameters
     options = {"src_data_rank": None} if can_stay_local else {}
     return distribute_tensor(whole, mesh, like.placements, **options).to(like.device)

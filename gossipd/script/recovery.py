@@ -87,17 +87,16 @@ class Recovery:
         # By the index of a parameter group: the sum of its learning rates in this turn's steps.
         self._rate_sums: dict[int, Any] = {}
         self._steps_in_rate_sums = 0  # the number of steps in each sum
-        self._mixed_statistics = 0.0  # the norm of BatchNorm's statistics after the last mixing
+        self._mixed_statistics_norm = 0.0  # of BatchNorm's statistics, after the last mixing
         # Each tensor that is trained but not exchanged, with its copy from the last good turn.
-        self._copies: list[tuple[Tensor, ExactCopy]] = []
+        self._unshared_copies: list[tuple[Tensor, ExactCopy]] = []
         # The largest second moments, by a weight's id and the key in its state: at the last
         # measurement, and after the last good turn.
         self._moments: dict[tuple[int, str], float] = {}
         self._good_moments: dict[tuple[int, str], float] = {}
         self._steps = 0  # all steps of the script so far
-        self._good_steps = 0  # the value of `_steps` when `_good_moments` were measured
-        # Whether `_good_moments` were measured after the very first step.
-        self._has_first_step = False
+        self._steps_at_good_moments = 0
+        self._are_good_moments_from_first_step = False
         self._were_optimizers_given = optimizers is not None
         # The optimizers that `before_step` has examined, whether or not it has adopted them.
         self._seen_optimizers: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -131,12 +130,12 @@ class Recovery:
     def on_mixed(self, attachment: Attachment) -> None:
         """Measure BatchNorm's statistics after the mixing, so that the guard does not blame this
         script for their change."""
-        self._mixed_statistics = (
+        self._mixed_statistics_norm = (
             self._statistics_norm() if attachment.welcome.exchanges_buffers else 0.0
         )
 
     def after_step(self) -> None:
-        """Note the learning rate."""
+        """Count a step, and add its learning rates to the turn's sums."""
         self._steps += 1
         self._steps_in_rate_sums += 1
         self._change = None
@@ -178,13 +177,15 @@ class Recovery:
         exchanged = set(map(id, self._trained.exchanged()))
         # A second moment is a squared gradient. So the root of the sum of each tensor's largest
         # moment has the scale of a gradient's norm.
-        squares = sum(value for (weight, _), value in self._moments.items() if weight in exchanged)
+        squares = sum(
+            value for (weight_id, _), value in self._moments.items() if weight_id in exchanged
+        )
         moments, statistics = self._ranks.largest([math.sqrt(squares), self._statistics_norm()])
         return {
             "change": change,
             "moments": moments,
             "statistics": statistics,
-            "mixed_statistics": self._mixed_statistics,
+            "mixed_statistics": self._mixed_statistics_norm,
             "rate": self._take_rate(exchanged),
         }
 
@@ -196,27 +197,27 @@ class Recovery:
     def keep(self, attachment: Attachment) -> None:
         """Remember the state that was measured last as the good one."""
         self._good_moments = self._moments
-        self._good_steps = self._steps
-        self._has_first_step = False
-        self._copies.clear()
+        self._steps_at_good_moments = self._steps
+        self._are_good_moments_from_first_step = False
+        self._unshared_copies.clear()
         tensors = self._unshared_tensors(attachment)
-        self._copies += zip(tensors, ExactCopy.of_all(tensors), strict=True)
+        self._unshared_copies += zip(tensors, ExactCopy.of_all(tensors), strict=True)
 
     def measure_first_step(self) -> None:
-        """After a new optimizer's first step, record its second moments as good. Before that step
-        it has no second moments to compare with.
+        """After the script's first step, record the second moments as good, unless some are known.
+        A new optimizer has no second moments before that step.
         """
         if self._steps == 1 and not self._good_moments:
             self._measure_moments()
             self._good_moments = self._moments if math.isfinite(sum(self._moments.values())) else {}
-            self._good_steps = 1
-            self._has_first_step = True
+            self._steps_at_good_moments = 1
+            self._are_good_moments_from_first_step = True
 
     def distrust_first_step(self) -> None:
         """Forget the second moments from the first step, because that step may have been an
         accident.
         """
-        if self._has_first_step:
+        if self._are_good_moments_from_first_step:
             self._good_moments = {}
 
     def set_aside(self, attachment: Attachment) -> SuspectedModel:
@@ -224,7 +225,7 @@ class Recovery:
         model = _shared_model(attachment)
         vector = None if model is None else memoryview(bytearray(model.nbytes))
         self._trained.weights.write(vector, buffers=attachment.welcome.exchanges_buffers)
-        unshared = [(tensor, ExactCopy.of(tensor)) for tensor, _ in self._copies]
+        unshared = [(tensor, ExactCopy.of(tensor)) for tensor, _ in self._unshared_copies]
         copies = [
             (state.entries, key, ExactCopy.of(tensor))
             for state in weight_states(self._all_optimizers())
@@ -280,7 +281,7 @@ class Recovery:
 
     def undo(self) -> None:
         """Put back the tensors that are not exchanged, and repair the optimizers."""
-        _put_back(self._copies)
+        _put_back(self._unshared_copies)
         self._repair_optimizers()
 
     def _repair_optimizers(self) -> None:
@@ -320,7 +321,7 @@ class Recovery:
         `key` is the weight's id and the key in its state. In a new optimizer, second moments grow
         with the number of steps, so the limit grows in the same proportion.
         """
-        growth = self._steps / self._good_steps if self._good_steps else 1.0
+        growth = self._steps / self._steps_at_good_moments if self._steps_at_good_moments else 1.0
         return growth * self._good_moments.get(key, 0.0)
 
     def _take_rate(self, exchanged: set[int]) -> float:

@@ -89,14 +89,17 @@ class RunRequest:
     """The run of one call of `attach`. It is asked for again whenever the learner was lost."""
 
     def __init__(self, target: Target, name: str, planner: Planner, ranks: Ranks) -> None:
-        """All processes of the script call this. Raises Refused."""
+        """`name` is the script's name for the run, or ''. `planner` fits a new run's length to the
+        script. All processes of the script (`ranks`) call this. Raises Refused.
+        """
         self.welcome: Welcome | None = None
         """The last welcome that the script has got."""
         self.socket = str(target.socket_path)
         self._target = target
         self._name = name
         self._planner = planner
-        # What the script has declared with `gossipd.config`.
+        # What the script has declared with `gossipd.config`. Its `followed` is the number of the
+        # leader's experiment from which the `values` came, or 0 if they are the script's own.
         self._declared = declared_config()
         self._is_plain = not (name or self._declared.values)
         # The number of the experiment to which the script belongs; None while that is unknown.
@@ -127,7 +130,8 @@ class RunRequest:
             if answer["action"] == "submit":
                 return self._submit(answer, hello)
         except ControlError as error:
-            # Only a plain script without --fresh can do without the daemon's answer.
+            # A plain script can do without the daemon's answer, unless it needs a new run (`gossipd
+            # run --fresh`) from a daemon that is too old to find one.
             if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
                 return self._after_error(error)
             # The script tries to connect, and learns the cause of the error there.
@@ -141,10 +145,12 @@ class RunRequest:
             return self._attach_to_current_job(hello)
         # The daemon has a run to attach to. A script that has not joined any experiment yet may
         # have to wait for the next experiment instead.
-        is_first = self._experiment is None and not self._declared.followed
-        if is_first and (reason := why_await_next_experiment(answer)):
+        has_experiment = self._experiment is not None or bool(self._declared.followed)
+        if not has_experiment and (reason := why_await_next_experiment(answer)):
             return Location(reason)
-        return Location("", answer["run"], answer["experiment"], answer["is_finished"])
+        return Location(
+            run=answer["run"], experiment=answer["experiment"], is_finished=answer["is_finished"]
+        )
 
     def on_attached(self, location: Location) -> None:
         """Remember the run and the experiment to which the script has attached. If the script has
@@ -218,5 +224,5 @@ class RunRequest:
                 {"name": self._name, "max_bytes": max_bytes},
             )
         except ControlError as error:
-            self._after_error(error)
+            self._after_error(error)  # raises, except after a timeout
         self._fetched_at = time.monotonic()

@@ -46,7 +46,8 @@ class StepSignals:
         self._ranks = ranks
         self._losses: list[Any] = []
         self._gradients: list[list[Any]] = []  # for each step, a value from each device
-        self._unread_steps = 0
+        self._unread_steps = 0  # steps since the last `read`
+        # The steps that were read minus their losses. A loss that comes late lowers it again.
         self._missing_losses = 0
         self._steps_with_loss = 0  # steps since the last step without a loss
 
@@ -84,6 +85,7 @@ class StepSignals:
         """Note that the script has taken further steps, and their largest gradient."""
         self._unread_steps += count
         self._gradients.append(self._norms.take())
+        # Measure the next gradient only if some step, read or unread, still lacks its loss.
         self._norms.is_on = self._missing_losses + self._unread_steps > len(self._losses)
 
     def read(self) -> Readings:
@@ -105,11 +107,14 @@ class StepSignals:
         losses = read_scalars(self._losses)
         self._losses.clear()
         if self._ranks.count > 1:
+            # Processes may have different numbers of losses. Pad with −inf, below any real loss.
             (count,) = self._ranks.largest([len(losses)])
             losses += [-math.inf] * (int(count) - len(losses))
         return self._ranks.largest(losses)
 
     def _read_gradients(self) -> list[float]:
+        # Read all values at once, and take each step's largest over the devices. A step without a
+        # measured gradient gives −inf, and is left out of the result.
         values = iter(read_scalars(list(chain.from_iterable(self._gradients))))
         squares = [max(islice(values, len(parts)), default=-math.inf) for parts in self._gradients]
         squares = self._ranks.largest(squares)

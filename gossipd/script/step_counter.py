@@ -4,6 +4,9 @@ A *turn* is the script's local training in one round. It has a fixed number of s
 the clock*, after a fixed time (`gossipd.script.by_clock`). The *guard* (`gossipd.script.outliers`)
 may extend a turn to see whether the model got worse. The extra steps are *borrowed* from the next
 turns, so that the run has as many steps as the script has planned.
+
+Example: `per_turn` is 10, and the guard extends a turn until `taken` is 13. The next turn begins
+with `borrowed` = 3, and is complete when `taken` is 7.
 """
 
 from __future__ import annotations
@@ -53,6 +56,7 @@ class StepCounter:
             return False
         if self._deadline is not None and not self._deadline.is_over(self.taken):
             return False
+        # Reading the number of skipped steps waits for the GPU, so it is done only at this point.
         if self._optimizers is not None:
             self.taken -= self._optimizers.take_skipped()
         return self.taken >= needed
@@ -69,6 +73,7 @@ class StepCounter:
         `is_complete` is the result of `is_turn_complete`.
         """
         if self._deadline is not None:
+            # By the clock, the remaining steps are unknown: 1 stands for "at least one".
             in_turn = -self._deadline.steps_beyond(self.taken) if is_complete else 1
             return in_turn, math.inf
         in_turn = self.per_turn - self.borrowed - self.taken

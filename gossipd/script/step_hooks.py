@@ -82,6 +82,8 @@ def hook_method(optimizer: Any, name: str, before: Method, after: Method | None 
     need. It is removed when the object of `before` is freed.
     """
     original = getattr(optimizer, name)
+    # The method is usually bound and comes from the class. But earlier code may have put a bound
+    # method or a plain function on the instance. `restore` puts back whichever it was.
     is_bound = getattr(original, "__self__", None) is optimizer
     is_of_class = name not in vars(optimizer)
     function = original.__func__ if is_bound else original
@@ -173,7 +175,14 @@ def update_hooks(optimizer: Optimizer) -> None:
             hook.handle = optimizer.register_step_pre_hook(uncompiled(weakly(method)))
         elif hook.handle is None:
             hook.handle = optimizer.register_step_post_hook(uncompiled(weakly(method)))
-        elif hook.is_before and hook.handle.id in (
-            registered := hook.handle.hooks_dict_ref() or {}
-        ):
-            registered[hook.handle.id] = registered.pop(hook.handle.id)  # to the end
+        elif hook.is_before:
+            _move_to_end(hook.handle)
+
+
+def _move_to_end(handle: RemovableHandle) -> None:
+    """Make a registered hook run last, so also after hooks that the script has added since. torch
+    runs hooks in the order of the dictionary that holds them.
+    """
+    registered = handle.hooks_dict_ref() or {}
+    if handle.id in registered:
+        registered[handle.id] = registered.pop(handle.id)

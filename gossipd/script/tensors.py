@@ -4,7 +4,7 @@ daemon's learner process mixes that vector with those of other peers.
 A script may have several processes (`gossipd.script.ranks`), each with a *shard* of a tensor, as
 with FSDP. Only the first process has the vector. A *whole* tensor was gathered from all shards. A
 tensor's *part* is its slice of the vector, whereas its *own* or *local* part is this process's
-shard.
+shard. A sharded tensor is a DTensor, which is recognized by its method `to_local`.
 
 Rules kept here:
 - the vector is float32. It has the parameters first, and then the buffers;
@@ -122,25 +122,11 @@ class Tensors:
             ranks.check(self._parameters.values())
         else:
             _refuse_without_values(model)
-            # The vector's first section: the parameters that are trained.
-            trained = (
-                (name, weight) for name, weight in model.named_parameters() if weight.requires_grad
-            )
-            self._parameters = by_unwrapped_name(model, trained)
+            self._parameters = by_unwrapped_name(model, _trained_parameters(model))
             ranks.check(self._parameters.values())
-            # Its second section: the buffers that hold statistics, and the frozen parameters that
-            # the caller wants exchanged.
-            frozen = (
-                (name, weight)
-                for name, weight in model.named_parameters()
-                if not weight.requires_grad
+            self._buffers = by_unwrapped_name(
+                model, [*_averaged_buffers(model), *_shared_frozen_parameters(model, shared)]
             )
-            shared_frozen = [
-                (name, weight)
-                for name, weight in frozen
-                if id(weight) in shared and weight.is_floating_point()
-            ]
-            self._buffers = by_unwrapped_name(model, [*_averaged_buffers(model), *shared_frozen])
             self.state_extras = _state_extras(model, {**self._parameters, **self._buffers})
             self._find_paths(model)
             # The names of all buffers so far, to notice buffers that the script adds later.
@@ -413,8 +399,8 @@ def own_part(value: torch.Tensor | None, like: torch.Tensor, ranks: Ranks) -> to
 
 def local_part(tensor: torch.Tensor) -> torch.Tensor:
     """The values that this process has of a tensor, without a copy."""
-    whole = tensor.detach()
-    return whole.to_local() if hasattr(whole, "to_local") else whole
+    detached = tensor.detach()
+    return detached.to_local() if hasattr(detached, "to_local") else detached
 
 
 def _for_rounding(value: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
@@ -454,7 +440,7 @@ def _describe_change(name: str, shape: tuple[int, ...], current: torch.Tensor | 
 
 def overlaps(start: int, stop: int, ranges: Ranges | None) -> bool:
     """Whether the values from `start` to before `stop` are partly in `ranges`; None is all."""
-    return ranges is None or any(first < stop and start < last for first, last in ranges)
+    return ranges is None or any(begin < stop and start < end for begin, end in ranges)
 
 
 def _refuse_without_values(model: torch.nn.Module) -> None:
@@ -473,13 +459,26 @@ def _refuse_without_values(model: torch.nn.Module) -> None:
             raise Refused(f"{name} has no values (device 'meta'); load the model before attach")
 
 
+def _trained_parameters(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
+    return ((name, weight) for name, weight in model.named_parameters() if weight.requires_grad)
+
+
+def _shared_frozen_parameters(
+    model: torch.nn.Module, shared: Container[int]
+) -> Iterator[tuple[str, torch.Tensor]]:
+    """Yield the frozen floating-point parameters whose ids are in `shared`."""
+    for name, weight in model.named_parameters():
+        if not weight.requires_grad and id(weight) in shared and weight.is_floating_point():
+            yield name, weight
+
+
 def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
     """Yield the buffers that are statistics. The others are constants: those with infinite values
     (attention masks), sparse ones, and quantized weights of 8 bits or less."""
-    kept = model.state_dict().keys()
+    persistent = model.state_dict().keys()
     for name, buffer in model.named_buffers():
         is_float = buffer.dtype.is_floating_point and is_ordinary(buffer)
-        if name in kept and is_float and not is_quantized(buffer) and _is_finite(buffer):
+        if name in persistent and is_float and not is_quantized(buffer) and _is_finite(buffer):
             yield name, buffer
 
 
