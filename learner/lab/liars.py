@@ -105,9 +105,9 @@ class Inboxes:
             row = remaining.rows[peer]
             inbox = [forged.get((other, peer), messages[other]) for other in row]
             weights = list(row.values())
-            # The added attackers send to honest peers only. A peer that has lost all its exchanges
-            # of this round gets no forged messages either.
-            if peer not in self._attackers and (row or not full.rows[peer]):
+            has_lost_all_exchanges = bool(full.rows[peer]) and not row
+            # The added attackers have the numbers -1, -2, …, and send to honest peers only.
+            if peer not in self._attackers and not has_lost_all_exchanges:
                 inbox += [forged[-1 - extra, peer] for extra in range(self._each)]
                 weights += [self._weight(full, peer)] * self._each
             received = torch.stack(inbox) if inbox else messages[:0]
@@ -116,7 +116,7 @@ class Inboxes:
 
     def _weight(self, full: Round, peer: int) -> float:
         """Return the weight that the victim `peer` gives to each added attacker."""
-        if full.extra:
+        if full.extra:  # set only if the job weighs the peers by their numbers of records
             return full.extra[peer]
         return 1 / (1 + len(full.rows[peer]) + self._each)
 
@@ -133,9 +133,11 @@ class Inboxes:
         added = list(range(-1, -1 - self._each, -1))
         full_knowledge = self._knowledge(messages[honest], full, honest, number)
         forged: dict[tuple[int, int], Tensor] = {}
-        # Attackers with the same victims send the same messages, unless the attack varies.
+        # Attackers with the same victims send the same messages, unless the attack `varies` from
+        # one attacker to the next.
         forged_by_victims: dict[tuple[int, ...], list[Tensor]] = {}
         for attacker in [*added, *sorted(self._attackers & active)]:
+            # A victim is identified by its index in `honest`, which is its row in `Knowledge`.
             rows = [
                 row
                 for row, peer in enumerate(honest)

@@ -42,7 +42,12 @@ from learner.training.local_training import LocalTraining
 
 
 class PlannedPeers(Lockstep):
-    """Synchronous peers that follow a plan. All steps of a span are taken in its last round."""
+    """Synchronous peers that follow a plan. All steps of a span are taken in its last round.
+
+    The base class `Lockstep` simulates plain rounds. Its `groups` has each peer's algorithm object,
+    `_sites` the peers' numbers of records, and `_faults` the simulated network faults. *Churn* is
+    peers that join and leave.
+    """
 
     def __init__(
         self,
@@ -56,7 +61,7 @@ class PlannedPeers(Lockstep):
         trainers: Sequence[LocalTraining] = (),
     ) -> None:
         """Set up the peers. The arguments are those of `learner.lab.rounds.Lockstep`."""
-        self._is_joint = has_joint_model(job, len(parts))
+        self._is_joint = has_joint_model(job, len(parts))  # whether all exchange with each other
         if self._is_joint:
             complete = replace(job, gossip=replace(job.gossip, topology="complete"))
             weights = Weights(complete, len(parts), seed=str(job.seed))
@@ -70,11 +75,11 @@ class PlannedPeers(Lockstep):
             device=device,
             trainers=trainers,
         )
-        self._bits = job.plan.bits
-        self._models = [JointModel(group) for group in self.groups]
-        self._neighbours = [NeighbourCopies(model) for model in self._models]
+        self._bits = job.plan.bits  # 0 for no compression
+        self._joint_models = [JointModel(group) for group in self.groups]
+        self._neighbour_copies = [NeighbourCopies(model) for model in self._joint_models]
         self._wire = WireFormat("fp32", self.groups[0].part(1), seed=job.seed)
-        for model in self._models:
+        for model in self._joint_models:
             model.keep_start()
         self._turn = Turn()  # as on a real network, the first turn does not follow the plan
         self._turn_end = 1  # the round in which the next exchange takes place
@@ -108,11 +113,12 @@ class PlannedPeers(Lockstep):
     def _plan_next_turn(self) -> None:
         """Choose the span and the overlap of the next turn."""
         job = self._job
-        plan = Plan(rounds=job.plan.rounds, overlap=job.plan.overlap)
-        if not self._is_joint:
-            plan = Plan(overlap=min(job.plan.overlap, job.training.local_steps - 1))
         if not all(self._follows_plans(peer) for peer in self.present):
-            plan = Plan()
+            plan = Plan()  # an exchange in every round, and no overlap
+        elif self._is_joint:
+            plan = Plan(rounds=job.plan.rounds, overlap=job.plan.overlap)
+        else:  # neighbours exchange in every round, so the overlap must be shorter than a round
+            plan = Plan(overlap=min(job.plan.overlap, job.training.local_steps - 1))
         rounds_left = job.training.rounds - self.round
         self._turn = next_turn(job, plan, overlap=self._turn.overlap, rounds_left=rounds_left)
         self._turn_end = self.round + self._turn.span
@@ -129,7 +135,7 @@ class PlannedPeers(Lockstep):
         """
         rows = matrix.rows
         is_last = self.round == self._job.training.rounds
-        digests = {peer: self._models[peer].digest for peer in messages}
+        digests = {peer: self._joint_models[peer].digest for peer in messages}
         bases = {}  # the digest of the base of each peer's changes; '' if it sends a whole message
         payloads = {}
         for peer, message in messages.items():
@@ -138,18 +144,19 @@ class PlannedPeers(Lockstep):
             changes = None
             if bases[peer]:
                 bits = last_bits(self._bits) if is_last else self._bits
-                changes = self._models[peer].encode(message, bits, is_last=is_last)
+                changes = self._joint_models[peer].encode(message, bits, is_last=is_last)
             payloads[peer] = self._send(peer, changes, message, receivers=len(rows[peer]))
 
         for peer in messages:
             # A peer averages only the messages that have the same base as its own.
-            group = sorted([peer, *(other for other in rows[peer] if bases[other] == bases[peer])])
+            same_base = [other for other in rows[peer] if bases[other] == bases[peer]]
+            senders = sorted([peer, *same_base])
             self._run_ahead(peer)
-            self._models[peer].apply(
-                [payloads[member] for member in group],
-                [self._sites.of(member) if weighs_records(self._job) else 1 for member in group],
+            self._joint_models[peer].apply(
+                [payloads[sender] for sender in senders],
+                [self._sites.of(sender) if weighs_records(self._job) else 1 for sender in senders],
                 round=self.round,
-                own=group.index(peer),
+                own=senders.index(peer),
                 are_changes=bool(bases[peer]),
             )
 
@@ -159,10 +166,11 @@ class PlannedPeers(Lockstep):
         is_last = self.round == self._job.training.rounds
         # In round 1 no copies exist yet, so the base is the initial model.
         initial_bases = {
-            peer: self._models[peer].digest if self.round == 1 else "" for peer in messages
+            peer: self._joint_models[peer].digest if self.round == 1 else "" for peer in messages
         }
-        # For each peer, the names of the copies that it holds, by sender.
-        copy_names = {peer: self._neighbours[peer].names for peer in messages}
+        # For each peer, the names of the copies that it holds, by sender. Its copy of its own model
+        # is under OWN_COPY. Two peers have the same base if they have the same name for it.
+        copy_names = {peer: self._neighbour_copies[peer].names for peer in messages}
         sent = {}
         for peer, message in messages.items():
             base = copy_names[peer].get(OWN_COPY, initial_bases[peer])
@@ -172,18 +180,19 @@ class PlannedPeers(Lockstep):
             )
             changes = None
             if receivers_hold_base and self._bits and not is_last:
-                copies = self._neighbours[peer]
+                copies = self._neighbour_copies[peer]
                 changes = copies.encode(
                     message, self._bits, base=base, joint_base=initial_bases[peer]
                 )
             payload = self._send(peer, changes, message, receivers=len(rows[peer]))
-            sent[peer] = Sent(str(peer), payload, "" if changes is None else base, 0.0)
+            # Each receiver fills in its own weight for the message below.
+            sent[peer] = Sent(str(peer), payload, "" if changes is None else base, weight=0.0)
 
         for peer in messages:
             own = replace(sent[peer], sender=OWN_COPY, weight=matrix.own[peer])
             others = [replace(sent[other], weight=weight) for other, weight in rows[peer].items()]
             self._run_ahead(peer)
-            self._neighbours[peer].apply(
+            self._neighbour_copies[peer].apply(
                 [own, *others], round=self.round, joint_base=initial_bases[peer]
             )
 
@@ -196,7 +205,7 @@ class PlannedPeers(Lockstep):
             command = RunLocal(self.round, is_planned=True, span=turn.span, overlap=turn.overlap)
             trainer.follow_plan(command)
         trainer.begin(self.round)
-        message = self._models[peer].round.snapshot(self.round, span=turn.span)
+        message = self._joint_models[peer].round.snapshot(self.round, span=turn.span)
         trainer.check()
         return first_row(message)
 
@@ -216,4 +225,4 @@ class PlannedPeers(Lockstep):
     def _run_ahead(self, peer: int) -> None:
         """If the job overlaps training with the exchange, let the peer take those steps now."""
         if self._job.runs_ahead(self.round):
-            self._models[peer].round.overlap()
+            self._joint_models[peer].round.overlap()

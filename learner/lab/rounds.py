@@ -11,8 +11,10 @@ Other terms:
   or each peer has its own group. The latter is needed if peers join and leave (*churn*);
 - a *liar* is a Byzantine peer, and a *record* is one training sample;
 - a *slow line* is a connection on which one transfer takes longer than a round;
-- some compressions send only changes. The receivers add them to their *public copy* of the sender's
-  message, and mix these copies.
+- some compressions, such as *top-k*, send only the largest changes. The receivers add them to their
+  *public copy* of the sender's message, and mix these copies;
+- `round_of(group)` runs the phases of a round for a group: `snapshot` trains and returns the
+  messages, and `apply` updates the models from the mixed messages.
 
 Rules kept here:
 - the algorithm objects are the same as on a real network. Only the exchange differs, because all
@@ -59,6 +61,8 @@ from learner.training.local_training import LocalTraining
 
 ForEach = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
 """The built-in `map`, or an executor's `map` if the trainers compute in other processes."""
+
+ADDED_LIAR = -1  # the sender's number for a liar that is not a peer of the graph
 
 
 class Lockstep:
@@ -114,7 +118,7 @@ class Lockstep:
         self._slow_lines = SlowLines(conditions.slow, conditions.slow_rounds)
         self._top_k: TopK | None = None  # the compression, once changes have been sent
         self._copies: dict[int, Copy] = {}  # each peer's public copy, if it sends changes
-        if job.gossip.wire == "sparse":
+        if job.gossip.wire == "sparse":  # this compression starts its copies from the initial model
             initial = torch.cat([group.as_message() for group in self.groups])
             self._copies = {peer: Copy(row, NO_PLACES) for peer, row in enumerate(initial)}
         self._samples = [len(part) for part in parts]
@@ -133,7 +137,7 @@ class Lockstep:
         self.message_bytes = 0  # the size of one message in the last exchange
         self.round = 0
         # Selects the mixing matrix: the number of the round, or of the step within the merge.
-        self._number = 0
+        self._matrix_number = 0
         self.losses: list[float | None] = [None] * len(parts)  # the last training losses
         # If the caller sets `keeps_local`, `local` has the models from before the last exchange.
         self.keeps_local = False
@@ -175,7 +179,7 @@ class Lockstep:
     def step(self) -> None:
         """Do one round. Raises LearnerError (model) if training diverges."""
         self.round += 1
-        self._number = self.round
+        self._matrix_number = self.round
         # 1. Peers join and leave, and transfers over slow lines arrive.
         self._apply_churn()
         self._complete_exchanges()
@@ -191,14 +195,15 @@ class Lockstep:
         # Each peer adds back what the compression has removed from its own message.
         if sent is not message:
             mixed += message - sent
-        message = sent
-        # Transfers over slow lines begin now, and arrive in a later round.
+        message = sent  # frees the uncompressed messages
+        # Transfers over slow lines begin now, and arrive in a later round. In a job that cannot use
+        # such late messages, peers on slow lines do not mix.
         if self._job.exchanges_over_rounds:
             self._slow_lines.begin(self.round, self._weights.at(self.round), message)
         # 4. The present peers apply their mixed messages. With training.delay, they first take the
         # steps that a real peer would take during the exchange.
-        for (group, is_there), rows in zip(presence, self._by_group(mixed), strict=True):
-            if is_there:
+        for (group, is_present), rows in zip(presence, self._by_group(mixed), strict=True):
+            if is_present:
                 if self._job.runs_ahead(self.round):
                     round_of(group).overlap()
                 round_of(group).apply(rows)
@@ -211,8 +216,8 @@ class Lockstep:
         """Call the `finish` hook of the present peers' algorithm, after the last round. Returns
         whether the algorithm has such a hook.
         """
-        there = self._groups_and_presence(self.present)
-        called = [finish(group, self.round) for group, is_there in there if is_there]
+        presence = self._groups_and_presence(self.present)
+        called = [finish(group, self.round) for group, is_present in presence if is_present]
         return any(called)
 
     def merge(self) -> int:
@@ -227,18 +232,19 @@ class Lockstep:
         self.groups = [Consensus(group.trainer, job) for group in self.groups]
         self._top_k = None
         self._slow_lines = SlowLines((), 1)  # in the merge, peers wait for slow lines
-        # The most steps. With a robust rule or liars, the peers exchange a fixed number of times.
-        # Otherwise they switch to matrices that give the exact average after one period.
-        steps = robust_exchanges(len(self.present))
-        sent_models = 0
-        if not self._mixes_per_peer:
+        if self._mixes_per_peer:
+            max_steps = robust_exchanges(len(self.present))
+        else:
+            # Switch to a cycle of `period` matrices that gives the exact average. Failed exchanges
+            # can make further passes through the cycle necessary.
             self._weights.average_exactly()
-            steps = MAX_PASSES * self._weights.period
-        for number in range(1, steps + 1):
+            max_steps = MAX_PASSES * self._weights.period
+        sent_models = 0
+        for number in range(1, max_steps + 1):
             # Stop as soon as the models are equal, up to the precision of the encoding.
             if (distance(self.shared[self.present]) or 0.0) < EQUAL[job.gossip.wire]:
                 break
-            self._number = number
+            self._matrix_number = number
             message = self.shared
             sent = self._as_sent(message)
             # As in a round, each peer adds back what the compression has removed.
@@ -257,20 +263,21 @@ class Lockstep:
         )
         return [evaluation for evaluations in by_group for evaluation in evaluations]
 
-    def _train(self, there: list[tuple[Algorithm, bool]]) -> Tensor:
+    def _train(self, presence: list[tuple[Algorithm, bool]]) -> Tensor:
         """Do the round's local training. Returns all messages, float32 [n, m], with zeros for
-        absent peers. `there` has each group, and whether it is present.
+        absent peers. `presence` has each group, and whether it is present.
         """
-        for group, is_there in there:
-            if is_there:
+        for group, is_present in presence:
+            if is_present:
                 self._sites.tell(group.trainer)
+                # In a round that `rests`, the peers take no steps and only mix.
                 group.trainer.begin(self.round, rests=self._job.rests(self.round))
-        return self._stacked(list(self.for_each(self._messages_of, there)))
+        return self._stacked(list(self.for_each(self._messages_of, presence)))
 
     def _messages_of(self, group_and_presence: tuple[Algorithm, bool]) -> Tensor:
         """Let one group train, and return its peers' messages."""
-        group, is_there = group_and_presence
-        if not is_there:
+        group, is_present = group_and_presence
+        if not is_present:
             return self._blank(group)
         return dense(round_of(group).snapshot(self.round), group.message_values)
 
@@ -309,8 +316,8 @@ class Lockstep:
         self._weights.set_present(self.present)
         if not self._alone:
             self._sites.add(joined, self._weights)
-        for group, is_there in self._groups_and_presence(self.present):
-            if is_there:
+        for group, is_present in self._groups_and_presence(self.present):
+            if is_present:
                 group.restart()
         for peer in joined:
             self._copies.pop(peer, None)
@@ -353,7 +360,7 @@ class Lockstep:
 
     def _as_sent(self, messages: Tensor) -> Tensor:
         """Return the messages as they arrive, after the compression of `gossip.wire`."""
-        part = self.groups[0].part(1)
+        part = self.groups[0].part(1)  # describes the fields of a message, as of round 1
         gossip = self._job.gossip
         if gossip.sends_changes:
             return self._as_copied(messages, part.exact)
@@ -392,20 +399,22 @@ class Lockstep:
         """Mix all messages, float32 [n, m], over the exchanges that succeed. Counts the bytes."""
         algorithm = self.groups[0]
         # `planned` has the weights of all exchanges, and `remaining` of those that take place.
-        planned = self._weights.at(self._number)
+        planned = self._weights.at(self._matrix_number)
         for peer, row in enumerate(planned.rows):
             self.bytes_sent[peer] += len(row) * self.message_bytes
         # With push-sum, the weight of a failed exchange goes back to the sender, not the receiver.
         pushes = algorithm.traits.pushes
         remaining = self._faults.without_failed(planned, push=pushes, round=self.round)
         remaining = self._slow_lines.left_out(remaining, push=pushes)
-        if self._masses:  # only in a merge that weighs the peers by their records
+        # Only a merge that weighs the peers by their records has masses. They are averaged along
+        # with the models.
+        if self._masses:
             remaining, self._masses = remaining.by_masses(self._masses)
         if self._mixes_per_peer:
-            return self._mixed_by_rows(message, planned, remaining)
+            return self._mixed_per_peer(message, planned, remaining)
         matrix = remaining.matrix
         if algorithm.reweighs:
-            matrix = self._weighed(matrix, message)
+            matrix = self._reweighed(matrix, message)
         if self._top_k is not None:
             return self._mixed_copies(self._top_k, matrix @ message, remaining)
         return matrix @ message
@@ -418,7 +427,7 @@ class Lockstep:
             means[peer] = top_k.mix(means[peer], self._copies[peer], neighbours)
         return means
 
-    def _mixed_by_rows(self, message: Tensor, full: Round, remaining: Round) -> Tensor:
+    def _mixed_per_peer(self, message: Tensor, full: Round, remaining: Round) -> Tensor:
         """Apply the job's mixing rule to each peer separately, as on a real network."""
         inboxes = self._inboxes.of(message, full, remaining, self.round, self.present)
         mixed = message.clone()
@@ -435,9 +444,9 @@ class Lockstep:
             # allow that only with rules that give each sender a weight
             # (`learner.job.combinations`).
             assert mixture.weights is not None
-            # Find the sender of each row of the inbox. Liars that are not peers of the graph come
-            # last, and all get the number -1.
-            senders = [*remaining.rows[peer], *[-1] * len(weights)]
+            # Find the sender of each row of the inbox: the neighbours, and then the added liars.
+            neighbours = list(remaining.rows[peer])
+            senders = neighbours + [ADDED_LIAR] * (len(weights) - len(neighbours))
             copies = [self._copy_of(senders[row], received[row]) for row in accepted.passed]
             pairs = zip(mixture.weights, copies, strict=True)
             mixed[peer] = self._top_k.mix(mixture.vector, self._copies[peer], pairs)
@@ -452,13 +461,20 @@ class Lockstep:
         assert self._top_k is not None
         return Copy(message, torch.arange(self._top_k.compared))
 
-    def _weighed(self, matrix: Tensor, message: Tensor) -> Tensor:
-        """Let the algorithm change the mixing matrix, by the scalars at the end of each message."""
+    def _reweighed(self, matrix: Tensor, message: Tensor) -> Tensor:
+        """Let the algorithm change the mixing matrix. It decides by the *scalars*, single numbers
+        that each peer appends to its message.
+        """
         scalars = message[:, -len(self.groups[0].scalars) :]
-        dense = (matrix.to_dense() if matrix.layout != torch.strided else matrix).double()
-        there = zip(self._groups_and_presence(self.present), self._by_group(dense), strict=True)
-        rows = [group.weigh(w, scalars) if is_there else w for (group, is_there), w in there]
-        return torch.cat(rows).to(message.dtype)
+        dense_matrix = (matrix.to_dense() if matrix.layout != torch.strided else matrix).double()
+        presence = self._groups_and_presence(self.present)
+        new_rows = [
+            group.weigh(rows, scalars) if is_present else rows
+            for (group, is_present), rows in zip(
+                presence, self._by_group(dense_matrix), strict=True
+            )
+        ]
+        return torch.cat(new_rows).to(message.dtype)
 
     def _take_losses(self) -> None:
         """Store each peer's training loss of this round in `losses`."""

@@ -181,7 +181,7 @@ def run(
     If training diverges, the run ends, and the outcome's `error` has the reason. Raises
     LearnerError for a job that cannot run.
     """
-    job = with_wire(job, chosen(job).wire)
+    job = with_wire(job, chosen(job).wire)  # settle the encoding of messages, as a daemon does
     began = time.perf_counter()
     outcome = Outcome(job, kind, threads=threads)
     with torch_threads(threads), explaining_gpu_memory(LESS_MEMORY):
@@ -292,10 +292,10 @@ def _finish(peers: Peers, outcome: Outcome) -> None:
 def _merge(peers: Peers, outcome: Outcome) -> None:
     """Average the peers' models into one. The result is recorded as a further round."""
     assert isinstance(peers, Lockstep)
-    # `merge` returns the number of models that a peer has sent; 0 if the models were equal already.
-    if exchanges := peers.merge():
-        outcome.models_sent += exchanges
-        merged = replace(measure(peers), round=peers.round + exchanges)
+    if models_sent := peers.merge():  # 0 if the models were equal already
+        outcome.models_sent += models_sent
+        # On the axis of rounds, each model that a peer has sent in the merge counts as one round.
+        merged = replace(measure(peers), round=peers.round + models_sent)
         outcome.rounds.append(merged)
 
 
@@ -305,15 +305,15 @@ def _score(peers: Peers, outcome: Outcome, scoring: Scoring) -> None:
     This is done only at the end, because it costs more than a round of a small model.
     """
     evaluations = peers.evaluate(keeps=True)
-    # The measured peers are sorted by their loss, so that the median peer can be picked below.
-    if not evaluations or not (
-        measured := sorted(peers.measured, key=lambda i: evaluations[i].loss or 0.0)
-    ):
+    if not evaluations:
+        return
+    by_loss = sorted(peers.measured, key=lambda peer: evaluations[peer].loss or 0.0)
+    if not by_loss:
         return
     by_peer = [
         scoring.figures(predictions)
-        for i in measured
-        if (predictions := evaluations[i].predictions) is not None
+        for peer in by_loss
+        if (predictions := evaluations[peer].predictions) is not None
     ]
     # Average the metrics that all peers have.
     outcome.metrics = {
@@ -321,7 +321,7 @@ def _score(peers: Peers, outcome: Outcome, scoring: Scoring) -> None:
         for name in by_peer[0]
         if all(name in figures for figures in by_peer)
     }
-    median = measured[len(measured) // 2]
+    median = by_loss[len(by_loss) // 2]
     scores = scored(evaluations[median], scoring, peers.dataset).scores
     assert scores is not None
     outcome.constant = scores.constant
@@ -346,17 +346,20 @@ def build(
     check_kind(kind)
     conditions.check(job.partition.parts)
     liars.check(job.partition.parts)
-    used = choose(device)
-    dataset, _ = data.load_job_for_run(job, "", data_dir, None, None, Setting(device=lambda: used))
+    torch_device = choose(device)
+    setting = Setting(device=lambda: torch_device)  # where a pretrained model computes features
+    dataset, _ = data.load_job_for_run(job, "", data_dir, None, None, setting)
     parts = peer_samples(job, dataset)
     if kind == "centralized":
         job = _centralized(job, len(parts))
         conditions = Conditions()
         parts = [torch.unique(torch.cat(parts))]
     if kind == "federated":
-        return Federated(job, dataset, parts, federation=federation, liars=liars, device=used)
+        return Federated(
+            job, dataset, parts, federation=federation, liars=liars, device=torch_device
+        )
     return mixing_peers(
-        job, dataset, parts, kind=kind, conditions=conditions, liars=liars, device=used
+        job, dataset, parts, kind=kind, conditions=conditions, liars=liars, device=torch_device
     )
 
 
@@ -416,20 +419,9 @@ def mixing_peers(
             device=device,
             trainers=trainers,
         )
-    # Exchanges over slow lines cannot carry forged messages. Liars that only flip their labels are
-    # allowed, because they forge no message.
-    if conditions.slow and job.exchanges_over_rounds and liars.active and not liars.flip_labels:
-        raise LearnerError(
-            "job", "liars on slow lines are not simulated; leave out conditions.slow or [liars], or"
-            " use a robust rule, with which peers on slow lines do not mix",
-        )  # fmt: skip
+    _check_liars_on_slow_lines(job, conditions, liars)
     if job.training.mode == "async" and kind == "gossip":
-        # All conditions except `work` must have their defaults.
-        if conditions != replace(Conditions(), work=conditions.work):
-            raise LearnerError(
-                "job", "an asynchronous job supports only the condition `work`; leave out the"
-                ' others, or set training.mode = "sync"',
-            )  # fmt: skip
+        _check_async_conditions(conditions)
         work = conditions.work
         return Asynchronous(job, dataset, parts, weights=weights, work=work, device=device)
     return Lockstep(
@@ -445,11 +437,32 @@ def mixing_peers(
     )
 
 
+def _check_liars_on_slow_lines(job: Job, conditions: Conditions, liars: Liars) -> None:
+    """Raise LearnerError (job) if forged messages would have to travel over *slow lines*, on which
+    a transfer takes several rounds. Liars that only flip their labels forge no message.
+    """
+    if conditions.slow and job.exchanges_over_rounds and liars.active and not liars.flip_labels:
+        raise LearnerError(
+            "job", "liars on slow lines are not simulated; leave out conditions.slow or [liars], or"
+            " use a robust rule, with which peers on slow lines do not mix",
+        )  # fmt: skip
+
+
+def _check_async_conditions(conditions: Conditions) -> None:
+    """Raise LearnerError (job) if any condition is set besides `work`, the peers' speeds."""
+    if conditions != replace(Conditions(), work=conditions.work):
+        raise LearnerError(
+            "job", "an asynchronous job supports only the condition `work`; leave out the"
+            ' others, or set training.mode = "sync"',
+        )  # fmt: skip
+
+
 def _mixes_whole_messages(traits: Traits) -> bool:
     """Whether an algorithm with these traits can be run with liars. The robust algorithms can, and
     so can gradient tracking, for comparison.
     """
-    return traits.robust or (traits.keeps_sum and not traits.pushes)
+    is_gradient_tracking = traits.keeps_sum and not traits.pushes
+    return traits.robust or is_gradient_tracking
 
 
 def _check_liars(job: Job, liars: Liars) -> None:
@@ -478,15 +491,15 @@ def measure(peers: Peers) -> Figures:
     """Evaluate the current models of the present, honest peers."""
     evaluations = peers.evaluate()
     measured = peers.measured
-    chosen = [evaluations[peer] for peer in measured] if evaluations else []
+    of_measured = [evaluations[peer] for peer in measured] if evaluations else []
     return Figures(
         peers.round,
         measured,
-        _values_or_empty([evaluation.accuracy for evaluation in chosen]),
-        _values_or_empty([evaluation.loss for evaluation in chosen]),
+        _values_or_empty([evaluation.accuracy for evaluation in of_measured]),
+        _values_or_empty([evaluation.loss for evaluation in of_measured]),
         [peers.losses[peer] for peer in measured],
         distance(peers.shared[measured]),
-        mean_of(chosen).metrics,
+        mean_of(of_measured).metrics,
     )
 
 

@@ -189,6 +189,7 @@ def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[s
         job, reason = choose(job, open_algorithm_keys, script=traits)
         if reason:
             notes.append(f"the algorithm is {job.algorithm.name}, not scaffold: {reason}")
+    # By default, the run ends with a merge. `with_wire` settles the encoding of the messages.
     training = replace(job.training, merge=job.training.merge or "end")
     return with_wire(replace(job, training=training), chosen(job).wire)
 
@@ -261,6 +262,7 @@ class _PooledScripts(Lockstep):
         """Give all owners the mean model of those that have taken the most steps. An owner whose
         script has ended lacks the later steps, so its model is left out.
         """
+        # `steps` counts the earlier rounds' steps, and `steps_done` those of this round.
         steps = torch.tensor([trainer.steps + trainer.steps_done for trainer in self._trainers])
         return message[steps == steps.max()].mean(0).expand_as(message).clone()
 
@@ -309,5 +311,6 @@ def _main_metric(metrics: dict[str, float], job: Job) -> str:
     """Name the most important metric. That is `training.best_by` if the script reports it, and
     otherwise the first of `metrics`. The loss is taken only if there is no other metric.
     """
+    # A leading "-" is not a part of the metric's name.
     candidates = (job.training.best_by.removeprefix("-"), *metrics)
     return next((name for name in candidates if name in metrics and name != "loss"), "loss")

@@ -99,16 +99,19 @@ class Paces:
         self._groups = groups
         self._work = work
         self._alone = alone
-        self._own: dict[int, OwnPace] = {}
+        self._is_by_clock = bool(work and job.training.round_s)
+        self._own_paces: dict[int, OwnPace] = {}  # decide when a peer announces a new pace
         self._announced: dict[int, Pace] = {}
         self.seconds = 0.0
-        for peer, group in enumerate(groups if work and job.training.round_s else ()):
-            group.clock = RoundClock(group.trainer, job, partial(self._worked_s, peer))
-            self._own[peer] = OwnPace(job.training.round_s)
+        if self._is_by_clock:
+            for peer, group in enumerate(groups):
+                group.clock = RoundClock(group.trainer, job, partial(self._worked_s, peer))
+                self._own_paces[peer] = OwnPace(job.training.round_s)
 
     def before(self, round: int, sites: Sites) -> None:
         """Before a round: compute its effective steps, and give them to each peer's clock."""
         job = self._job
+        # For each peer: its steps in this round, and its weight in the average.
         paces = {
             peer: (pace.at(round, job.training.round_s), sites.of(peer))
             for peer, pace in self._announced.items()
@@ -132,11 +135,14 @@ class Paces:
         """
         if self._work:
             self.seconds += (1 + transfer) * max(map(self._worked_s, present))
-        for peer in present if self._own else ():
-            if pace := self._own[peer].after(round, self._groups[peer].trainer.steps_done):
+        if not self._is_by_clock:
+            return
+        for peer in present:
+            if pace := self._own_paces[peer].after(round, self._groups[peer].trainer.steps_done):
                 self._announced[peer] = pace
 
     def _worked_s(self, peer: int) -> float:
         """Return the simulated seconds that a peer's steps in this round have taken so far."""
+        # If there is only one algorithm object, it computes all peers.
         group = self._groups[peer if len(self._groups) > 1 else 0]
         return group.trainer.steps_done * self._work[peer]

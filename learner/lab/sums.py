@@ -47,8 +47,8 @@ class MaskedSums(Lockstep):
     """All n peers of a run with secure aggregation.
 
     `group` has the members of the last sum. It is unrelated to `groups`, which are the algorithm
-    objects of `Lockstep`. `bytes_sent` has the size of all shares and slices that each peer has
-    sent.
+    objects of the base class. `bytes_sent` has the size of all shares and slices that each peer has
+    sent. An algorithm's `memory` is its state between rounds, such as a momentum.
     """
 
     def __init__(
@@ -78,12 +78,12 @@ class MaskedSums(Lockstep):
             device=device,
         )
         self._conditions = conditions
-        self._values = JointValues(self.groups[0])
+        self._values = JointValues(self.groups[0])  # selects the values that go into a sum
         self._joint = self._values.take(self.x)[0].clone()
-        self._known_members = set(self.present)
+        self._known_members = set(self.present)  # all peers that have been present so far
         # The round that the schedule of the conditions has reached. It is ahead of `round` after
         # the peers have waited.
-        self._time = 0
+        self._schedule_round = 0
         self.group: list[int] = []
         self.bytes_sent = [0] * self.count
 
@@ -92,10 +92,10 @@ class MaskedSums(Lockstep):
         kind "job" if the peers would wait for ever.
         """
         self.round += 1
-        if self._time < self.round:
+        if self._schedule_round < self.round:
             self._advance_conditions(self.round)
         while (side := self._try_round()) is None:
-            if (later := self._faults.next_change(self._time)) is None:
+            if (later := self._faults.next_change(self._schedule_round)) is None:
                 raise LearnerError("job", self._why_stuck())
             self._advance_conditions(later)
         is_slow = not set(self._conditions.slow).isdisjoint(self.group)
@@ -117,7 +117,7 @@ class MaskedSums(Lockstep):
         """Advance the conditions to their round `time`, and let the scheduled peers join and
         leave.
         """
-        self._time = time
+        self._schedule_round = time
         self._join_and_leave(*self._faults.churn(time))
         self._known_members.update(self.present)
 
@@ -131,7 +131,7 @@ class MaskedSums(Lockstep):
 
         Returns the peers of that side, or None if they cannot form a group.
         """
-        side = max(self._faults.sides(self._time), key=len)
+        side = max(self._faults.sides(self._schedule_round), key=len)
         if len(side) < self._job.peers_needed:
             return None
         self._give_joint_model(side, self.round - 1)
@@ -141,17 +141,19 @@ class MaskedSums(Lockstep):
         starts = [(group.x.to(CPU, copy=True), dict(group.memory)) for group in self.groups]
         message = self._train(self._groups_and_presence(side))
         self.local = self.x.clone() if self.keeps_local else None
-        self.group = self._group_of(set(side) - self._faults.late()) or self._group_of(side)
+        punctual = set(side) - self._faults.late()
+        self.group = self._group_of(punctual) or self._group_of(side)
         mixed = self._add_mean(message) if self.group else message
         rows = self._by_group(mixed)
-        for peer, (algorithm, is_in) in enumerate(self._groups_and_presence(self.group)):
+        for peer, (algorithm, is_in_sum) in enumerate(self._groups_and_presence(self.group)):
             start, memory = starts[peer]
-            if is_in:
+            if is_in_sum:
                 round_of(algorithm).apply(rows[peer])
                 if isinstance(algorithm, HasOwnMomentum):
+                    # Its own momentum could reveal its updates, so it takes the group's mean.
                     algorithm.share_momentum(start, memory)
                 algorithm.trainer.check()
-            elif peer in side:
+            elif peer in side:  # it has trained but is left out, so undo its steps
                 algorithm.trainer.put(start)
                 algorithm.memory = memory
                 algorithm.trainer.discard_steps()
@@ -180,25 +182,29 @@ class MaskedSums(Lockstep):
         # it.
         mean = self._values.as_message(self._joint[None])[0]
         joint = mean.numpy()
-        words = self._values.words
+        words = self._values.words  # the layout of a message as integers
         group = self.group
         try:
             updates = {peer: Update(messages[peer].numpy(), joint, words) for peer in group}
         except SumFailed as error:
             reason = f"{error}: training diverged in round {self.round}; lower the learning rate"
             raise LearnerError("model", reason) from None
+        # A term is what all members know of one member: its public key, its weight, and bounds on
+        # its update. `shares[peer][place]` is what `peer` sends to the member `group[place]`.
         terms = [updates[peer].term(str(peer), self._sites.of(peer)) for peer in group]
         shares = {peer: updates[peer].mask(terms, b"laboratory") for peer in group}
         slices = []
-        for place, owner in enumerate(group):
+        for place, adder in enumerate(group):
             slices.append(add_shares([shares[peer][place] for peer in group], place, words))
-            for other in set(group) - {owner}:
+            for other in set(group) - {adder}:
                 self.bytes_sent[other] += shares[other][place].nbytes
-                self.bytes_sent[owner] += slices[place].nbytes
+                self.bytes_sent[adder] += slices[place].nbytes
         add_mean(joint, slices, terms, words, joint)
-        self._values.mend(mean)
+        self._values.mend(mean)  # rounding can make a BatchNorm variance negative
         self._joint = mean[: len(self._joint)]
         mixed = mean.repeat(self.count, 1)
+        # The algorithm `scaffold` also averages gradients. Each member adjusts their mean for its
+        # own rounding errors.
         for peer in group:
             updates[peer].keep_gradients(terms, mixed[peer].numpy())
         return mixed
@@ -250,6 +256,8 @@ def _submitted(job: Job, count: int, present: int) -> Job:
     LearnerError (job) if their number does not suit secure aggregation.
     """
     job = secure_sums.for_members(job, present)
+    # MAX_MEMBERS limits all peers, including those that join later. The other checks are for the
+    # peers that are present at the start.
     members = count if count > secure_sums.MAX_MEMBERS else present
     if problems := secure_sums.check_members(job, members, "job"):
         raise LearnerError("job", "; ".join(map(str, problems)))

@@ -4,7 +4,8 @@ The *laboratory* simulates all n peers of a job in one process. In each round ev
 takes a weighted average of its own and its neighbours' messages, usually their models. W[i, j] of
 the *mixing matrix* W is the weight that peer i gives to the message of peer j. A peer's *size* is
 its number of training records. *Neighbours outside the graph* are simulated attackers that are
-added to each peer (`learner.lab.liars`).
+added to each peer (`learner.lab.liars`). *Push-sum* is an algorithm for directed graphs, in which
+the sender divides its message among its receivers.
 
 This is the only module of `learner` that imports `overlay`. It uses only the pure graph functions,
 which need no links or members (docs/architecture.md).
@@ -160,6 +161,19 @@ class NoMixing:
         return []
 
 
+def _check_memory_for_edges(job: Job, count: int) -> None:
+    """Raise LearnerError (job) if the job's graph on `count` peers does not fit into memory."""
+    gossip = job.gossip
+    # The fraction of all n² pairs that have an edge. The other topologies have few edges.
+    edge_density = {"complete": 1.0, "erdos-renyi": gossip.probability}.get(gossip.topology, 0.0)
+    if lack := beyond_memory(int(edge_density * count**2) * EDGE_BYTES):
+        raise LearnerError(
+            "job",
+            f"the edges of {gossip.topology} with {count:,} peers need {lack}; lower"
+            ' partition.parts, or set gossip.topology = "expander"',
+        )
+
+
 class Weights:
     """The `Mixing` of a job's graph on the peers 0 … n−1. See `Mixing` for the methods."""
 
@@ -202,16 +216,7 @@ class Weights:
         self._numbers = {name: number for number, name in enumerate(self._names)}
         self._present = set(self._names)
         gossip = job.gossip
-        # The fraction of all n² pairs that have an edge. The other topologies have few edges.
-        edge_density = {"complete": 1.0, "erdos-renyi": gossip.probability}.get(
-            gossip.topology, 0.0
-        )
-        if lack := beyond_memory(int(edge_density * count**2) * EDGE_BYTES):
-            raise LearnerError(
-                "job",
-                f"the edges of {gossip.topology} with {count:,} peers need {lack}; lower"
-                ' partition.parts, or set gossip.topology = "expander"',
-            )
+        _check_memory_for_edges(job, count)
         edges = tuple(
             NamedEdge(e.one, e.other, e.weight, e.one_way) for e in map(parse_edge, gossip.edges)
         )
@@ -331,12 +336,12 @@ class Weights:
             )  # fmt: skip
 
     def _weighed(
-        self, graph_row: dict[int, float | None], degree: int, receivers: list[int]
+        self, graph_row: dict[int, float | None], degree: int, out_degrees: list[int]
     ) -> Row:
         """Compute one peer's weights for its `degree` neighbours by the job's rule, such as
         Metropolis. Except with push-sum, a weight that the graph prescribes takes precedence.
         """
-        degrees = {other: receivers[other] for other in graph_row}
+        degrees = {other: out_degrees[other] for other in graph_row}
         if self._rule == "push":
             return push_row(degree, degrees)
         rule = metropolis_row if self._rule == "metropolis" else uniform_row

@@ -86,7 +86,8 @@ class Owner(ScriptTrainer):
     """The trainer that controls one owner's script.
 
     `steps` counts the steps of all its turns so far. `step_times_s` has the duration of one step,
-    for each turn.
+    for each turn. From the base class come `_server`, the connection to the script, and `_script`,
+    whose `hello` is the script's description of its model.
     """
 
     def __init__(
@@ -118,7 +119,7 @@ class Owner(ScriptTrainer):
             raise
         self.proposal = Proposal.read(folder)
         self._script.warnings.clear()  # these warnings are about partners on a real network
-        self.between_steps = self._serve_pool
+        self.between_steps = self._serve_pool  # the base class calls it while the script trains
 
     @property
     def has_ended(self) -> bool:
@@ -298,6 +299,7 @@ class _Starter:
     def __init__(
         self, script: Script, written: Job, folder: Path, *, pools: bool, threads: int
     ) -> None:
+        # The script fills in the number of rounds and steps, unless the user has set them.
         job_table = leaving_length_open(as_table(written), written)
         # The seed that all owners share. `start` also gives each owner a seed of its own.
         self._seed = seeds.integer(written.seed, seeds.SHARED, "script")

@@ -191,11 +191,13 @@ def check_script(script: Script, job: Job, source: str) -> list[Problem]:
             problems.append(Problem(source, key, "is not simulated with a script", WITH_DAEMONS))
 
     default = Job()
-    unsplit = replace(default.partition, parts=job.partition.parts)
+    # A script splits its data itself, so of [partition] only the number of parts has an effect.
+    default_partition = replace(default.partition, parts=job.partition.parts)
+    allowed_partitions = default_partition, replace(default_partition, kind="none")
     is_ignored = {
         "optimizer": job.optimizer != default.optimizer,
         "training.batch_size": training.batch_size != default.training.batch_size,
-        "partition": job.partition not in (unsplit, replace(unsplit, kind="none")),
+        "partition": job.partition not in allowed_partitions,
     }
     for key, applies in is_ignored.items():
         if applies:
