@@ -2,7 +2,12 @@
 
 The constant answer is a baseline that ignores the inputs: it predicts the class frequencies, or the
 mean, for every record. A model's *lead* is its advantage over that baseline, in standard errors.
-`Scores` has the metrics of both on the held-out records.
+`Scores` has the metrics of both on the held-out records: the model's in `all`, and the baseline's
+in `constant`. Its `groups` counts these records, but those of one person only once. Its `dead` is
+the largest fraction of a layer's ReLU units that are always 0.
+
+A survival model predicts the time to an *event*. It has the metric `c_index`, and Cox's loss, which
+compares the records with each other.
 
 A model is *ahead* if its outputs follow the targets more closely than chance explains, and its loss
 or accuracy is better too. The second condition is needed because a nearly dead network can rank the
@@ -27,15 +32,15 @@ if TYPE_CHECKING:
 # The lead from which a model is ahead. A useless model reaches it in one of 1,000 evaluations. The
 # limit is so strict because a run has many evaluations.
 LEAD = 3.09
-LIKELY = 1.96  # from this lead on, a single 95 % interval may show that the model is better
-# Relative differences from the constant answer's loss: LOWER is noticeable, and FAR is large.
-LOWER = 0.01
+LIKELY_LEAD = 1.96  # from this lead on, a single 95 % interval may show that the model is better
+# Relative differences from the constant answer's loss: a small one, and a large one.
+NOTICEABLE = 0.01
 FAR = 0.1
 DEAD = 0.9  # a layer is dead if this fraction of its units is inactive; up to half is healthy
 # With fewer held-out records, even an AUROC of 0.8 mostly stays below LEAD.
 FEW = 35
 FEW_EVENTS = 15  # the same limit for the number of events, with a C-index of 0.75
-STEP = 4  # the factor by which the advice changes optimizer.penalty or privacy.clip
+ADVICE_FACTOR = 4  # the factor by which the advice changes optimizer.penalty or privacy.clip
 MOSTLY_ONE_CLASS = 0.8  # from this accuracy of the constant answer on, other classes are rare
 NO_SIGNAL = "the inputs may say nothing about the target"
 LESS_NOISE = "the study needs more records, or a larger ε"
@@ -43,11 +48,13 @@ LESS_NOISE = "the study needs more records, or a larger ε"
 
 def is_ahead(scores: Scores) -> bool:
     """Whether the model is better than the constant answer, beyond chance."""
-    is_more_right = scores.all.get("accuracy", 0.0) > scores.constant.get("accuracy", 0.0)
-    # Cox's loss grows with the number of records, but a model's improvement of it does not.
-    lower = LOWER / math.log(2 + scores.groups) if "c_index" in scores.all else LOWER
+    is_more_accurate = scores.all.get("accuracy", 0.0) > scores.constant.get("accuracy", 0.0)
+    min_gain = NOTICEABLE
+    if "c_index" in scores.all:
+        # Cox's loss grows with the number of records, but a model's improvement of it does not.
+        min_gain /= math.log(2 + scores.groups)
     return scores.lead >= LEAD and (
-        _excess_loss(scores.all.get("loss"), scores) < -lower or is_more_right
+        _excess_loss(scores.all.get("loss"), scores) < -min_gain or is_more_accurate
     )
 
 
@@ -59,24 +66,11 @@ def shortfall(
     neighbours.
     """
     verdict = "the model is no better than"
-    if is_unclear(scores) or LIKELY <= scores.lead < LEAD:
+    if is_unclear(scores) or LIKELY_LEAD <= scores.lead < LEAD:
         verdict = "the model is not shown to be better than"
-    name = "loss" if scores.lead >= LEAD else scores.main
-    figures = ""
-    if name in scores.all and name in scores.constant:
-        model = shown(name, scores.all[name], scores.unit)
-        constant = shown(name, scores.constant[name], scores.unit)
-        is_higher = is_larger_better(name) and scores.all[name] > scores.constant[name]
-        chance = ", which may be chance" if is_higher and scores.lead < LEAD else ""
-        figures = f" ({title_of(name)} {model} against {constant}{chance})"
+    figures = _compared_figures(scores)
     if mixing_cost > FAR and scores.groups >= FEW:
-        change = "see who harms it with gossipctl train status, or set robust.liars = 1"
-        if job.privacy.secure_aggregation:
-            change = "secure aggregation hides who harms it, so ask the owners to check their data"
-        cause = (
-            f"each mixing with the neighbours costs it {100 * mixing_cost:.0f} points of accuracy"
-        )
-        remedy = _because(cause, change, page="ask the sites to check their data")
+        remedy = _harmful_neighbour(job, mixing_cost)
     else:
         remedy = _cause(scores, training_loss, job)
     return Message(
@@ -84,6 +78,28 @@ def shortfall(
         remedy,
         page=f"{verdict} a guess that is the same for all{figures}",
     )
+
+
+def _compared_figures(scores: Scores) -> str:
+    """Format one metric of the model and of the constant answer, in parentheses; '' if unknown."""
+    # If the lead is sufficient, then it is the loss that keeps the model from being ahead.
+    name = "loss" if scores.lead >= LEAD else scores.main
+    if name not in scores.all or name not in scores.constant:
+        return ""
+    model = shown(name, scores.all[name], scores.unit)
+    constant = shown(name, scores.constant[name], scores.unit)
+    is_higher = is_larger_better(name) and scores.all[name] > scores.constant[name]
+    chance = ", which may be chance" if is_higher and scores.lead < LEAD else ""
+    return f" ({title_of(name)} {model} against {constant}{chance})"
+
+
+def _harmful_neighbour(job: Job, mixing_cost: float) -> Remedy:
+    """Advise an owner whose model loses much accuracy whenever it is averaged with others."""
+    change = "see who harms it with gossipctl train status, or set robust.liars = 1"
+    if job.privacy.secure_aggregation:
+        change = "secure aggregation hides who harms it, so ask the owners to check their data"
+    cause = f"each mixing with the neighbours costs it {100 * mixing_cost:.0f} points of accuracy"
+    return _because(cause, change, page="ask the sites to check their data")
 
 
 def _because(cause: str, change: str, *, page: str = "tell the study's founder") -> Remedy:
@@ -95,14 +111,23 @@ def _because(cause: str, change: str, *, page: str = "tell the study's founder")
 
 def is_unclear(scores: Scores) -> bool:
     """Whether more held-out records could well show that the model is ahead."""
-    is_lower = _excess_loss(scores.all.get("loss"), scores) < -LOWER
-    if "c_index" in scores.all and scores.counts["all"][-1] < FEW_EVENTS:
+    is_lower = _excess_loss(scores.all.get("loss"), scores) < -NOTICEABLE
+    if "c_index" in scores.all and _events(scores) < FEW_EVENTS:
         return scores.dead < DEAD
     return scores.dead < DEAD and "loss" in scores.all and (scores.groups < FEW or is_lower)
 
 
+def _events(scores: Scores) -> int:
+    """Return the number of held-out groups with an event. This is only for survival data."""
+    return scores.counts["all"][-1]
+
+
 def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
-    """Find the most likely reason why the model is not ahead."""
+    """Find the most likely reason why the model is not ahead. The first check that applies
+    decides.
+    """
+    has_finite_loss = "loss" in scores.all
+    has_cox_loss = not job.data.task.has_own_losses
     held_out_excess = _excess_loss(scores.all.get("loss"), scores)
     training_excess = _excess_loss(training_loss, scores)
     lower_rate, more_decay, more_records = _advice(job)
@@ -112,9 +137,9 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
             "the study's answer, after training, rests on the records of all sites"
         )
     # Cox's loss on a batch cannot be compared with the loss on all records.
-    if not job.data.task.has_own_losses:
+    if has_cox_loss:
         training_excess = math.nan
-    if job.data.task.has_events and (events := scores.counts["all"][-1]) < FEW_EVENTS:
+    if job.data.task.has_events and (events := _events(scores)) < FEW_EVENTS:
         cause = f"{events} held-out records or groups with an event are too few to tell"
         return _because(cause, more_records, page=more_on_page)
     if not job.trains_script and not job.optimizer.lr:
@@ -125,23 +150,23 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
             " learning rate that is too high",
             lower_rate,
         )
-    is_rare = scores.constant.get("accuracy", 0.0) >= MOSTLY_ONE_CLASS
-    if job.privacy.active and is_rare and "loss" in scores.all and not is_unclear(scores):
+    has_rare_class = scores.constant.get("accuracy", 0.0) >= MOSTLY_ONE_CLASS
+    if job.privacy.active and has_rare_class and has_finite_loss and not is_unclear(scores):
         # Records of a rare class have the largest gradients, so clipping weakens them alone.
         return _because(
             "clipping weakens the records of a rare class",
-            f"set privacy.clip = {STEP * job.privacy.clip:g}. If that does not help, the noise"
-            " outweighs the records: raise privacy.epsilon",
+            f"set privacy.clip = {ADVICE_FACTOR * job.privacy.clip:g}. If that does not help,"
+            " the noise outweighs the records: raise privacy.epsilon",
             page=LESS_NOISE,
         )
-    if "loss" not in scores.all or (
-        training_excess > FAR and held_out_excess > FAR and scores.groups >= FEW
-    ):
+    is_far_worse = training_excess > FAR and held_out_excess > FAR and scores.groups >= FEW
+    if not has_finite_loss or is_far_worse:
         if job.privacy.active:
             cause = "the noise of privacy outweighs the records"
             return _because(cause, f"{lower_rate}, or raise privacy.epsilon", page=LESS_NOISE)
-        # A script's training loss may be another function.
-        if not job.trains_script or "loss" not in scores.all:
+        # The owner's own training script may use another loss function. So its training loss is no
+        # evidence of a rate that is too high.
+        if not job.trains_script or not has_finite_loss:
             return _because(
                 "its training loss is higher too, so the learning rate is too high", lower_rate
             )
@@ -149,11 +174,12 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
         kind = "records" if scores.groups == scores.all.get("records") else "groups"
         cause = f"{scores.groups} held-out {kind} are too few to tell"
         return _because(cause, more_records, page=more_on_page)
+    # `main` falls back to the loss if the task's main metric, such as AUROC, cannot be computed.
     if scores.main == "loss" and job.data.task.main_figure(2) != "loss":
         return _because(
             "all held-out records have the same target", more_records, page=more_on_page
         )
-    if (training_excess < -FAR or not job.data.task.has_own_losses) and held_out_excess > 0:
+    if (training_excess < -FAR or has_cox_loss) and held_out_excess > 0:
         return _because(
             "it learns its training records by heart (overfitting)",
             f"{more_decay}, or take a smaller model. If that does not help, {NO_SIGNAL}",
@@ -164,7 +190,7 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
         return _because(cause, "raise privacy.epsilon", page=LESS_NOISE)
     other = "try ten times the rate"
     if job.optimizer.penalty and not job.trains_script:
-        other = f"set optimizer.penalty = {job.optimizer.penalty / STEP:g}"
+        other = f"set optimizer.penalty = {job.optimizer.penalty / ADVICE_FACTOR:g}"
     change = f"{lower_rate}, or {other}. If neither helps, {NO_SIGNAL}"
     return _because("it has learnt hardly anything", change, page=NO_SIGNAL)
 
@@ -179,7 +205,7 @@ def _advice(job: Job) -> tuple[str, str, str]:
         )
     more_decay = f"weight_decay = {max(0.01, 10 * job.optimizer.weight_decay):.3g}"
     if job.optimizer.penalty:
-        more_decay = f"penalty = {STEP * job.optimizer.penalty:g}"
+        more_decay = f"penalty = {ADVICE_FACTOR * job.optimizer.penalty:g}"
     return (
         f"set optimizer.lr = {job.optimizer.lr / 10:.3g} and submit the job with --fresh",
         f"set optimizer.{more_decay}",

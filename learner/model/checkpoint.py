@@ -48,7 +48,7 @@ from learner.metadata.checkpoint_metadata import (
 from learner.metadata.model_hash import model_sha256
 from learner.model.trained_part import own_state
 
-KEPT = 2
+KEPT = 2  # the number of checkpoints that stay in a folder
 METADATA_KEY = '"__metadata__":'
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
@@ -146,12 +146,13 @@ def export_tensors(
 
 
 def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
+    """Read one checkpoint; see `load_newest` for `into`. Raises ValueError for a wrong checksum."""
     with safetensors.safe_open(path, framework="pt") as file:
         metadata = file.metadata() or {}
         tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118 (no dict)
     if CHECKSUMS in metadata:
         is_intact = json.loads(metadata[CHECKSUMS]) == _checksums(metadata["gossipd"], tensors)
-    else:
+    else:  # a file of an earlier release
         is_intact = metadata["digest"] == _digest(metadata["gossipd"], tensors)
     if not is_intact:
         raise ValueError("its checksum does not fit")
@@ -183,9 +184,7 @@ def _read_tensor(path: Path, name: str, out: Tensor) -> None:
 
 
 def _checksums(text: str, tensors: dict[str, Tensor]) -> dict[str, Any]:
-    """Compute the checksums of format 2, for the metadata and each tensor
-    (`checkpoint_contents`).
-    """
+    """Compute one checksum for the metadata `text`, and one for each tensor."""
     checksums: dict[str, Any] = {checkpoint_contents.METADATA: zlib.crc32(text.encode())}
     for name, tensor in sorted(tensors.items()):
         form = f"{tensor.dtype} {tuple(tensor.shape)}"
@@ -199,7 +198,9 @@ def _bytes(tensor: Tensor) -> memoryview:
 
 
 def _digest(text: str, tensors: dict[str, Tensor]) -> str:
-    """Format 1: SHA-256 over the metadata and every tensor's name, type, shape and bytes."""
+    """Compute the one checksum that files of earlier releases have: SHA-256 over the metadata and
+    every tensor's name, type, shape and bytes.
+    """
     digest = hashlib.sha256(text.encode())
     for name, tensor in sorted(tensors.items()):
         digest.update(f"\n{name} {tensor.dtype} {tuple(tensor.shape)}\n".encode())
@@ -218,9 +219,12 @@ def _write(
     leaves no file behind.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
+    # After the block, `whole_path` syncs the temporary file and renames it to `path`.
     with whole_path(path, unfinished=temporary):
+        # safetensors ignores the umask. So create an empty file first, to learn which permissions
+        # a new file gets, and set these after safetensors has written it.
         open(temporary, "xb", opener=open_private if private else None).close()
-        permissions = stat.S_IMODE(temporary.stat().st_mode)  # safetensors ignores the umask
+        permissions = stat.S_IMODE(temporary.stat().st_mode)
         _save_file(_without_overlaps(tensors), temporary, metadata)
         _sort_metadata(temporary)
         with contextlib.suppress(PermissionError):  # in a sandbox or on FAT, the file stays private
@@ -232,7 +236,7 @@ def _without_overlaps(tensors: dict[str, Tensor]) -> dict[str, Tensor]:
     """Copy the tensors that overlap, such as tied ones, because safetensors refuses them. Separate
     parts of one vector are not copied."""
     separate = {name: tensor.cpu().contiguous() for name, tensor in tensors.items()}
-    end = 0
+    end = 0  # the address at which the last tensor that was not copied ends
     for name, tensor in sorted(separate.items(), key=lambda item: item[1].data_ptr()):
         if tensor.data_ptr() < end or not tensor.numel():
             separate[name] = tensor.clone()

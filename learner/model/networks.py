@@ -4,6 +4,11 @@ A *base* is a pretrained encoder. The *head* is the layers that compute the outp
 is the rest. A `part` is a peer's index in the data partition. A model's *layout* lists its tensors
 in the order of its flat vector.
 
+The setting `model.trained` is "all", "head" or "adapters" (LoRA). `model.tunes_base` is true if a
+base is trained, whole or through adapters. `model.freezes` is true if a model without a base has
+frozen weights. `model.freezes_as_released` is true in runs of earlier releases, which took the last
+layer for the head; `head_of` instead traces which layers compute the outputs.
+
 Rules kept here:
 - equal (model, input shape, classes, seed) give bit-identical weights on every peer; torch's global
   random state is neither used nor changed;
@@ -107,38 +112,51 @@ def build(
         if model.tunes_base:
             _freeze_base(module, model)
         elif model.freezes:
-            head: Collection[str] = ()
+            head: Collection[str] = ()  # if it stays empty, `freeze` takes the last layer
             if not model.freezes_as_released:
-                # Keep the random numbers of the adapters as in earlier releases.
-                with torch.random.fork_rng(devices=[]):
-                    _try_out(module, model.name, input_shape, classes)
-                    head = head_of(module, torch.zeros(2, *input_shape))
-                    _refuse_random(
-                        module, _build_module(make, model, input_shape, classes), model, head
-                    )
+                head = _checked_head(module, make, model, input_shape, classes)
             freeze(module, model.trained, head)
         _try_out(module, model.name, input_shape, classes)
     return module.train()
 
 
+def _checked_head(
+    module: nn.Module, make: Callable[..., Any], model: job.Model, input_shape: Shape, classes: int
+) -> Collection[str]:
+    """Return the names of the head's parameters. Raises LearnerError (model) if the body is random,
+    which a second module from `make` shows.
+    """
+    # The adapters are initialized after this, and must get the same random numbers as in earlier
+    # releases. So leave the generator's state unchanged.
+    with torch.random.fork_rng(devices=[]):
+        _try_out(module, model.name, input_shape, classes)
+        head = head_of(module, torch.zeros(2, *input_shape))
+        _refuse_random(module, _build_module(make, model, input_shape, classes), model, head)
+    return head
+
+
 def layout_of(module: nn.Module, model: job.Model, input_shape: Shape) -> Layout:
     """The layout of what `build` has made. Raises LearnerError."""
-    personal = as_released = personal_tensors(module, model.personal)
+    # Personal tensors are never sent. `model.personal` may name the head, for which earlier
+    # releases took the last layer. The layout records whether that makes a difference.
+    personal = personal_as_released = personal_tensors(module, model.personal)
     if personal and not model.freezes_as_released and model.name != "values":
         x = torch.zeros(2, *input_shape, device=next(module.parameters()).device)
         with torch.random.fork_rng(devices=[]):
             personal = personal_tensors(module, model.personal, head_of(module, x))
         module.train()
-    is_still = (model.freezes or model.tunes_base) and not model.freezes_as_released
-    pinned = pinned_weights(module) if model.trained == "adapters" else frozenset()
+    # Two kinds of tensors never change, and are left out of the vector: the buffers of frozen
+    # layers, and the weights of a base that is trained through adapters.
+    omits_constants = (model.freezes or model.tunes_base) and not model.freezes_as_released
+    base_weights = pinned_weights(module) if model.trained == "adapters" else frozenset()
     layout = Layout.of(
         module,
         model.buffers,
         frozen_last=model.freezes,
         personal=personal,
-        constant=still_buffers(module) | pinned if is_still else (),
+        constant=still_buffers(module) | base_weights if omits_constants else (),
     )
-    return replace(layout, has_other_head=personal != as_released)
+    return replace(layout, has_other_head=personal != personal_as_released)
 
 
 def _begin_at_typical_amounts(module: nn.Module, columns: Columns) -> None:
@@ -146,6 +164,7 @@ def _begin_at_typical_amounts(module: nn.Module, columns: Columns) -> None:
     values. Amounts are not centred, so with a bias of 0 the other weights would have to make up for
     their mean.
     """
+    # In units of the column's `spread`, an amount above KNEE is predicted as the output plus KNEE.
     typical = [
         max(KNEE, column.get("typical", 0.0) / column.get("spread", 1.0)) - KNEE
         for _, column in sorted(columns.items())
@@ -160,7 +179,7 @@ def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Cal
     """Return the function that builds the model of a job with a base. If the base is not
     fine-tuned, the inputs are its features, and the function builds only the head.
     """
-    if not model.pinned:
+    if not model.pinned:  # the hashes of the base's files, which are added when a job is submitted
         raise LearnerError(
             "job", Message(f"the base {model.base} is not pinned", "submit the job's file")
         )
@@ -203,13 +222,14 @@ def _refuse_random(
     """
     others = dict(again.named_parameters())
     weights = dict(module.named_parameters())
-    body = {name: weight for name, weight in weights.items() if name not in head and head}
+    # Without a known head, the body is unknown too, and nothing is checked.
+    body = {name: weight for name, weight in weights.items() if name not in head} if head else {}
     random_names = [
         n for n, weight in body.items() if n in others and not torch.equal(weight, others[n])
     ]
-    if 2 * sum(body[name].numel() for name in random_names) > sum(
-        weight.numel() for weight in body.values()
-    ):
+    random_values = sum(body[name].numel() for name in random_names)
+    body_values = sum(weight.numel() for weight in body.values())
+    if 2 * random_values > body_values:
         raise LearnerError(
             "model", model.random_body(f" ({random_names[0]} changes with the seed)")
         )
@@ -246,8 +266,9 @@ def _torchvision_factory(name: str) -> Callable[..., nn.Module]:
 
 
 def _factory(model: job.Model, columns: Columns | None) -> Callable[..., Any]:
+    """Return the function that builds the module which `model.name` names."""
     name = model.name
-    if is_brought(name):
+    if is_brought(name):  # its source code has come with the job, and runs in a sandbox
         return references.load_text(name, model.code, kind="model")
     if name in BUILT_IN:
         return with_intercepts(built_in(name, columns), model.site_intercepts)

@@ -70,7 +70,8 @@ def freeze(
     head_ids = {id(model.get_parameter(name)) for name in head}
     # Freeze every parameter outside the head. If `head` is empty, as in runs of earlier releases,
     # the last layer is the head, and the loop skips it.
-    for layer in layers if head else layers[:-1]:
+    candidates = layers if head else layers[:-1]
+    for layer in candidates:
         has_head = any(id(weight) in head_ids for weight in layer.parameters())
         for parameter in layer.parameters(recurse=not head):
             parameter.requires_grad_(parameter.requires_grad and id(parameter) in head_ids)
@@ -208,12 +209,12 @@ def own_state(model: nn.Module) -> dict[str, Tensor]:
         # The exception for a base: keep the additions, and omit what the base's files have.
         pinned = pinned_weights(model) | still_buffers(model)
         return {name: tensor for name, tensor in state.items() if name not in pinned}
-    for place, layer in _parametrized(model):
+    for name_prefix, layer in _parametrized(model):
         if _has_additions(layer):
-            # With additions, the user's own parametrizations may be unable to produce this weight.
-            # It is then stored directly.
+            # `layer.weight` is W + BA. Store the tensors from which the user's own parametrizations
+            # compute it. If they cannot produce this weight, store it directly.
             weight = layer.weight.detach()
-            state = _replaced(state, place, _originals(layer, weight) or {"weight": weight})
+            state = _replaced(state, name_prefix, _originals(layer, weight) or {"weight": weight})
     return state
 
 
@@ -223,14 +224,14 @@ def with_additions(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Ten
     if has_base_with_adapters(model):
         # With a base, `own` has the additions as they are.
         return state
-    for place, layer in _parametrized(model):
+    for name_prefix, layer in _parametrized(model):
         if _has_additions(layer):
             # The addition is the last of the weight's parametrizations. Its effect is in the weight
             # already, so set its `b` to 0. If it is the only one, W is the weight from `own`.
             steps = layer.parametrizations.weight
-            state[f"{place}{ORIGINALS}{len(steps) - 1}.b"] = torch.zeros_like(steps[-1].b)
+            state[f"{name_prefix}{ORIGINALS}{len(steps) - 1}.b"] = torch.zeros_like(steps[-1].b)
             if len(steps) == 1:
-                state[f"{place}{ORIGINALS}original"] = own[f"{place}weight"]
+                state[f"{name_prefix}{ORIGINALS}original"] = own[f"{name_prefix}weight"]
     return state
 
 
@@ -238,8 +239,8 @@ def effective_state(model: nn.Module) -> dict[str, Tensor]:
     """The state_dict with the weights of parametrized layers as they take effect. Earlier releases
     have exported these."""
     state: dict[str, Tensor] = dict(model.state_dict())
-    for place, layer in _parametrized(model):
-        state = _replaced(state, place, {"weight": layer.weight.detach()})
+    for name_prefix, layer in _parametrized(model):
+        state = _replaced(state, name_prefix, {"weight": layer.weight.detach()})
     return state
 
 
@@ -247,12 +248,14 @@ def from_effective(model: nn.Module, effective: Mapping[str, Tensor]) -> dict[st
     """The `own_state` of a model with this `effective_state`. Raises LearnerError (layout) if its
     layers cannot have such weights."""
     state = dict(effective)
-    for place, layer in _parametrized(model):
-        originals = _originals(layer, state.pop(f"{place}weight"))
+    for name_prefix, layer in _parametrized(model):
+        originals = _originals(layer, state.pop(f"{name_prefix}weight"))
         if originals is None:
             kinds = ", ".join(type(step).__name__ for step in layer.parametrizations.weight)
-            raise LearnerError("layout", f"{place}weight of the file is none that {kinds} can give")
-        state = _replaced(state, place, originals)
+            raise LearnerError(
+                "layout", f"{name_prefix}weight of the file is none that {kinds} can give"
+            )
+        state = _replaced(state, name_prefix, originals)
     return state
 
 
@@ -268,12 +271,16 @@ def _has_additions(layer: Any) -> bool:
     return isinstance(layer.parametrizations.weight[-1], LowRank)
 
 
-def _replaced(state: dict[str, Tensor], place: str, own: dict[str, Tensor]) -> dict[str, Tensor]:
+def _replaced(
+    state: dict[str, Tensor], name_prefix: str, own: dict[str, Tensor]
+) -> dict[str, Tensor]:
     """Return a state_dict in which the tensors `own` replace the parametrized weight of the layer
-    whose names begin with `place`.
+    whose names begin with `name_prefix`.
     """
-    others = {n: tensor for n, tensor in state.items() if not n.startswith(f"{place}{ORIGINALS}")}
-    return others | {f"{place}{name}": tensor for name, tensor in own.items()}
+    others = {
+        n: tensor for n, tensor in state.items() if not n.startswith(f"{name_prefix}{ORIGINALS}")
+    }
+    return others | {f"{name_prefix}{name}": tensor for name, tensor in own.items()}
 
 
 def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
@@ -281,7 +288,7 @@ def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
     names in the layer; None if no tensors give it."""
     weight = weight.to(layer.weight)
     # The prefix of the last parametrization's tensors, which are the addition if there is one.
-    additions = f"{ORIGINALS}{len(layer.parametrizations.weight) - 1}."
+    addition_prefix = f"{ORIGINALS}{len(layer.parametrizations.weight) - 1}."
     # Work on a copy whose addition is switched off.
     layer = copy.deepcopy(layer).requires_grad_(False).train()
     if has_additions := _has_additions(layer):
@@ -298,5 +305,5 @@ def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
     return {
         name: tensor
         for name, tensor in layer.state_dict().items()
-        if name.startswith(ORIGINALS) and not (has_additions and name.startswith(additions))
+        if name.startswith(ORIGINALS) and not (has_additions and name.startswith(addition_prefix))
     }

@@ -4,6 +4,11 @@ Peers train, exchange and average this vector. A `Layout` lists its tensors. *Pe
 trained but never sent to other peers. A *base* is a pretrained encoder. A *script* is the owner's
 own training program.
 
+The vector has up to three regions. Note that `Layout.trained` counts the frozen parameters too:
+
+    | parameters that are trained | frozen parameters | averaged buffers |
+    0                             trained - fixed     trained            dimension
+
 Rules kept here:
 - the order is that of `named_parameters`, then the averaged buffers; a tied tensor occurs once; two
   modules are compatible if and only if their layout digests are equal;
@@ -66,7 +71,7 @@ class Layout:
     """Whether earlier releases would choose other personal layers."""
     own_names: tuple[str, ...] = field(default=(), compare=False)
     """A script's tensor names in its model's state_dict. `entries` has the names that peers compare
-    (`gossipd.script.tensors.compared_name`)."""
+    (`gossipd.script.names.compared_name`)."""
     rest: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, compare=False)
     """What else an export of a script's model needs (`gossipd.script.tensors.StateExtras`)."""
 
@@ -266,9 +271,9 @@ def _averaged_buffers(model: nn.Module) -> dict[str, Tensor]:
     """Return the buffers that are statistics. A buffer with infinite values is a constant, such as
     an attention mask.
     """
-    kept = model.state_dict().keys()
+    persistent = model.state_dict().keys()
     return {
         name: buffer
         for name, buffer in model.named_buffers()
-        if name in kept and buffer.dtype.is_floating_point and bool(buffer.isfinite().all())
+        if name in persistent and buffer.dtype.is_floating_point and bool(buffer.isfinite().all())
     }

@@ -101,9 +101,10 @@ def one_peer_on(
         raise LearnerError("model", Message(reason, 'set learner.device = "cpu"')) from error
     layout = models.layout_of(model, job.model, samples.input_shape)
     frozen = layout.frozen(model)
+    is_live = random is not None
     source = random or Repeatable(seeds.generator(job.seed, part, "noise"))
     count = len(samples.y_train)
-    batches = _batches(job, count, part, source, is_live=random is not None)
+    batches = _batches(job, count, part, source, is_live=is_live)
     x = samples.x_train
     batch = min(job.training.batch_size, count)
     if shortage := beyond_memory(4 * batch * math.prod(samples.input_shape)):
@@ -111,9 +112,11 @@ def one_peer_on(
             f"a batch of {batch:,} samples needs {shortage}", "lower training.batch_size"
         )
         raise LearnerError("job", message)
+    # Samples that are not one tensor are read from disk, ahead of the steps that need them.
     inputs = x if isinstance(x, Tensor) else UpcomingBatches(x, batches)
     dropout = seeds.generator(job.seed, part, "dropout").get_state()
-    compute: Computation = (OneModule if device == CPU else Accelerated)(
+    computation_class = OneModule if device == CPU else Accelerated
+    compute: Computation = computation_class(
         model, layout, inputs, samples.y_train, dropout, Objective.of(job), secret=random
     )
     if job.privacy.active:
@@ -129,9 +132,9 @@ def one_peer_on(
         training=_training(job),
         frozen=frozen,
         penalty=_penalty(job, layout, [samples.y_train], samples.classes, device),
-        shares=_shares(job, model, layout, device) if job.model.tunes_base else None,
+        shares=_lr_shares(job, model, layout, device) if job.model.tunes_base else None,
     )
-    if job.privacy.active and random is None:
+    if job.privacy.active and not is_live:
         trainer.use_noise(*_noise(job, [count]))
     return trainer
 
@@ -171,6 +174,8 @@ def many_peers(
                 "lower partition.parts, or take a smaller model",
             ),
         )
+    # One batched computation needs layers without randomness or statistics, and the same number of
+    # steps at all peers. With privacy, each linear layer must also get one vector for each sample.
     can_stack = is_plain(model) and not job.training.local_epochs
     if job.privacy.active:
         can_stack = can_stack and flattens_first(model, dataset.input_shape)
@@ -223,6 +228,7 @@ def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
     the class names, and either the base or the frozen weights of the model x, float32 [d].
     """
     body = dataset.base.digest if dataset.base else frozen_mark(layout, x)
+    # If earlier releases would keep other layers personal, the digest must differ from theirs.
     head = "another head" if layout.has_other_head else ""
     compared = [part for part in (dataset.class_names, body, head) if part]
     if not compared:
@@ -252,6 +258,7 @@ def frozen_mark(layout: Layout, x: Tensor) -> str:
         return ""
     fixed = x[layout.trained - layout.fixed : layout.trained].cpu()
     norm = exact_norm(fixed)
+    # The difference between the sums at even and at odd indices tells equal norms apart.
     balance = (exact_sum(fixed[::2]) - exact_sum(fixed[1::2])) / (norm or 1.0)
     return f"{norm:.3g}/{balance:.1f}"
 
@@ -275,7 +282,7 @@ def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
     )
 
 
-def _shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) -> Tensor:
+def _lr_shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) -> Tensor:
     """Return a factor of the learning rate for each trained value: 1 for the head, and
     `optimizer.base_share` or its default for the base.
     """
@@ -326,10 +333,12 @@ def _penalty(
 def _batches(
     job: Job, samples: int | Tensor, part: int, random: Randomness, *, is_live: bool = False
 ) -> Batches | PoissonBatches:
+    """Return one peer's source of batches. `samples` is its number of samples, or their indices."""
     training = job.training
     if job.privacy.active:
         return PoissonBatches(samples, training.batch_size, random.uniform, has_secrets=is_live)
-    # Batches from the job's seed would repeat an update when a round is trained again.
+    # Batches from the job's seed would repeat an update when a round is trained again. Two masked
+    # sums with different members could then reveal that update.
     if job.privacy.secure_aggregation and is_live:
         return SecretBatches(samples, training.batch_size, random.uniform)
     generator = seeds.generator(job.seed, part, "batches")

@@ -196,9 +196,9 @@ def scored(
     if (predicted := evaluation.predictions) is None:
         return evaluation
     # Find the targets to which the constant answer is fitted, and the mask of the choosing half. If
-    # only some outputs were kept, the mask is reduced to the same samples. The `else` branch is for
-    # a script.
-    if len(data.y_test):
+    # only some outputs were kept, the mask is reduced to the same samples.
+    is_built_in_trainer = len(data.y_test) > 0  # a script's data set is empty
+    if is_built_in_trainer:
         y_train = data.y_train
         is_choosing = data.choosing
         predicted = _with_groups(predicted, data)
@@ -211,7 +211,7 @@ def scored(
 
     def on(chosen: Tensor, of: Predictions) -> dict[str, float]:
         """Compute the metrics of the predictions `of` on the records in the mask `chosen`."""
-        if not is_choosing.any():
+        if not is_choosing.any():  # the records are too few to be split into halves
             return {}
         return scoring.figures(of.only(chosen)) | {"records": int(chosen.sum())}
 
@@ -317,14 +317,16 @@ def scoring_of(job: Job, data: Dataset) -> Scoring:
         scoring = Scoring.of(task, classes=classes, columns=job.data.columns, event=job.data.event)
     except ValueError as error:
         raise LearnerError("job", f"data.event: {error}") from None
-    by = job.training.best_by
+    best_by = job.training.best_by
     # `best_by` is the metric that selects the best model. Refuse a metric that the task has in
     # general, but not with this number of classes.
-    if len(data.y_train) and by in metrics_of(task).keys() - metrics_of(task, data.classes).keys():
+    if len(data.y_train) and best_by in (
+        metrics_of(task).keys() - metrics_of(task, data.classes).keys()
+    ):
         raise LearnerError(
             "job",
             Message(
-                f"training.best_by: {by} is for two classes, and the data have {data.classes}",
+                f"training.best_by: {best_by} is for two classes, and the data have {data.classes}",
                 'write "balanced_accuracy"',
             ),
         )

@@ -4,6 +4,10 @@
 `ManyPeers` implements it for many simulated peers in one batched computation. A model is a row of
 the matrix x; its *layout* says where each tensor is in that row.
 
+gossipd's network for tables has three layers of its own. `Bends` expands the input columns into
+many features. `Beside` holds a linear layer, and appends that layer's activations to its input.
+`SiteIntercepts` adds a bias that depends on the data owner.
+
 Rules kept here:
 - models and gradients are flat vectors in the layout's order; the gradient of a buffer is zero;
 - both implementations compute the same function and differ only by rounding. `ManyPeers` is for
@@ -119,14 +123,14 @@ class OneModule:
         self._device = next(model.parameters()).device
         self._random = RandomStates(random, self._device)
         self._trained = {name: p for name, p in model.named_parameters() if p.requires_grad}
-        self._still = still_layers(model)  # layers that are not trained, and stay in eval mode
+        self._still_layers = still_layers(model)  # they are not trained, and stay in eval mode
         # For DP-SGD, choose the function that clips each record's gradient and sums them up. It
         # depends on the kind of model (`learner.training.per_record`).
-        self._sum_up = per_record.of_module
+        self._clip_and_sum = per_record.of_module
         if per_record.is_sequence(model):
-            self._sum_up = per_record.of_sequence
-        elif any(isinstance(layer, Body) for layer in model.modules()):
-            self._sum_up = per_record.one_by_one
+            self._clip_and_sum = per_record.of_sequence
+        elif any(isinstance(layer, Body) for layer in model.modules()):  # a pretrained encoder
+            self._clip_and_sum = per_record.one_by_one
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
         (batch,) = batches
@@ -147,12 +151,12 @@ class OneModule:
         (batch,) = batches
         if not len(batch):
             return torch.zeros_like(x), torch.zeros(1, device=x.device)
-        self._prepare(x, may_share=self._sum_up is per_record.of_sequence)
+        self._prepare(x, may_share=self._clip_and_sum is per_record.of_sequence)
         samples = self._x[batch].to(self._device), self._y[batch].to(self._device)
         if self._secret is not None:
             self._random.restore({"random": random_state(self._secret.uniform(WORDS_OF_STATE))})
         with self._random.in_use():
-            sums, losses = self._sum_up(self._model, self._objective, *samples, clip)
+            sums, losses = self._clip_and_sum(self._model, self._objective, *samples, clip)
         return self._flat(sums)[None], losses.mean()[None]
 
     def _prepare(self, x: Tensor, *, may_share: bool = False) -> None:
@@ -165,7 +169,7 @@ class OneModule:
     def _train(self) -> None:
         """Training mode, but not for layers that are not trained."""
         self._model.train()
-        for layer in self._still:
+        for layer in self._still_layers:
             layer.eval()
 
     def module(self, x: Tensor) -> nn.Module:
@@ -185,9 +189,8 @@ class OneModule:
 
     def restore(self, state: dict[str, Tensor]) -> None:
         self._random.restore(state)
-        self._layout.put_kept(
-            self._model, {k[5:]: v for k, v in state.items() if k.startswith("kept.")}
-        )
+        kept = {k.removeprefix("kept."): v for k, v in state.items() if k.startswith("kept.")}
+        self._layout.put_kept(self._model, kept)
 
     def _loss(self, batch: Tensor) -> Tensor:
         x = self._x[batch].to(self._device)

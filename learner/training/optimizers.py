@@ -73,6 +73,30 @@ def _schedule_factor(settings: Optimizer, at: int, done: float) -> float:
     return 1.0
 
 
+def _penalty_factors(job: Job, layout: Layout, device: torch.device) -> Tensor:
+    """Return the factor of the penalty for each value of a model, float32 [d]."""
+    # The vector has the trained parameters first, which get 1. Frozen ones and buffers get 0.
+    unfrozen_values = layout.trained - layout.fixed
+    factors = (torch.arange(layout.dimension, device=device) < unfrozen_values).float()
+    # The exceptions below write to these views of `factors`, one for each tensor.
+    parts = list(zip(layout.entries, layout.parts(factors), strict=True))
+    trained_biases = [part for entry, part in parts if entry.name.endswith("bias") and part.any()]
+    if trained_biases:
+        trained_biases[-1].zero_()
+    # When a pretrained model is fine-tuned whole, penalize only the new head. The penalty would
+    # pull the pretrained weights towards 0.
+    if job.model.base and job.model.trained == "all":
+        for entry, part in parts:
+            if not entry.name.startswith("head."):
+                part.zero_()
+    for entry, part in parts:
+        if job.model.site_intercepts and entry.name.endswith(site_intercepts.TENSOR):
+            # The sites' base rates can differ widely. So the prior on each site's intercept is no
+            # stronger than a standard normal.
+            part.fill_(min(1.0, 1 / job.optimizer.penalty))
+    return factors
+
+
 class Penalty:
     """Adds the gradient of the L2 penalty to the gradients of n models, one model for each peer."""
 
@@ -92,25 +116,7 @@ class Penalty:
         self._outputs = outputs
         # For each batch size: the constant answer's loss at each peer, float32 [n].
         self._constant_losses: dict[int, Tensor] = {}
-        trained = layout.trained - layout.fixed
-        # The factor of the penalty for each value, [d]: 1 for trained weights, and 0 for frozen
-        # weights and buffers. The lines below make exceptions.
-        self._penalty_factors = (torch.arange(layout.dimension, device=device) < trained).float()
-        parts = zip(layout.entries, layout.parts(self._penalty_factors), strict=True)
-        if biases := [part for entry, part in parts if entry.name.endswith("bias") and part.any()]:
-            biases[-1].zero_()
-        # When a pretrained model is fine-tuned whole, penalize only the new head. The penalty would
-        # pull the pretrained weights towards 0.
-        if job.model.base and job.model.trained == "all":
-            for entry, part in zip(
-                layout.entries, layout.parts(self._penalty_factors), strict=True
-            ):
-                part.mul_(entry.name.startswith("head."))
-        for entry, part in zip(layout.entries, layout.parts(self._penalty_factors), strict=True):
-            if job.model.site_intercepts and entry.name.endswith(site_intercepts.TENSOR):
-                # The sites' base rates can differ widely. So the prior on each site's intercept is
-                # no stronger than a standard normal.
-                part.fill_(min(1.0, 1 / job.optimizer.penalty))
+        self._penalty_factors = _penalty_factors(job, layout, device)
 
     def added(
         self,

@@ -56,6 +56,7 @@ from learner.training.optimizers import Penalty, rate
 from learner.training.outliers import Batch, BatchGuard
 from learner.training.private_gradients import PrivateGradients
 
+NO_ROUND = 0  # the trainer's round before the first `begin`, and after `repeat`
 DIVERGED = Message(
     "the loss is not finite: training diverged",
     Remedy(
@@ -123,20 +124,20 @@ class Trainer:
         self.samples = tuple(samples)
         self.compute = compute  # runs the forward and backward passes
         self._batches = list(batches)
-        self._settings = optimizer
+        self._optimizer_settings = optimizer
         self._training = training
         self._frozen = frozen
         self._penalty = penalty
-        self._shares = shares
+        self._lr_shares = shares
         # The parameters of all peers, as the optimizer's only tensor. It is a view of `x`, so a
         # step of the optimizer changes `x`.
-        self._trained = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)
+        self._parameters = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)
         self._optimizer = self._new_optimizer()
-        self._round = 0  # the current round, from 1
+        self._round = NO_ROUND  # the current round, from 1
         # The position in the learning rate schedule: the steps since the first round. A new round r
         # sets it to (r − 1) · round_steps, however many steps this peer has really taken.
-        self._steps = 0
-        self._steps_at_begin = 0  # `_steps` after the last `begin` or `restore`
+        self._schedule_step = 0
+        self._schedule_step_at_begin = 0  # its value after the last `begin` or `restore`
         self._losses: list[Tensor] = []  # each step's losses [n], until `take_progress`
         self._rests = False  # whether this round has no steps
         # The number of samples that the first peer has drawn since the round began or was resumed.
@@ -162,7 +163,7 @@ class Trainer:
     def round_steps(self) -> int:
         """The number of batches in a round. If the job sets `local_epochs` (only for n = 1), it
         follows from the size of this peer's data. Otherwise it follows from the job's `local_steps`
-        and `passes` (`round_length`).
+        and `passes`, the number of epochs in the whole run (`round_length`).
         """
         epochs = self._training.local_epochs
         return epochs * self._batches[0].per_epoch if epochs else self._length.steps
@@ -170,7 +171,7 @@ class Trainer:
     @property
     def steps_done(self) -> int:
         """The number of batches done in this round."""
-        return self._steps - max(0, self._round - 1) * self.round_steps
+        return self._schedule_step - max(0, self._round - 1) * self.round_steps
 
     @property
     def steps_left(self) -> int:
@@ -178,22 +179,22 @@ class Trainer:
         also if the round was resumed from a checkpoint, because a round reports a loss."""
         if self._rests:
             return 0
-        left = self.round_steps - self.steps_done
-        # Until a step has been taken since `begin`, at least one step is left.
-        min_left = 1 if self._steps <= self._steps_at_begin else 0
-        # `_round` is 0 before the first round and after `repeat`. Then a whole round is left.
-        return min(self.round_steps, max(min_left, left)) if self._round else self.round_steps
+        if self._round == NO_ROUND:
+            return self.round_steps
+        has_stepped_since_begin = self._schedule_step > self._schedule_step_at_begin
+        min_left = 0 if has_stepped_since_begin else 1
+        return min(self.round_steps, max(min_left, self.round_steps - self.steps_done))
 
     @property
     def lr(self) -> float:
         """The learning rate of the next step, by the job's schedule. By the clock, sites take
         different numbers of steps, so all steps of a round use the rate of the round's middle.
         """
-        step = self._steps
+        step = self._schedule_step
         steps = self.round_steps
         if self._training.round_s:
             step = max(0, self._round - 1) * steps + (steps - 1) // 2
-        scheduled = rate(self._settings, step, self._training.rounds * steps)
+        scheduled = rate(self._optimizer_settings, step, self._training.rounds * steps)
         return self.lr_share * self._lr_factor * scheduled
 
     @property
@@ -214,14 +215,15 @@ class Trainer:
 
     def _take_sites(self, sites: tuple[int, int] | None) -> None:
         """Set the learning rate factor, the round length and the batch size from (records, count)
-        of all sites. The job's `rows` take precedence over the records that the sites report."""
+        of all sites. `training.rows` is the total of records as the job's author has stated it. It
+        takes precedence over the records that the sites report."""
         training = self._training
         # Until the sites are known (`sites` is None), a private job assumes its smallest number of
         # peers, and any other job assumes one site.
         assumed_count = training.min_peers if isinstance(self.compute, PrivateGradients) else 1
         count = sites[1] if sites else assumed_count
         self._sites = sites
-        self._lr_factor = self._settings.factor(count)
+        self._lr_factor = self._optimizer_settings.factor(count)
         # Each peer's estimate of the total number of records at all sites. It is the job's `rows`,
         # or else the reported total, or else assumes that all sites are as large as this one. It is
         # never below the peer's own number.
@@ -248,7 +250,7 @@ class Trainer:
             if self._next_sites not in (None, self._sites):
                 self._take_sites(self._next_sites)
             self._round = round
-            self._steps = (round - 1) * self.round_steps
+            self._schedule_step = (round - 1) * self.round_steps
         # Add the steps that were taken during the last exchange to the mixed models.
         if self._ahead is not None:
             ahead = self._ahead
@@ -260,8 +262,8 @@ class Trainer:
             # They count as steps of this round, unless the peer has jumped to another round to
             # catch up with other peers.
             if ahead.round == round:
-                self._steps += ahead.steps
-        self._steps_at_begin = self._steps
+                self._schedule_step += ahead.steps
+        self._schedule_step_at_begin = self._schedule_step
 
     @contextmanager
     def ahead(self) -> Iterator[int]:
@@ -274,10 +276,10 @@ class Trainer:
         steps = min(self._training.delay, self.round_steps - 1)
         trained = self.layout.trained
         sent = self.x.to(CPU, copy=True)
-        steps_before = self._steps
+        schedule_step_before = self._schedule_step
         loss_count_before = len(self._losses)
         # Move the schedule to the start of the next round.
-        self._steps = self._round * self.round_steps
+        self._schedule_step = self._round * self.round_steps
         self._correction.delay = steps
         yield steps
         # Store what the steps have done, and then undo them.
@@ -289,16 +291,18 @@ class Trainer:
             self._round + 1, steps, change, buffers, tuple(self._losses[loss_count_before:])
         )
         self.put(sent)
-        self._steps = steps_before
+        self._schedule_step = schedule_step_before
         self._losses = self._losses[:loss_count_before]
 
     def repeat(self) -> None:
         """The next `begin` starts the same round from its first step."""
-        self._round = 0
+        self._round = NO_ROUND
 
     def run(self, steps: int) -> None:
         """Do `steps` optimizer steps. Raises LearnerError (model) if a loss is not finite."""
-        for _ in range(0 if self._rests else steps):
+        if self._rests:
+            return
+        for _ in range(steps):
             self.apply(self._corrected(self._gradient()))
 
     def _corrected(self, gradients: Tensor) -> Tensor:
@@ -338,10 +342,10 @@ class Trainer:
         if self._rests:
             return torch.zeros_like(self.x)
         mean = self.mean_gradients(count)
-        self._steps += count
+        self._schedule_step += count
         mean = self._decayed(mean)
-        if self._shares is not None:
-            mean[:, : self.layout.trained] *= self._shares
+        if self._lr_shares is not None:
+            mean[:, : self.layout.trained] *= self._lr_shares
         return mean
 
     def mean_gradients(self, batches: int) -> Tensor:
@@ -361,17 +365,17 @@ class Trainer:
         frozen_values = None if self._frozen is None else self.x[:, self._frozen]
         for group in self._optimizer.param_groups:
             group["lr"] = self.lr
-        before_step = None if self._shares is None else self._trained.clone()
-        self._trained.grad = gradients[:, : self.layout.trained]
+        before_step = None if self._lr_shares is None else self._parameters.clone()
+        self._parameters.grad = gradients[:, : self.layout.trained]
         self._optimizer.step()
-        self._trained.grad = None
+        self._parameters.grad = None
         # Multiply each parameter's step by its factor in `shares`. Scaling the gradient instead
         # would not work, because Adam ignores a gradient's scale.
-        if before_step is not None and self._shares is not None:
-            self._trained.copy_(before_step.lerp_(self._trained, self._shares))
+        if before_step is not None and self._lr_shares is not None:
+            self._parameters.copy_(before_step.lerp_(self._parameters, self._lr_shares))
         if self._frozen is not None and frozen_values is not None:
             self.x[:, self._frozen] = frozen_values
-        self._steps += steps
+        self._schedule_step += steps
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
         """Replace the models, or `ranges` of them, by a copy of `x`, float32 [n, …]."""
@@ -426,14 +430,17 @@ class Trainer:
 
     def state(self, *, copy: bool = True) -> State:
         """Everything that later steps depend on: a copy on the CPU, or the tensors themselves."""
-        # The optimizer has a single parameter, `_trained`, whose index is 0.
+        # The optimizer has a single parameter, `_parameters`, whose index is 0.
         entries = self._optimizer.state_dict()["state"].get(0, {})
         tensors = {f"optimizer.{key}": v for key, v in entries.items() if isinstance(v, Tensor)}
         for number, batches in enumerate(self._batches):
             tensors |= {f"batches.{number}.{key}": v for key, v in batches.state().items()}
         tensors |= {f"gradients.{key}": v for key, v in self.compute.state().items()}
         tensors |= {f"correction.{key}": v for key, v in self._correction.state().items()}
-        position = {"steps": torch.tensor([self._steps]), "round": torch.tensor([self._round])}
+        position = {
+            "steps": torch.tensor([self._schedule_step]),
+            "round": torch.tensor([self._round]),
+        }
         tensors |= {"x": self.x, **position}
         # The sites' figures are saved only if something depends on them: the length of a round, the
         # penalty, or the learning rate.
@@ -464,8 +471,9 @@ class Trainer:
         self._take_sites(None if sites is None else (int(sites[0]), int(sites[1])))
         for number, batches in enumerate(self._batches):
             batches.restore(select_prefix(f"batches.{number}.", state))
-        self._steps = self._steps_at_begin = int(state["steps"])
-        self._round = int(state["round"]) if "round" in state else 0  # older checkpoints have none
+        self._schedule_step = self._schedule_step_at_begin = int(state["steps"])
+        # Older checkpoints have no round.
+        self._round = int(state["round"]) if "round" in state else NO_ROUND
         ahead = select_prefix("ahead.", state)
         self._ahead = Ahead.restored(ahead) if ahead else None
         self._correction.restore(select_prefix("correction.", state), self.x.device)
@@ -495,7 +503,7 @@ class Trainer:
         """Draw each peer's next batch, and return the clipped gradients and the losses on it."""
         drawn = [next(batches) for batches in self._batches]
         gradients, losses = self.compute.gradients_and_losses(self.x, drawn)
-        return Batch(clipped(gradients, self._settings.clip_norm), losses, len(drawn[0]))
+        return Batch(clipped(gradients, self._optimizer_settings.clip_norm), losses, len(drawn[0]))
 
     @contextmanager
     def peeking(self) -> Iterator[None]:
@@ -515,7 +523,7 @@ class Trainer:
         """Undo the steps of this block, and give back the batches and random numbers that it draws.
         Yields the copy of the optimizer that takes them."""
         x = self.x.to(CPU, copy=True)
-        steps = self._steps
+        schedule_step = self._schedule_step
         optimizer = self._optimizer
         self._optimizer = self._new_optimizer()
         self._optimizer.load_state_dict(deepcopy(optimizer.state_dict()))
@@ -524,12 +532,12 @@ class Trainer:
                 yield self._optimizer
         finally:
             self._optimizer = optimizer
-            self._steps = steps
+            self._schedule_step = schedule_step
             self.x.copy_(x)
 
     def _decayed(self, gradients: Tensor) -> Tensor:
         """Add weight decay to `gradients` in place, except for frozen values, and return them."""
-        decay = self._settings.weight_decay
+        decay = self._optimizer_settings.weight_decay
         trained = self.layout.trained
         if decay:
             gradients[:, :trained] += decay * self.x[:, :trained]
@@ -538,8 +546,8 @@ class Trainer:
         return gradients
 
     def _new_optimizer(self) -> torch.optim.Optimizer:
-        chosen = self._settings
-        models = [self._trained]
+        chosen = self._optimizer_settings
+        models = [self._parameters]
         if chosen.name == "sgd":
             return optimizers.SGD(
                 models, lr=chosen.lr, momentum=chosen.momentum, nesterov=chosen.nesterov,

@@ -175,7 +175,9 @@ def test_a_delay_changes_only_where_gradients_are_computed(monkeypatch, name, go
 
     def by_step(self):
         self._losses.append(torch.ones(len(self)))
-        return torch.randn(self.x.shape, generator=torch.Generator().manual_seed(self._steps))
+        return torch.randn(
+            self.x.shape, generator=torch.Generator().manual_seed(self._schedule_step)
+        )
 
     monkeypatch.setattr(Trainer, "_gradient", by_step)
     job = changed(job_of(name, **gossip), local_steps=5)
