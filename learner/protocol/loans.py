@@ -84,30 +84,16 @@ class Loans:
         try:
             for part in parts:
                 place = self._place(part)
-                segment = segment_of(part)
                 if place in (GIVEN, FIRST_LENT) and len(descriptors) == MAX_DESCRIPTORS:
                     place = IN_FRAME
-                # First, the parts that are no loans. A segment that is not for lending is given as
-                # it is, without a copy. For these parts, the notes have the size.
                 if place == IN_FRAME:
                     in_frame.append(part)
-                elif segment is not None and not segment.is_lent:
-                    assert segment.descriptor is not None
-                    descriptors.append(os.dup(segment.descriptor))
-                elif place == GIVEN:
-                    descriptors.append(copy_to_new_segment(part))
-                if segment is None or place in (IN_FRAME, GIVEN):
                     places.append((place, part.nbytes))
-                    continue
-                # Then the loans, for which the notes have the segment's number. The view in `_lent`
-                # keeps the segment out of its pool until the borrower returns it.
-                if place == FIRST_LENT:
-                    assert segment.descriptor is not None
-                    descriptors.append(os.dup(segment.descriptor))
-                    self._known[segment.number] = segment
-                if place != SHOWN:
-                    self._lent.setdefault(segment.number, []).append(part)
-                places.append((place, segment.number))
+                elif place == GIVEN:
+                    descriptors.append(_descriptor_to_give(part))
+                    places.append((place, part.nbytes))
+                else:
+                    places.append((place, self._lend(part, place, descriptors)))
         except BaseException:
             close_all(descriptors)
             raise
@@ -169,6 +155,21 @@ class Loans:
             return LENT
         return FIRST_LENT if len(self._known) < MAX_MAPPED else GIVEN
 
+    def _lend(self, part: memoryview, place: int, descriptors: list[int]) -> int:
+        """Record a part that travels as FIRST_LENT, LENT or SHOWN, and return its segment's number.
+        A first loan adds its descriptor to `descriptors`.
+        """
+        segment = segment_of(part)
+        assert segment is not None
+        if place == FIRST_LENT:
+            assert segment.descriptor is not None
+            descriptors.append(os.dup(segment.descriptor))
+            self._known[segment.number] = segment
+        if place != SHOWN:
+            # This view keeps the segment out of its pool until the borrower returns it.
+            self._lent.setdefault(segment.number, []).append(part)
+        return segment.number
+
     def _shared_part(self, place: int, number: int, descriptors: Iterator[int]) -> memoryview:
         """Return a view of a received part that is in shared memory."""
         if place == SHOWN:
@@ -182,3 +183,13 @@ class Loans:
         returned = self._returned  # capturing `self` would keep all other segments alive
         # When the last view of this loan is gone, the callback notes it for the next frame.
         return lease(self._mapped[number], lambda segment: returned.append(segment.number))
+
+
+def _descriptor_to_give(part: memoryview) -> int:
+    """Return a new descriptor of a segment with this part, which the other process may keep."""
+    segment = segment_of(part)
+    # `is_lent` is false for a segment that was made to be given away. That one needs no copy.
+    if segment is not None and not segment.is_lent:
+        assert segment.descriptor is not None
+        return os.dup(segment.descriptor)
+    return copy_to_new_segment(part)

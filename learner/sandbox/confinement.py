@@ -144,10 +144,12 @@ def with_home(reach: Reach | None) -> Iterator[Reach | None]:
     home = os.path.expanduser("~")
     with tempfile.TemporaryDirectory(prefix="gossipd-", ignore_cleanup_errors=True) as folder:
         paths = {Path(os.path.normpath(path)) for path in reach.read}
+        # If all of the real home is readable, link its entries, except for the hidden ones.
         if Path(home) in paths:
             with suppress(OSError):
                 paths = {path for path in Path(home).iterdir() if path.name[0] != "."}
         for path in paths:
+            # A path inside another readable path is reached through the link to that one.
             if Path(home) in path.parents and paths.isdisjoint(path.parents):
                 link = folder / path.relative_to(home)
                 link.parent.mkdir(parents=True, exist_ok=True)
@@ -161,8 +163,9 @@ def readable_places(reach: Reach) -> list[str]:
     """
     places = [path for path in reach.read if os.path.exists(path)]
     for entry in map(Path, readable.search_path()):
-        part = "" if readable.is_for_code_alone(entry) else " (Python modules and file names only)"
-        places += [f"{os.path.abspath(entry)}{part}"] if os.path.exists(entry) else []
+        limit = "" if readable.is_for_code_alone(entry) else " (Python modules and file names only)"
+        if os.path.exists(entry):
+            places.append(f"{os.path.abspath(entry)}{limit}")
     return list(dict.fromkeys(places))
 
 

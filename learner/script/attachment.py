@@ -58,7 +58,7 @@ class AttachedScript:
         self._model = model
         self._part = part
         self._run = run
-        self._model_version = 0
+        self._model_version = 0  # rises whenever the script must load the shared model again
         # Whether the script must drop its own steps when it loads the model.
         self._replaces_model = True
         self._finish_reason = ""  # set once the job is finished
@@ -74,10 +74,14 @@ class AttachedScript:
         regularly, with the reason. `on_grown` is called if the script brings more layers."""
         model = self._model
         server = self.server
+        # `growth` has the larger memory for a script with more layers, until the run switches to
+        # it. A script sends "ready" when it has written its weights to the memory.
         while not server.is_attached or not model.has_weights or model.growth is not None:
             server.serve()
             if not server.is_attached:
-                model.growth = None  # first, because another script may attach during `on_waiting`
+                # Drop the growth of a script that has left. Do this before `on_waiting`, during
+                # which another script may attach and set its own.
+                model.growth = None
                 refusal = server.refusal
                 on_waiting(
                     f"{NO_SCRIPT}; the last one was refused: {refusal}" if refusal else NO_SCRIPT
@@ -101,6 +105,7 @@ class AttachedScript:
         """Return the welcome and the shared memory's descriptors. Raises LearnerError to refuse."""
         check_hello(self._job, hello)
         memory = self._model.admit(hello)
+        # `admit` returns new memory only to a script that trains more layers.
         has_grown = memory is not self._model.memory
         needs_weights = has_grown or not self._model.has_weights
         welcome = self._welcome(hello, self._run.name, self._model, needs_weights=needs_weights)

@@ -65,8 +65,10 @@ def why_uncorrected(job: Job, hello: Hello) -> str:
     """
     if job.algorithm.name != SCAFFOLD:
         return ""
-    if hello.why_uncorrected is None:
+    if hello.why_uncorrected is None:  # old releases do not send the field
         return "its copy of gossipd is too old"
+    # A delay and a correction together need more segments of shared memory than a script can tell
+    # apart without their names.
     if job.training.delay and not hello.reads_segment_names:
         return hello.why_uncorrected or TOO_OLD_FOR_DELAY
     return hello.why_uncorrected
@@ -92,6 +94,7 @@ def read_hello(message: Message) -> Hello:
 
 def check_hello(job: Job, hello: Hello) -> None:
     """Raise LearnerError (script) if a script cannot take its steps as the job needs them."""
+    # An experiment is a series of runs, such as folds. A script must say which run it wants.
     if job.experiment.number and not hello.run:
         raise LearnerError("script", NO_RUN.format(job.experiment))
     if script_mu(job) and not hello.has_nesterov_momentum:
@@ -110,16 +113,18 @@ def warnings_for(job: Job, hello: Hello) -> list[str]:
 
 def privacy_warnings(job: Job, hello: Hello) -> list[str]:
     """List warnings about what a script reveals, and about its part in a private job."""
-    if job.algorithm.name == SCAFFOLD and weighs_records(job) and hello.samples > 1:
+    has_told_samples = hello.samples > 1  # 1 stands for an unknown number
+    if job.algorithm.name == SCAFFOLD and weighs_records(job) and has_told_samples:
         return [SAMPLES_ARE_SHARED.format(hello.samples)]
     if not job.privacy.active:
         return []
-    if not hello.sampling_rate:
+    is_script_private = bool(hello.sampling_rate)  # only `gossipd.private.attach` reports a rate
+    if not is_script_private:
         return [NO_NOISE]
     warnings = []
     if job.training.delay:
         warnings.append(NO_DELAY)
-    if hello.counts_optimizer_steps is None:
+    if hello.counts_optimizer_steps is None:  # old releases do not send the field
         warnings.append(OLD_COUNT)
     return warnings
 
@@ -129,8 +134,10 @@ def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> W
     If `needs_weights` is true, the run begins with the script's weights.
     """
     corrects = job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello)
+    # A segment is one block of shared memory. Old scripts expect at most two, in a fixed order.
     list_names = segment_names if hello.reads_segment_names else released_names
-    # With a delay, the script trains on during an exchange, which needs more shared memory.
+    # With a delay, the script trains on during an exchange, which needs more shared memory. A
+    # plan, which gossipd chooses for slow connections, can introduce a delay later.
     has_delay = job.training.delay > 0 or (hello.follows_plans and may_have_plan(job))
     return Welcome(
         pid=os.getpid(),

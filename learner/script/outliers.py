@@ -67,7 +67,7 @@ class TurnSizes(NamedTuple):
 
     change: float  # the norm of the change of the weights
     steps: float
-    effort: float  # the steps times the learning rate; 0 if the rate is unknown
+    effort: float  # steps × learning rate × sqrt(trained values); 0 if the rate is unknown
 
 
 class TurnGuard:
@@ -107,8 +107,9 @@ class TurnGuard:
         """Return whether a turn must be discarded. `norm` is the norm of the parameters before the
         turn.
         """
-        # `sizes` has the script's measurements. "rate" is its learning rate, and "share" is the
-        # factor that a round of fixed duration applies to that rate.
+        # `sizes` has the script's measurements. "rate" is its mean learning rate times the square
+        # root of the number of trained values. "share" is the factor that a round of fixed duration
+        # applies to the learning rate.
         sizes = done["sizes"]
         effort = done["steps"] * sizes.get("rate", 0.0) * done.get("share", 1.0)
         turn = TurnSizes(sizes["change"], done["steps"], effort)
@@ -130,12 +131,9 @@ class TurnGuard:
         if is_worse and turn.change > GROSS_CHANGE * norm:
             self._hold_back("was large, and had an extreme loss. It was held back")
             return True
-        # 3. A private job holds back a turn that is far larger than expected. The limit is
-        # MAX_RATIO for PATIENCE successive outliers, and then doubles in each turn.
+        # 3. A private job holds back a turn that is far larger than expected.
         ratio = self._size_ratio(turn, norm)
-        if self._is_private and ratio > MAX_RATIO * 2 ** max(
-            0, self._successive_outliers + 1 - PATIENCE
-        ):
+        if self._is_private and ratio > self._max_private_ratio:
             self._successive_outliers += 1
             self._hold_back(f"was {ratio:,.0f} times as large as expected. It was held back")
             return True
@@ -175,6 +173,14 @@ class TurnGuard:
             # The first and the last two columns are the same in both formats.
             self._recent.extend(TurnSizes(row[0], *row[-2:]) for row in rows.tolist())
 
+    @property
+    def _max_private_ratio(self) -> float:
+        """How many times larger than expected a private job's next turn may be. It is MAX_RATIO for
+        PATIENCE successive outliers, and then doubles in each turn.
+        """
+        doublings = max(0, self._successive_outliers + 1 - PATIENCE)
+        return MAX_RATIO * (1 << doublings)
+
     def _has_extreme_loss(self, done: Message) -> bool:
         """Return whether a turn's mean loss is extreme compared with earlier losses. Return False
         unless those are all positive.
@@ -201,7 +207,8 @@ class TurnGuard:
         turns, so a job without privacy warns only the 1st, 2nd, 4th, 8th, … time.
         """
         self._unjudged_turns += 1
-        if self._unjudged_turns.bit_count() > 1 and not self._is_private:
+        is_power_of_two = self._unjudged_turns.bit_count() == 1
+        if not is_power_of_two and not self._is_private:
             return
         self._finding = f"was sent, although it is {ratio:,.0f} times as large as the earlier ones"
         if self._is_private:

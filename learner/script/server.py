@@ -10,7 +10,8 @@ Rules kept here:
 - messages can arrive in another order than the learner waits for them, because the learner may ask
   for an evaluation while the script hands in its weights. So an inbox keeps the last message of
   each kind;
-- waiting never blocks the learner for longer than WAIT_S.
+- while it waits for a message, the learner gets control back every WAIT_S. Greeting a new script
+  can take longer, because the script has HELLO_S to send its hello.
 """
 
 from __future__ import annotations
@@ -107,7 +108,8 @@ class ScriptServer:
         """Welcome a script, refuse it, or give it a finished run's model. May raise
         LearnerError.
         """
-        if hello.run not in ("", self._run):
+        wants_current_run = hello.run in ("", self._run)  # '' asks for whichever run is current
+        if not wants_current_run:
             if hello.is_run_finished:
                 self._give_earlier(channel, hello)
             # If that run is not finished, a run has just begun or ended; the script retries.
@@ -158,7 +160,7 @@ class ScriptServer:
         channel = self._channel
         deadline = time.monotonic() + limit_s
         while kind not in self._inbox:
-            # Another script may be attached already.
+            # Compare the channels, because a new script may have replaced one that has ended.
             if self._channel is not channel or channel is None:
                 raise LearnerError("script", "the training script has ended")
             if time.monotonic() > deadline:
@@ -200,16 +202,19 @@ class ScriptServer:
 
     def read(self) -> None:
         """Sort the messages that have arrived into the inbox."""
-        with contextlib.suppress(ChannelClosed):
+        try:
             while self._channel is not None and (message := self._channel.receive(0.0)) is not None:
                 if message["kind"] == "folder" and self._channel.segments:
                     self._take_file(self._channel.segments.pop(0))
                 self._inbox[message["kind"]] = message
                 self.steps = message.get("steps", self.steps)
-            return
-        self.drop()
+        except ChannelClosed:
+            self.drop()
 
     def _take_file(self, descriptor: int) -> None:
+        """Pass on the file of a message `folder`: a zip archive with the model's configuration, for
+        exports. Anything but a regular file is ignored.
+        """
         try:
             if stat.S_ISREG(os.fstat(descriptor).st_mode):
                 self._keep_archive(descriptor)

@@ -61,6 +61,8 @@ class SharedModel:
         self.correction: Correction | None = None
         if segments.gradient is not None and segments.correction is not None:
             self.gradient = _row(segments.gradient, torch.float32, layout.trained)
+            # The segment `correction` holds two vectors: what the script adds to each gradient, and
+            # then the `lookahead`, which it adds to its weights once in a round.
             lookahead = segments.correction[torch.bfloat16.itemsize * layout.trained :]
             self.correction = Correction(
                 _row(segments.correction, torch.bfloat16, layout.trained),
@@ -108,6 +110,7 @@ class NamedTensors(nn.Module):
         layout = shared.layout
         exchanged = dict(zip(layout.names, layout.parts(shared.x[0]), strict=True))
         # Tied weights are exchanged once, but the state_dict has them under every name.
+        # `constants` are tensors of the state_dict that are not exchanged.
         tied = layout.rest.get("tied", {})
         constants = layout.rest.get("constants", {})
         self._tensors = {

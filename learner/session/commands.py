@@ -87,13 +87,13 @@ class Session:
         self._pauses = Pauses(pause)  # calls `pause` when it is due, and measures the working time
         self._pool = pool
         self._ahead_s = 0.0  # the duration of the next round's steps that were taken early
-        # `command.earlier` lists the runs that this run may continue, best first. Guess that it
-        # will be the first one. The run's name is the name of its folder.
-        self._build(command, Path(command.earlier[0][0]).name if command.earlier else "")
         # The split into training and held-out data depends on which earlier run the model
-        # continues. `_build` has now found that run, so build again if the guess was wrong.
-        if not self._run_data.fits(self._continues):
-            self._build(command, self._continues)
+        # continues, but that is known only after the model is built. So guess the first of
+        # `command.earlier`, which lists the candidates' folders, and build again if that was wrong.
+        guessed_run = Path(command.earlier[0][0]).name if command.earlier else ""
+        self._build(command, guessed_run)
+        if not self._run_data.fits(self._continued_run):
+            self._build(command, self._continued_run)
         self._run_data.begin(self._model.round, self._model.trained)
 
     def _build(self, command: messages.Configure, continues: str) -> None:
@@ -105,26 +105,8 @@ class Session:
         self._data = self._run_data.dataset
         if command.lie and not self._job.trains_script:
             self._data = training_data(self._data, command.lie)
-        # 2. The trainer and its guard. `_script` is the same object as `_trainer` if a training
-        # script takes the steps, and None with the built-in trainer.
-        self._script = self._script_trainer(command) if self._job.trains_script else None
-        self._trainer: LocalTraining
-        self._guard: BatchGuard | TurnGuard | None
-        if self._script is not None:
-            self._trainer = self._script
-            self._guard = self._script.guard
-        else:
-            trainer = assembly.one_peer(
-                self._job, self._data, command.part, command.device, Secret()
-            )
-            if self._job.training.guard and not self._job.privacy.active:
-                trainer.guard = BatchGuard(trainer)
-            self._trainer = trainer
-            self._guard = trainer.guard
-        self._device_warning = NO_MESSAGE
-        if self._script is None:
-            used = self._trainer.x.device
-            self._device_warning = missing_gpu(command.device, used, command.last_device)
+        # 2. The trainer and its guard.
+        self._build_trainer(command)
         # 3. The algorithm. With training.round_s, a clock ends its rounds; a script has its own
         # clock.
         self._algorithm = algorithms.build(self._trainer, self._job)
@@ -151,22 +133,48 @@ class Session:
             self._model, folder, command.posted or command.job, command.least_records
         )
         self._trainer.between_steps = self._between_steps
-        # 5. Resume from a checkpoint. The marks are computed first, from the model as its code has
-        # built it; a script reports its own marks. `_continues` names the earlier run that the
-        # checkpoint comes from, or is ''.
+        # 5. The state from a checkpoint.
+        self._resume(command)
+
+    def _build_trainer(self, command: messages.Configure) -> None:
+        """Set `_trainer` and `_guard`. `_script` is the same object as `_trainer` if a training
+        script takes the steps, and None with the built-in trainer.
+        """
+        self._script = self._script_trainer(command) if self._job.trains_script else None
+        self._trainer: LocalTraining
+        self._guard: BatchGuard | TurnGuard | None
+        if self._script is not None:
+            self._trainer = self._script
+            self._guard = self._script.guard
+            self._device_warning = NO_MESSAGE
+            return
+        trainer = assembly.one_peer(self._job, self._data, command.part, command.device, Secret())
+        if self._job.training.guard and not self._job.privacy.active:
+            trainer.guard = BatchGuard(trainer)
+        self._trainer = trainer
+        self._guard = trainer.guard
+        self._device_warning = missing_gpu(command.device, trainer.x.device, command.last_device)
+
+    def _resume(self, command: messages.Configure) -> None:
+        """Compute the marks, and load a checkpoint if `command.resume`. Sets `_continued_run` to
+        the earlier run that the checkpoint comes from, or to ''.
+        """
+        # The marks are computed first, from the model as its code has built it. A script reports
+        # its own marks.
         self._marks = () if self._script else assembly.frozen_marks(self._job, self._trainer)
-        self._continues = self._files.resume(command.earlier) if command.resume else ""
-        if self._model.trained:
-            self._exchange.on_model_replaced()
-        if self._marks and self._model.trained and self._job.sends_trained_part:
+        self._continued_run = self._files.resume(command.earlier) if command.resume else ""
+        has_loaded_trained_model = bool(self._model.trained)  # `trained` counts rounds
+        if not has_loaded_trained_model:
+            return
+        self._exchange.on_model_replaced()
+        if self._marks and self._job.sends_trained_part:
             # The checkpoint has brought its own frozen weights. They differ from the freshly built
             # ones if they were rounded when this peer joined (a *bootstrap*), or if the model's
             # code now loads other weights. Keep the first marks unless the difference is more than
             # rounding.
             restored_marks = assembly.frozen_marks(self._job, self._trainer)
-            self._marks = (
-                self._marks if frozen.are_near(self._marks, restored_marks) else restored_marks
-            )
+            if not frozen.are_near(self._marks, restored_marks):
+                self._marks = restored_marks
 
     def _new_exchange(self, command: messages.Configure, attacker: Attacker | None) -> Exchange:
         """Build the kind of exchange that the job needs: secure aggregation, gossip with a plan, or
@@ -221,7 +229,7 @@ class Session:
             samples=self._trainer.samples[0],
             test_samples=len(self._data.y_test),
             trained=self._model.trained,
-            continues=self._continues,
+            continues=self._continued_run,
             device="" if self._script is not None else str(self._trainer.x.device),
             device_warning=self._device_warning,
             facts=tensors.digest(self._facts),
@@ -238,18 +246,22 @@ class Session:
             meaning=tensors.meaning(self._facts, marks) if self._script else "",
             resumed_span=self._script.resumed_span if self._script else 1,
         )
-        # The payload has the tensors' shapes and these facts. If two peers' hashes differ, they
-        # compare these descriptions to tell their owners why (`learner.protocol.tensors`).
+        return reply, self._description(marks)
+
+    def _description(self, marks: tuple[str, ...]) -> memoryview:
+        """Encode the tensors' shapes and the facts as JSON. If two peers' hashes differ, they
+        compare these descriptions to tell their owners why (`learner.protocol.tensors`).
+        """
         described_facts = {"classes": self._data.class_names, **self._facts}
         # The next two facts are versions that may differ between releases. They are listed so that
         # a peer with an older release can name the mismatch.
         if self._data.depends_on_preparation:
             described_facts["data.preparation"] = (f"version {self._data.preparation}",)
-        is_as_released = self._job.model.freezes_as_released
-        if self._job.depends_on_freezing and not (self._script or is_as_released):
+        finds_head_as_old_releases = self._job.model.freezes_as_released
+        if self._job.depends_on_freezing and not (self._script or finds_head_as_old_releases):
             described_facts["model.freezing"] = ("version 2 (gossipd 0.2)",)
         described_facts[frozen.HASHES_PROPERTY] = marks
-        return reply, memoryview(tensors.encode(self._layout.shapes, described_facts))
+        return memoryview(tensors.encode(self._layout.shapes, described_facts))
 
     @property
     def _facts(self) -> dict[str, tuple[str, ...]]:
@@ -260,7 +272,7 @@ class Session:
     def run_local(self, command: messages.RunLocal, payload: Received) -> Answer:
         """Take the local steps of a round, and return the message for the neighbours."""
         self._pauses.begin_work()
-        self._run_data.write()
+        self._run_data.write()  # store which records are held out, before any training
         # Drop what is left of earlier commands, including a round that was begun but not mixed.
         self._joining.drop_unused_copy()
         self._exchange.forget()
@@ -273,6 +285,8 @@ class Session:
         with on_error(self._exchange.begin_round()):
             if command.restart:
                 self._algorithm.restart()
+            # The learning rate and the length of a round may depend on the number of peers that
+            # train (`sites`), and on their total of records.
             if command.sites and isinstance(self._trainer, FollowsSites):
                 self._trainer.use_sites(command.records, command.sites)
             if self._planned is not None:
@@ -560,14 +574,15 @@ def _attacker(job: Job, command: messages.Configure) -> Attacker | None:
     """
     if not command.lie:
         return None
-    # Each branch finds a reason why this job allows no attacker. The last one may find none.
     if job.privacy.secure_aggregation:
-        reason = "a peer cannot lie with privacy.secure_aggregation"
+        refusal = "a peer cannot lie with privacy.secure_aggregation"
     elif (job.gossip.wire, job.gossip.fragments) != ("fp32", 1):
-        reason = "a peer cannot lie with gossip.wire or gossip.fragments"
-    elif not (reason := why_cannot_act(command.lie, trains_script=job.trains_script)):
-        return Attacker(command.lie, command.accomplices, number=command.part)
-    raise LearnerError("job", Message(reason, "leave lie.attack out"))
+        refusal = "a peer cannot lie with gossip.wire or gossip.fragments"
+    else:
+        refusal = why_cannot_act(command.lie, trains_script=job.trains_script)
+    if refusal:
+        raise LearnerError("job", Message(refusal, "leave lie.attack out"))
+    return Attacker(command.lie, command.accomplices, number=command.part)
 
 
 def _job(command: messages.Configure) -> Job:

@@ -44,7 +44,8 @@ from learner.training.evaluation import Evaluation, baseline_of, scoring_of
 
 logger = logging.getLogger("learner")
 
-AWAITS_FINISH = "awaits_finish"  # a checkpoint has this tensor if `LocalModel.awaits_finish`
+# A checkpoint has this tensor if the algorithm's `finish` hook is still to be called.
+AWAITS_FINISH = "awaits_finish"
 NOT_PRIVATE = (
     "a job without privacy has trained this model, and this private job would send it. If it has"
     " seen public data only, import a file with its weights alone (gossipd manual privacy)"
@@ -133,14 +134,14 @@ class ModelFiles:
         # (AS_RELEASED), or by tracing the outputs (BY_OUTPUTS).
         if model.job.depends_on_freezing:
             meaning[FREEZING] = AS_RELEASED if model.job.model.freezes_as_released else BY_OUTPUTS
-        mark = {AWAITS_FINISH: torch.ones(1)} if model.awaits_finish else {}
+        finish_flag = {AWAITS_FINISH: torch.ones(1)} if model.awaits_finish else {}
         path = checkpoint.save(
             self._folder,
             checkpoint.Checkpoint(
                 CheckpointMetadata(
                     model.round, self._posted_job, model.layout.digest, model.trained
                 ),
-                model.exchange.state() | mark,
+                model.exchange.state() | finish_flag,
                 meaning,
             ),
         )
@@ -212,8 +213,9 @@ class ModelFiles:
         """The newest intact checkpoint in `folder`; damaged ones are logged."""
         # Read a script's weights directly into the trainer, unless the exchange may refuse them.
         # An exchange that accepts even an empty state accepts every checkpoint.
-        is_taken = folder == self._folder or self._model.exchange.may_start_from({})
-        into = {"x": self._model.trainer.x} if self._model.job.trains_script and is_taken else {}
+        will_be_used = folder == self._folder or self._model.exchange.may_start_from({})
+        reads_in_place = self._model.job.trains_script and will_be_used
+        into = {"x": self._model.trainer.x} if reads_in_place else {}
         saved, warnings = checkpoint.load_newest(folder, into)
         for warning in warnings:
             logger.warning("%s", warning)

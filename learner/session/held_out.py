@@ -66,10 +66,11 @@ class RunData:
         self._command = command
         self._folder = Path(command.checkpoint_dir)
         self._past = self._past_with(continues)
-        self._continues = continues
+        self._guessed_run = continues
         own = OwnTable(**command.own)
         setting = Setting(command.bases, lambda: choose(command.device), report)
-        self.dataset, self._history = data.load_job_for_run(
+        # `_unwritten` is the history that `write` still has to store, or None if there is none.
+        self.dataset, self._unwritten = data.load_job_for_run(
             job, command.source, command.data_dir, own, self._past, setting
         )
         self.dataset = replace(self.dataset, site=command.site)
@@ -81,35 +82,37 @@ class RunData:
             self.notes += (FEW_FOR_INTERCEPT.format(limit=command.least_records),)
         self.changed = ""
         self.since = 0
-        self._has_failed = False
+        self._has_write_failed = False
 
     def fits(self, continues: str) -> bool:
         """Return whether the split is right for a model that continues the earlier run
         `continues`.
         """
-        if continues == self._continues or self._history is None:
+        if continues == self._guessed_run or self._unwritten is None:
             return True
         if not (self._past.is_new or self._past.is_inherited):  # the run has a past of its own
             return True
+        # The guess was wrong. That is harmless only if neither run had a history to pass on.
         return self._past.is_new and self._past_with(continues).is_new
 
     def begin(self, round: int, trained: int) -> None:
         """Adopt the split, and note whether the data have changed. The model has had `round` rounds
         in this run, and `trained` rounds including earlier runs.
         """
-        if (current := self._history) is None:
+        if (current := self._unwritten) is None:
             return
-        if self._past.is_inherited:
+        if self._past.is_inherited:  # a change in the earlier run is no change in this run
             current = replace(current, changed="", since=0)
         if self.dataset.changed and trained:
             current = replace(current, changed=self.dataset.changed, since=round)
         self.changed = current.changed
         self.since = current.since
-        before = None if self._past.is_inherited else self._past.history
-        is_known = before is not None and before.reading == current.reading
-        # None means that `write` has nothing to store.
-        self._history = None if is_known and history.has_summary(self._folder) else current
-        self._past = Past(current.is_shared)
+        # Nothing needs writing if the folder has this history already, and also its summary, which
+        # older releases did not write. `reading` is a hash of the records and the settings.
+        stored = None if self._past.is_inherited else self._past.history
+        is_stored = stored is not None and stored.reading == current.reading
+        self._unwritten = None if is_stored and history.has_summary(self._folder) else current
+        self._past = Past(current.is_shared)  # frees the old history
 
     def write(self, *, again: bool = False) -> None:
         """Store the split. Call this just before the model is trained or saved. Until then, the
@@ -118,21 +121,22 @@ class RunData:
         After a failure, later calls retry only if `again` is true. A failure is only logged,
         because saving a checkpoint will report a full disk.
         """
-        if self._history is None or (self._has_failed and not again):
+        if self._unwritten is None or (self._has_write_failed and not again):
             return
         try:
-            history.write(self._folder, self._history)
-            self._history = None
+            history.write(self._folder, self._unwritten)
+            self._unwritten = None
         except OSError as error:
-            self._has_failed = True
+            self._has_write_failed = True
             logger.warning("the list of this run's training records is not written: %s", error)
 
     def _past_with(self, continues: str) -> Past:
         """Return this run's own history or, if it has none, the history of the run `continues`."""
         command = self._command
-        is_shared = self._job.partition.kind != "none"
+        is_shared = self._job.partition.kind != "none"  # whether all peers split one data set
         past = past_of(self._folder, command.source) if command.resume else Past(is_shared)
-        for folder, _, _ in command.earlier if past.is_new and command.resume else ():
-            if Path(folder).name == continues:
-                past = replace(past_of(Path(folder), command.source), is_inherited=True)
+        if past.is_new and command.resume:
+            for folder, _, _ in command.earlier:
+                if Path(folder).name == continues:
+                    past = replace(past_of(Path(folder), command.source), is_inherited=True)
         return replace(past, is_shared=is_shared)

@@ -48,6 +48,7 @@ class Joining:
         count = len(command.weights)
         ranges = model.ranges(command.fragment)
         values = sum(part.stop - part.start for part in ranges)
+        # View the payload as one float32 tensor [1, values] for each donor.
         rows = [inbox_view(part, 1, values) for part in split(payload, [4 * values] * count)]
         weighted = zip(_normalised(command.weights), rows, strict=True)
         finite_donors = [(weight, row[0]) for weight, row in weighted if all(finite_rows(row))]
@@ -57,7 +58,7 @@ class Joining:
             logger.warning("%d of %d models hold NaN or infinity", rejected, count)
         average = _average(finite_donors, model.job.robust, caught=rejected)
         evaluation = model.replace(average, ranges, is_complete=command.is_last)
-        if command.is_last:
+        if command.is_last:  # the last fragment, or the whole model
             model.round = command.round
             model.earlier_rounds = command.earlier
         return messages.Bootstrapped(command.round, *accuracy_and_loss(evaluation))
@@ -69,7 +70,7 @@ class Joining:
         the neighbours know it from this peer's compressed messages.
 
         If `weights` is given, these values are returned in place of the model's exchanged
-        parameters.
+        parameters. The buffers, from index `layout.trained` on, stay the trainer's.
         """
         model = self._model
         x = model.trainer.x
@@ -87,6 +88,8 @@ class Joining:
         if model.algorithm.fragments.count == 1:  # the whole model without the personal layers
             shared = fragments.take(x, model.ranges(1))
             return messages.SnapshotTaken(model.round), _bytes(shared[0])
+        # A request for fragment 1 begins a new download. It gets a fresh copy, unless another peer
+        # is still fetching the old one.
         if self._copy is None or (command.fragment == 1 and not self._copy.is_used):
             self.drop_copy()
             self._copy = DiskCopy(self._folder, x, model.round)

@@ -195,7 +195,7 @@ class SumExchange:
         """
         if isinstance(command, sums.DescribeJoint):
             return sums.JointDescribed(done_rounds, self._joint_digest()), NO_PAYLOAD
-        round, update = self._trained(command.round)
+        round, update = self._round_with_update(command.round)
         # Each case that can fail sets this first, for the `except` clause.
         reply_type: type[sums.Masked | sums.SharesAdded | sums.SumOpened]
         try:
@@ -228,15 +228,15 @@ class SumExchange:
         if not command.counts:
             self.forget()
             return Completed()
-        round, update = self._trained(command.round)
+        round, update = self._round_with_update(command.round)
         if not round.slices or round.message is None or round.joint is None:
             raise LearnerError("job", f"round {command.round} cannot be mixed: it has no sum")
         with on_error(self.forget):
             # The result overwrites one of the two vectors, to save memory. Normally that is the
-            # message. But if the message has gradients (`coarse` is their number), `keep_gradients`
-            # still reads it. In that case `joint` is a padded copy, which may be overwritten
-            # instead.
-            mixed = round.joint if self._words.coarse else round.message
+            # message. But if the message has gradients, `keep_gradients` still reads it, to add
+            # their rounding errors to the mean. In that case `joint` is a padded copy, which may be
+            # overwritten instead.
+            mixed = round.joint if self._words.has_gradient_section else round.message
             joint = round.joint[0].numpy()
             masked_sum.add_mean(joint, round.slices, round.group, self._words, mixed[0].numpy())
             update.keep_gradients(round.group, mixed[0].numpy())
@@ -253,7 +253,7 @@ class SumExchange:
         """Always raise LearnerError (job): secure aggregation allows no exchange within a pair."""
         raise LearnerError("job", NOT_HERE.format("an exchange in a pair"))
 
-    def _trained(self, number: int) -> tuple[_Round, Update]:
+    def _round_with_update(self, number: int) -> tuple[_Round, Update]:
         """Return round `number` and its update. Raises LearnerError (job) unless that round is in
         progress and has finished its local steps.
         """
@@ -267,9 +267,13 @@ class SumExchange:
         # There is one exponent each for the parameters, the buffers and any gradients. In a message
         # with gradients, the buffers are followed by scalars that describe the gradients. So only
         # the first exponent shows then whether the model has changed.
-        model_exponents = update.exponents[:1] if self._words.coarse else update.exponents
+        model_exponents = (
+            update.exponents[:1] if self._words.has_gradient_section else update.exponents
+        )
         # An update of zeros has MIN_EXPONENT. It does not help to hide the other members' updates.
         is_real_update = round.steps > 0 and max(model_exponents) > sums.MIN_EXPONENT
+        # An update *repeats* if training the round again would give about the same update. It could
+        # then be revealed by two sums with different members.
         repeat_reason = why_repeated(self._job, **self._round_length) if is_real_update else ""
         # The guard against harmful updates may have discarded the script's steps. Then the update
         # is empty, but training again may help.

@@ -122,6 +122,11 @@ class Words:
     scalars: int = 0
 
     @property
+    def has_gradient_section(self) -> bool:
+        """Whether there is a third section, as with the algorithm `scaffold`."""
+        return bool(self.coarse)
+
+    @property
     def size_bytes(self) -> int:
         """The size of all sections together, without the zero words that end each share."""
         return int(self.sections[-1].place.stop)
@@ -135,7 +140,7 @@ class Words:
         """The two or three sections, each with its place in the bytes of the whole message."""
         parameter_count = self.values - self.exact - self.coarse
         types_and_counts = [(np.dtype(f"<i{self.bits // 8}"), parameter_count), (WIDE, self.exact)]
-        if self.coarse:
+        if self.has_gradient_section:
             types_and_counts.append((NARROW, self.coarse))
         sections: list[_Stretch] = []
         place = values = slice(0, 0)
@@ -291,10 +296,10 @@ class Update:
         So this method adds the rounding error of this peer's gradients to the mean, as a gossip
         exchange does. A gradient below the unit then simply gets no correction.
         """
-        if not self._words.coarse:  # the algorithm is not `scaffold`
+        if not self._words.has_gradient_section:
             return
         gradient_indices = self._words.sections[GRADIENTS].values
-        if not _has_gradients(group):
+        if not _sums_gradients(group):
             # The gradients were left out of the sum. Write the mean that would result if all
             # members with gradients had this peer's gradients. The first scalar is 1 or 0 at each
             # member, so its mean is the weighted fraction of the members with gradients.
@@ -317,7 +322,7 @@ class Update:
         weight_fraction = float(weight / sum(Fraction(term.weight) for term in group))
         factors = [np.float32(weight_fraction / unit) for unit in self._words.units(group)]
         # A factor of 0 leaves the gradients out of the sum (see the rules of this module).
-        if self._words.coarse and not _has_gradients(group):
+        if self._words.has_gradient_section and not _sums_gradients(group):
             factors[GRADIENTS] = np.float32(0)
         return factors
 
@@ -368,7 +373,7 @@ class Update:
         return math.frexp(max(largest, 2.0 ** (sums.MIN_EXPONENT - 1)))[1]
 
 
-def _has_gradients(group: Sequence[Term]) -> bool:
+def _sums_gradients(group: Sequence[Term]) -> bool:
     """Return whether the gradients go into this group's sum. They do if exactly those members have
     gradients whose parameters have changed.
 
