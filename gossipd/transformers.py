@@ -53,17 +53,17 @@ class GossipCallback(TrainerCallback):
         self._turn_began_at = 0  # the Trainer's step at which that turn began
         # The Trainer's step at its last log of the loss.
         self._logged_at = 0
-        self._exchanges_at_next_log = (
-            False  # whether the weights are exchanged at the Trainer's next log
-        )
-        self._is_in_network = False  # whether this training is in a network
+        # Whether the weights are exchanged at the Trainer's next log.
+        self._exchanges_at_next_log = False
+        self._is_in_network = False  # false if the script trains alone
         self._schedule: _RunSchedule | None = None
         # Whether `load_best_model_at_end` is switched off temporarily.
         self._holds_best_back = False
         # The original `args.max_steps` while that argument is raised; else None.
         self._own_max_steps: int | None = None
-        self._can_go_on = False  # whether the Trainer can go beyond its own steps
-        self._has_own_scheduler = False  # whether the script gave the Trainer a scheduler
+        self._can_exceed_own_steps = False  # whether the Trainer has sized its loop as endless
+        # Whether the script gave the Trainer a scheduler. It is set only if `max_steps` is raised.
+        self._has_own_scheduler = False
 
     def on_init_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Raise the Trainer's limit if the job's rounds go by the clock."""
@@ -80,11 +80,10 @@ class GossipCallback(TrainerCallback):
     def on_train_begin(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Attach to the daemon, and wait for the first turn."""
         loader = context.get("train_dataloader")
-        data = getattr(loader, "dataset", None)
         # If `on_init_end` has raised `max_steps`, the Trainer has sized its loop by now, so the
         # value can be restored. `scheduled_steps` is the length for which the scheduler was made:
         # the raised length if the Trainer has made it, and the real length if the script has.
-        self._can_go_on = state.max_steps >= ENDLESS_STEPS
+        self._can_exceed_own_steps = state.max_steps >= ENDLESS_STEPS
         scheduled_steps = state.max_steps
         if self._own_max_steps is not None:
             args.max_steps = self._own_max_steps
@@ -92,7 +91,34 @@ class GossipCallback(TrainerCallback):
             _return_to_own_plan(args, state, loader)
         if self._has_own_scheduler:
             scheduled_steps = state.max_steps
-        # Arguments for `attach` that are read from the Trainer. The user's options override them.
+        defaults = self._attach_defaults(args, state, context)
+        peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
+        # Call `step` once before the first batch. This tells the peer that `step` will be called
+        # after each step. So an exchange of weights waits for that call, which reports the loss.
+        peer.step()
+        self._logged_at = self._turn_began_at = state.global_step
+        self._turn_loss_sum = 0.0
+        self._exchanges_at_next_log = False
+        self._schedule = None
+        # The job may be finished already; then the Trainer stops at once.
+        self._is_in_network = peer.is_in_job or peer.finished
+        control.should_training_stop = peer.finished
+        if self._is_in_network:
+            tell_plan(peer, planned=state.max_steps, resumed_at=state.global_step)
+        if not peer.is_in_job:
+            return
+        is_by_clock = bool(peer.round_s)
+        if is_by_clock and not self._can_exceed_own_steps:
+            say(MAY_END_EARLY.format(state.max_steps))
+        # Take control of the learning rate scheduler, so that it follows the run's progress.
+        if can_follow(scheduler := context.get("lr_scheduler")):
+            self._schedule = _RunSchedule(scheduler, args, scheduled_steps)
+        elif scheduler is not None:
+            say(f"{type(scheduler).__name__} follows this Trainer alone, not the run")
+
+    def _attach_defaults(self, args: Any, state: Any, context: dict[str, Any]) -> dict[str, Any]:
+        """Read arguments for `attach` from the Trainer. The user's options override them."""
+        data = getattr(context.get("train_dataloader"), "dataset", None)
         # `found_samples` is the number of training records, or 1 if that is unknown.
         defaults: dict[str, Any] = {
             "found_samples": len(data) if isinstance(data, Sized) else 1,
@@ -109,27 +135,7 @@ class GossipCallback(TrainerCallback):
             defaults["steps"] = founding_steps(
                 state.max_steps, resumed_at=state.global_step, epochs=epochs
             )
-        peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
-        # Call `step` once before the first batch. This tells the peer that `step` will be called
-        # after each step. So an exchange of weights waits for that call, which reports the loss.
-        peer.step()
-        self._logged_at = self._turn_began_at = state.global_step
-        self._turn_loss_sum = 0.0
-        self._exchanges_at_next_log = False
-        self._schedule = None
-        self._is_in_network = peer.is_in_job or peer.finished
-        control.should_training_stop = peer.finished
-        if self._is_in_network:
-            tell_plan(peer, planned=state.max_steps, resumed_at=state.global_step)
-        if not peer.is_in_job:
-            return
-        if peer.round_s and not self._can_go_on:
-            say(MAY_END_EARLY.format(state.max_steps))
-        # Take control of the learning rate scheduler, so that it follows the run's progress.
-        if can_follow(scheduler := context.get("lr_scheduler")):
-            self._schedule = _RunSchedule(scheduler, args, scheduled_steps)
-        elif scheduler is not None:
-            say(f"{type(scheduler).__name__} follows this Trainer alone, not the run")
+        return defaults
 
     def on_step_begin(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Set the learning rate for the run's current progress. If rounds go by the clock, also
@@ -137,7 +143,9 @@ class GossipCallback(TrainerCallback):
         """
         if self.peer is None or not self.peer.is_in_job:
             return
-        if self.peer.round_s and self._can_go_on:
+        is_by_clock = bool(self.peer.round_s)
+        if is_by_clock and self._can_exceed_own_steps:
+            # The Trainer stops when a step reaches `max_steps`, so stay one beyond this step.
             state.max_steps = max(state.max_steps, state.global_step + 2)
         if self._schedule is not None:
             self._schedule.follow(self.peer)

@@ -64,17 +64,20 @@ class State:
 
     phase: Phase = Phase.DETACHED
     round: int = 0
-    """The last round of the current turn."""
+    """The last round of the current turn, or 0 before the first turn. On a slow connection, one
+    turn may cover several rounds.
+    """
     # The number of rounds whose steps are complete.
     rounds_done: int = 0
     lag: int = 0
     """The steps between a snapshot and the use of its result."""
     model_version: int = -1
-    """The version of the shared model that was applied last."""
+    """The version of the shared model that was applied last; −1 if none was."""
     held: Received | None = None
     """A message that came before the lag was over. It has to be handled again before any other."""
     is_paused: bool = False  # true between the learner's Pause and its Resume
-    # True from the beginning of a turn until the next event STEPPED.
+    # True from the beginning of a turn until the next event STEPPED. So the check for unfrozen
+    # layers runs once in each turn.
     is_turn_new: bool = False
 
     def must_wait(self, steps: int) -> bool:
@@ -179,21 +182,27 @@ def handle(state: State, event: Event, steps: int) -> Transition:
             lag = max(0, state.lag - event.borrowed)
             return replace(state, phase=phase, rounds_done=state.round, lag=lag), []
         case Received():
-            # A message has a request, and may announce a model in shared memory. Load that model
-            # first, if it is new.
-            model = event.model
-            if model is None or model.version == state.model_version:
-                return _answer(state, event.request)
-            # A mixed model must wait until the lag is over. A model that replaces all weights
-            # (`changed` is None) is loaded at once.
-            is_mixed = model.changed is not None
-            if is_mixed and steps < state.lag and state.phase in (Phase.TRAINING, Phase.EXCHANGING):
-                return replace(state, held=event), []
-            applied = replace(state, model_version=model.version, held=None)
-            state, effects = _answer(applied, event.request)
-            return state, [Apply(model.changed, keeps_steps=is_mixed and steps > 0), *effects]
+            return _on_message(state, event, steps)
         case _:
             assert_never(event)
+
+
+def _on_message(state: State, message: Received, steps: int) -> Transition:
+    """Handle a message of the learner. It may announce a model in shared memory, and may have a
+    request. A new model is loaded before the request is answered.
+    """
+    model = message.model
+    if model is None or model.version == state.model_version:
+        return _answer(state, message.request)
+    # A mixed model must wait until the lag is over. A model that replaces all weights (`changed` is
+    # None) is loaded at once.
+    is_mixed = model.changed is not None
+    is_in_lag = steps < state.lag and state.phase in (Phase.TRAINING, Phase.EXCHANGING)
+    if is_mixed and is_in_lag:
+        return replace(state, held=message), []
+    applied = replace(state, model_version=model.version, held=None)
+    answered, effects = _answer(applied, message.request)
+    return answered, [Apply(model.changed, keeps_steps=is_mixed and steps > 0), *effects]
 
 
 def _answer(state: State, request: Request | None) -> Transition:

@@ -75,9 +75,9 @@ class ScriptPeer(Protocol):
     reason: str
     round: int
     rounds: int
-    round_s: float
-    steps: int
-    part: int
+    round_s: float  # the duration of a round; 0 if rounds have a fixed number of steps
+    steps: int  # the length of the whole run
+    part: int  # which of the `parts` of a shared data set this peer trains on
     parts: int
 
 
@@ -97,9 +97,14 @@ class Turns:
         end_warnings: EndWarnings,
         on_left: Callable[[], None],
     ) -> None:
-        """`on_left` is called when the job is finished, or the script has left it for good."""
+        """`connection` leads to the learner; an *attachment* is one session on it. `ranks` stands
+        for the script's processes. `on_left` is called when the job is finished, or the script has
+        left it for good.
+        """
         self.local = LocalSteps(handover, optimizers, ranks)
-        self.steps = self.local.steps  # counts the steps of the current turn
+        # The counters of the current turn: `taken` has the steps since the last offer, `per_turn`
+        # is the turn's planned length, and `per_round` is the length of one round.
+        self.steps = self.local.steps
         self._state = State()
         self._peer: ScriptPeer = weakref.proxy(peer)  # which owns this object
         self._connection = connection
@@ -110,9 +115,9 @@ class Turns:
         self._privately = privately
         self._end_warnings = end_warnings
         self._on_left = on_left
-        # Whether the turn follows a plan, so that it need not end with a round.
-        self._is_planned = False
-        self._run_steps = 0  # the last value of `steps_done`
+        # Whether a plan makes the current turn differ from a plain round.
+        self._is_planned_turn = False
+        self._last_steps_done = 0
         self._polled_at = time.monotonic()
 
     # What the script does.
@@ -152,7 +157,7 @@ class Turns:
             # If the extension has borrowed all steps of the next turn, that turn is done at once.
             while self.steps.borrowed and self.has_done_turn():
                 self._offer()
-        self._count_round()
+        self._update_peer_round()
         self._handle(Script.STEPPED)
 
     def end_turn(self, samples: int) -> None:
@@ -187,12 +192,13 @@ class Turns:
             return False
         # At its exit, a process cannot rely on the other processes. So a script of several
         # processes cannot load the mixed model that the next turn would need.
-        is_overlapping = self._is_planned and self._state.phase is Phase.EXCHANGING
+        is_overlapping = self._is_planned_turn and self._state.phase is Phase.EXCHANGING
         skips_last_turn = leaves and is_overlapping and self._ranks.count > 1
         # The steps of a lag belong to the next turn, so that turn is needed to offer them.
         if not skips_last_turn and not self._wait_for_turn():
             return False
         self.local.conclude()
+        # A script that a scheduler stops has not really ended, so it gets no such message.
         if not is_preempted(waits=True):
             say(
                 f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its"
@@ -217,7 +223,9 @@ class Turns:
         return self._state.model_version, self._handover.guard.changes
 
     def has_done_turn(self) -> bool:
-        """Check whether the turn's steps are done, without those that a scaler has skipped."""
+        """Check whether the turn's steps are done. Steps that a GradScaler has skipped do not
+        count.
+        """
         has_turn = self._state.phase in (Phase.TRAINING, Phase.DETACHED)
         return has_turn and self.steps.is_turn_complete()
 
@@ -227,21 +235,22 @@ class Turns:
         a fixed time, peers take different numbers of steps, so all peers report the middle of their
         round.
         """
-        state = self._state
-        # The script has never had a round and will not attach: it trains alone.
-        if self._connection.attach is None and not state.round:
+        will_attach = self._connection.attach is not None
+        has_had_turn = self._state.round > 0
+        if not will_attach and not has_had_turn:  # the script trains alone
             return self.steps.taken
         if self._peer.finished:
-            return self._run_steps
+            return self._last_steps_done
         # A peer may have to repeat a round, but schedules must not go back.
-        self._run_steps = min(self._peer.steps, max(self._run_steps, self._position))
-        return self._run_steps
+        self._last_steps_done = min(self._peer.steps, max(self._last_steps_done, self._position))
+        return self._last_steps_done
 
     @property
     def _position(self) -> int:
         """The run's steps so far, computed from the rounds. Unlike `steps_done`, it can go back."""
         state = self._state
-        if self.steps.is_by_clock and state.rounds_done < state.round:
+        is_turn_open = state.rounds_done < state.round
+        if self.steps.is_by_clock and is_turn_open:  # the middle of the turn; see `steps_done`
             in_turn = (self.steps.per_turn - 1) // 2
         else:
             in_turn = self.steps.position_in_turn()
@@ -252,15 +261,17 @@ class Turns:
         """The number of rounds that follow the current turn's round."""
         return self._peer.rounds - self._state.round
 
-    def _count_round(self) -> None:
+    def _update_peer_round(self) -> None:
         """Set `peer.round` to the round of the next step. With a plan, one turn may span several
         rounds.
         """
-        if self._is_planned and self._state.phase in (Phase.TRAINING, Phase.EXCHANGING):
+        if self._is_planned_turn and self._state.phase in (Phase.TRAINING, Phase.EXCHANGING):
             self._peer.round = min(self._peer.rounds, self._position // self.steps.per_round + 1)
 
     def warn_if_plan_is_longer(self, planned_steps: int) -> None:
-        """Tell the owner at the beginning if the job ends before the script's own plan."""
+        """Warn at the beginning if the job ends before the `planned_steps` that the script itself
+        wants to take. This is not the plan for slow connections.
+        """
         if planned_steps and not self._peer.finished:
             self._end_warnings.on_attached(
                 planned_steps,
@@ -389,15 +400,18 @@ class Turns:
         has_plan = turn.span > 0 and not turn.seconds
         # A plan matters only if the turn differs from a plain round: it is longer, it has a lag
         # after it, or it begins with the steps of the previous lag.
-        self._is_planned = has_plan and (turn.span > 1 or turn.delay > 0 or self.steps.taken > 0)
-        # This turn is the last of a run with several rounds.
-        if turn.last_round == turn.rounds > 1:
+        self._is_planned_turn = has_plan and (
+            turn.span > 1 or turn.delay > 0 or self.steps.taken > 0
+        )
+        is_last_turn = turn.last_round == turn.rounds
+        if is_last_turn and turn.rounds > 1:
             steps_left = turn.total_steps - (self.steps.taken if has_plan else 0)
             self._end_warnings.on_last_round(steps=steps_left, seconds=turn.seconds)
         self.local.begin_turn(self._attachment, turn)
-        self._count_round()
+        self._update_peer_round()
         if self._privately is not None:
-            self._handle(Script.WAITS)  # daemons of release 0.1.0 give it a delay, too
+            # WAITS sets the lag to 0. Daemons of release 0.1.0 give even a private script a lag.
+            self._handle(Script.WAITS)
             try:
                 self._privately.on_turn(asdict(turn))
             except Refused:
@@ -405,7 +419,7 @@ class Turns:
                 raise
 
     def _finish(self, reason: str) -> None:
-        self._run_steps = self.steps_done
+        self._last_steps_done = self.steps_done
         self._peer.finished = True
         self._peer.reason = reason
         say(f"finished: {reason}")
@@ -420,15 +434,16 @@ class Turns:
         say(
             f"layers were unfrozen: all that is trained takes part from round {self._peer.round} on"
         )
-        # The turn begins anew. The steps of an overlap still count, or the run would get longer.
-        overlap_steps = self.steps.position_in_turn() if self._is_planned else 0
+        # Attaching begins the turn anew. With a plan, the script has taken some of the turn's steps
+        # during the lag. Count them as borrowed, or they would be taken twice.
+        overlap_steps = self.steps.position_in_turn() if self._is_planned_turn else 0
         self._handle(Script.GREW)
         if self._is_attached:
             self.steps.borrowed = overlap_steps
-            self._count_round()
+            self._update_peer_round()
 
     def _attach_again(self) -> None:
-        """Without a daemon, train alone until the next attempt."""
+        """Try to attach. If no daemon answers, train alone until the next attempt."""
         try:
             attachment = self._connection.attach_again(waits=self._privately is not None)
             if attachment is not None:

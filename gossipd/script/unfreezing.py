@@ -33,12 +33,14 @@ class TrainedModel:
 
     def __init__(self, model: Any, ranks: Ranks, *, shared: Any = (), personal: Any = ()) -> None:
         """`shared` and `personal` are the arguments of `gossipd.attach`
-        (`gossipd.script.declarations`). Raises Refused if there is nothing to train, or if these
-        arguments do not fit the model.
+        (`gossipd.script.declarations`): frozen tensors that are exchanged too, and tensors that may
+        differ between peers. `ranks` stands for the script's processes. Raises Refused if there is
+        nothing to train, or if these arguments do not fit the model.
         """
         self.declared = Declarations(model, shared=shared, personal=personal)
         self._model = self.declared.model
         self._ranks = ranks
+        # Copies the exchanged values to and from the flat vector that peers average.
         self.weights: Weights = weights_of(self._model, ranks, say, self.declared.shared())
         self.declared.check(self.exchanged())
         self.modules = modules_of(self._model)
@@ -50,7 +52,9 @@ class TrainedModel:
         records.
         """
         self._originals: dict[str, torch.Tensor] = {}
-        self._sees_steps = False  # False if the script has no optimizer of torch
+        # Whether `before_step` has been called. It never is if the script has no optimizer of
+        # torch, and then no originals are kept.
+        self._has_seen_optimizer = False
         # The parameters that are exchanged, by name.
         self._known = {
             name: weight for name, weight in self.parameters().items() if weight.requires_grad
@@ -59,12 +63,13 @@ class TrainedModel:
     def keep_originals(self) -> None:
         """From now on, copy each new layer before an optimizer changes it."""
         if self.parameters():
-            listen_to_steps(self)
+            listen_to_steps(self)  # every torch optimizer now calls `before_step`
 
     def before_step(self, optimizer: Any) -> None:
         """Copy each newly unfrozen layer, before an optimizer of this process changes it."""
-        self._sees_steps = True
-        for name, weight in self._known_and_new()[1].items():
+        self._has_seen_optimizer = True
+        _, new = self._known_and_new()
+        for name, weight in new.items():
             if name not in self._originals:
                 self._originals[name] = weight.detach().clone()
 
@@ -82,11 +87,12 @@ class TrainedModel:
             for name, weight in parameters.items()
             if name in self._known or id(weight) in ids
         }
-        return known, {
+        new = {
             name: weight
             for name, weight in parameters.items()
             if weight.requires_grad and name not in known
         }
+        return known, new
 
     def has_grown(self) -> bool:
         """Check whether the script trains more layers than before. If so, rebuild `weights`."""
@@ -97,7 +103,9 @@ class TrainedModel:
         if not new:
             return False
         self.has_grown_before = True
-        self.are_new_layers_untrained = self._sees_steps
+        # Reset the new layers. A layer without an original has had no step, provided that the steps
+        # are seen at all. A layer whose shape has changed cannot be reset.
+        self.are_new_layers_untrained = self._has_seen_optimizer
         for name in new.keys() & self._originals.keys():
             original = self._originals.pop(name)
             if original.shape == new[name].shape:
@@ -117,7 +125,9 @@ class TrainedModel:
         return True
 
     def parameters(self) -> dict[str, torch.Tensor]:
-        """Return all parameters that the model has now, also the frozen ones."""
+        """Return all parameters that the model has now, also the frozen ones. The result is empty
+        if the model is a plain dictionary of tensors or arrays.
+        """
         if not (modules := modules_of(self._model)):
             return {}
         return {

@@ -75,7 +75,7 @@ class UnsharedWatcher:
         self._reported_names: set[str] = set()
         self._warnings: list[str] = []  # the printed warnings, which `finish` repeats
         # Record the first hashes of all tensors.
-        self._changed_tensors(is_last=True)  # `is_last` includes the large tensors
+        self._changed_tensors(hashes_all=True)
         listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
@@ -89,7 +89,7 @@ class UnsharedWatcher:
         self._threads.add(threading.current_thread())
         self._finished_rounds += 1
         if self._finished_rounds.bit_count() == 1:  # a power of two
-            self._check(is_last=False)
+            self._check(hashes_all=False)
 
     def finish(self) -> None:
         """Repeat the warnings, which may be far up in the script's output, and check all tensors
@@ -97,15 +97,13 @@ class UnsharedWatcher:
         """
         for text in self._warnings:
             say(f"reminder: {text}")
-        self._check(is_last=True)
+        self._check(hashes_all=True)
 
-    def _check(self, *, is_last: bool) -> None:
-        """Warn about optimizers that train other tensors, and about tensors that have changed.
-        Large tensors are checked only if `is_last` is true.
-        """
+    def _check(self, *, hashes_all: bool) -> None:
+        """Warn about optimizers that train other tensors, and about tensors that have changed."""
         for optimizer in list(self._checked):  # the script may have added parameter groups
             self._check_optimizer(optimizer)
-        changed = self._changed_tensors(is_last=is_last)
+        changed = self._changed_tensors(hashes_all=hashes_all)
         self._reported_names |= changed.keys()
         # Frozen parameters and other tensors need different advice.
         weights = {
@@ -137,16 +135,17 @@ class UnsharedWatcher:
         # If the optimizer has no tensor of the model, but tensors of exactly the same shapes, it
         # probably trains a copy of the model.
         has_same_shapes = sorted(shapes) == sorted(shape for _, shape in trained.weights.parameters)
-        if has_same_shapes and not weights_in([optimizer]) & set(map(id, known)):
+        if has_same_shapes and weights_in([optimizer]).isdisjoint(map(id, known)):
             self._say_once(COPY.format(name))
         elif outside:
             self._say_once(
                 OUTSIDE.format(name, _short_list([str(list(shape)) for shape in shapes]))
             )
 
-    def _changed_tensors(self, *, is_last: bool) -> dict[str, Tensor]:
-        """Return the tensors whose values have changed since they were last read. A new dtype or
-        shape (`model.half()`, a cache that grows) does not count as a change."""
+    def _changed_tensors(self, *, hashes_all: bool) -> dict[str, Tensor]:
+        """Update the hashes, and return the tensors whose values have changed since their last
+        hash. A new dtype or shape (`model.half()`, a cache that grows) does not count as a change.
+        """
         changed: dict[str, Tensor] = {}
         for number, name, tensor in self._watched():
             dtype_and_shape = (tensor.dtype, tensor.shape)
@@ -154,9 +153,12 @@ class UnsharedWatcher:
             is_known = before is not None and before[0] == dtype_and_shape
             # Skip two kinds of tensors until the end: large tensors, which are slow to hash, and
             # layers that were unfrozen in this round, which are exchanged from the next round on.
-            if is_known and not is_last and (tensor.numel() > CHUNK or tensor.requires_grad):
+            is_large = tensor.numel() > CHUNK
+            if is_known and not hashes_all and (is_large or tensor.requires_grad):
                 continue
-            current = dtype_and_shape, TensorHash.parse(hash_tensor(name, local_part(tensor))).exact
+            # Of a sharded tensor, only this process's part is hashed.
+            exact_hash = TensorHash.parse(hash_tensor(name, local_part(tensor))).exact
+            current = dtype_and_shape, exact_hash
             self._hashes[name, number] = current
             if is_known and current != before:
                 changed[name] = tensor

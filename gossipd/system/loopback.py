@@ -199,12 +199,16 @@ class Listener:
 
     def _check(self, client: socket.socket) -> None:
         """Read more of a client's answer. When that is complete, admit the client or close it."""
+        # A complete handshake has three parts: the listener's nonce, the client's nonce, and the
+        # client's proof.
         missing = 3 * PART_BYTES - len(self._unproven[client])
         try:
             received = client.recv(missing)
             self._unproven[client] += received
             if 0 < len(received) < missing:
                 return
+            # If the client has closed the connection, nothing was received. Its proof is then too
+            # short, and fails.
             nonces = self._unproven[client][: 2 * PART_BYTES]
             proof = self._unproven[client][2 * PART_BYTES :]
             is_proven = hmac.compare_digest(proof, self._address.proof(b"client", nonces))
@@ -220,7 +224,7 @@ class Listener:
             return
         del self._unproven[client]
         self._proven.append(client)
-        with suppress(ConnectionError):  # the owner is closing this listener
+        with suppress(ConnectionError):  # another thread is closing this listener
             self._thread_end.send(b"!")
 
     def _drop(self, client: socket.socket) -> None:

@@ -42,8 +42,8 @@ def usable_cores() -> int:
         if hasattr(os, "sched_getaffinity"):  # macOS has none
             limits = [len(os.sched_getaffinity(0))]
         with contextlib.suppress(OSError, ValueError):  # a system without control groups
-            for group in _control_groups():
-                if (quota := _quota(group)) > 0:
+            for group in _cpu_control_groups():
+                if (quota := _cpu_quota(group)) > 0:
                     limits.append(math.ceil(quota))
     return min(limits)
 
@@ -208,7 +208,7 @@ def _memory_limits(files: Sequence[tuple[str, str]]) -> list[tuple[Path, int]]:
     return limits
 
 
-def _control_groups() -> Iterator[Path]:
+def _cpu_control_groups() -> Iterator[Path]:
     """Yield the folders of this process's CPU control groups, and of all their visible parents."""
     # First find this process's groups, from lines of the form "id:controllers:path".
     group_by_file_system = {}  # the key is "cgroup" or "cgroup2"
@@ -230,7 +230,7 @@ def _control_groups() -> Iterator[Path]:
             yield from (folder / level for level in (below, *below.parents))
 
 
-def _quota(group: Path) -> float:
+def _cpu_quota(group: Path) -> float:
     """Read a control group's CPU quota in cores. The result is 0 or negative if the group has no
     quota.
     """

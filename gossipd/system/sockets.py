@@ -72,15 +72,16 @@ def bind(unbound: socket.socket, address: tuple[object, ...]) -> socket.socket:
     raise OSError.
     """
     try:
+        has_fixed_port = bool(address[1])  # with port 0, the system chooses a free one
         if sys.platform == "win32":  # where SO_REUSEADDR would take a port that is in use
             unbound.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
         # SO_REUSEADDR allows binding while connections from before a restart linger. It is not set
         # for port 0 on macOS, which could then choose a port that another program holds at an
         # overlapping address.
-        elif address[1] or sys.platform != "darwin":
+        elif has_fixed_port or sys.platform != "darwin":
             unbound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         unbound.bind(address)
-        if sys.platform == "darwin" and address[1]:
+        if sys.platform == "darwin" and has_fixed_port:
             _check_overlapping_addresses(unbound)
     except BaseException:
         unbound.close()
@@ -186,7 +187,9 @@ def restarts_window(connection: Socket) -> bool:
 
 
 def ask_for_bbr(connection: Socket) -> None:
-    """Ask Linux for the congestion control BBR. `restarts_window` tells whether it has refused."""
+    """Ask Linux for the congestion control BBR, which does not fall back to slow start after an
+    idle period. Linux may refuse, so check with `restarts_window` afterwards.
+    """
     if sys.platform == "linux":
         with suppress(OSError):
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"bbr")
@@ -236,7 +239,7 @@ class InterruptibleSocket(socket.socket):
 
     def _wait_for_data(self) -> None:
         timeout_s = self.gettimeout()
-        if timeout_s is not None and timeout_s <= CTRL_C_S:
+        if timeout_s is not None and timeout_s <= CTRL_C_S:  # the read itself ends soon enough
             return
         deadline = time.monotonic() + (timeout_s or math.inf)
         while (left_s := deadline - time.monotonic()) > 0:

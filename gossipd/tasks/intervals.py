@@ -42,7 +42,8 @@ if TYPE_CHECKING:
 # A function that computes figures by name from outputs [n, k] and targets. It leaves out a figure
 # that is not defined for these records.
 Measure = Callable[["Tensor", "Tensor"], Mapping[str, float]]
-# The lowest and the highest value that a figure can have.
+# The lowest and the highest value that a figure can have. The type also serves for the two ends of
+# an interval, and for its two margins.
 Bounds = tuple[float, float]
 SHARE: Bounds = (0.0, 1.0)
 POSITIVE: Bounds = (0.0, math.inf)
@@ -156,32 +157,23 @@ class Blocks:
         self.groups = int(group.max()) + 1
         generator = torch.Generator().manual_seed(0)
         # For each record, the position of its group in a random order. That decides its block.
-        self._place = torch.randperm(self.groups, generator=generator)[group]
+        self._group_position = torch.randperm(self.groups, generator=generator)[group]
         # Encode each (class, group) as one integer, to count each group once for each class.
         pairs = torch.unique(classes * self.groups + group)
         class_numbers, counts = torch.unique(pairs // self.groups, return_counts=True)
         # For each class, the number of groups with a record of that class.
-        self._groups_of = dict(zip(class_numbers.tolist(), counts.tolist(), strict=True))
+        self._groups_by_class: dict[int, int] = dict(
+            zip(class_numbers.tolist(), counts.tolist(), strict=True)
+        )
 
     def spreads(self, measure: Measure, outputs: Tensor) -> dict[str, Spread]:
         """Compute each figure and its shifts, for a model with these outputs [n, k]."""
         figures_on_all = measure(outputs, self._y)
         shifts = self._shifts(measure, outputs, figures_on_all)
         is_constant = bool((outputs == outputs[:1]).all())
-        # With two classes, the loss comes mostly from the rare class, even if no record here has
-        # that class.
-        has_two_classes = outputs.shape[1:] == (2,) and not self._y.is_floating_point()
-        rarest = (
-            min(self._groups_of.get(number, 0) for number in (0, 1))
-            if has_two_classes
-            else math.inf
-        )
+        rare_class_groups = self._groups_of_rare_class(outputs)
         class_dependencies = list(self._class_dependencies(measure, outputs))
-        # The number of mistakes is (1 − accuracy) · targets; 0.5 allows for rounding. Without an
-        # accuracy, the default of −1 makes this true.
-        has_mistakes = (
-            1 - figures_on_all.get("accuracy", -1.0)
-        ) * self._y.numel() > MIN_MISTAKES - 0.5
+        has_mistakes = self._has_mistakes(figures_on_all.get("accuracy"))
         spreads = {}
         for name, value in figures_on_all.items():
             # A figure depends on a class if it is undefined without that class. Its sample size is
@@ -192,19 +184,36 @@ class Blocks:
                 if name not in defined_without
             )
             groups, records = min(class_sizes, default=(self.groups, len(self._y)))
-            groups_of_rarest_class = groups if name == "accuracy" else min(groups, rarest)
+            # The accuracy counts all records alike, so it needs no minimum of the rare class.
+            deciding_groups = groups if name == "accuracy" else min(groups, rare_class_groups)
             are_shifts_finite = all(map(math.isfinite, shifts[name]))
             is_enough = (
-                are_shifts_finite
-                and self.groups >= MIN_GROUPS
-                and groups_of_rarest_class >= MIN_OF_CLASS
+                are_shifts_finite and self.groups >= MIN_GROUPS and deciding_groups >= MIN_OF_CLASS
             )
             finite_shifts = tuple(shift if math.isfinite(shift) else 0.0 for shift in shifts[name])
+            # A constant model's accuracy depends on the classes of the records, even if it happens
+            # to be the same in all blocks.
             is_exact = is_constant and name != "accuracy" and not any(finite_shifts)
             spreads[name] = Spread(
                 value, finite_shifts, groups, records, is_enough, is_exact, has_mistakes
             )
         return spreads
+
+    def _groups_of_rare_class(self, outputs: Tensor) -> float:
+        """With two classes, count the groups of the rarer one; otherwise return infinity. The loss
+        comes mostly from that class, so it counts even if no record here has it.
+        """
+        has_two_classes = outputs.shape[1:] == (2,) and not self._y.is_floating_point()
+        if not has_two_classes:
+            return math.inf
+        return min(self._groups_by_class.get(number, 0) for number in (0, 1))
+
+    def _has_mistakes(self, accuracy: float | None) -> bool:
+        """Compute `Spread.has_mistakes`. `accuracy` is None for a task that has none."""
+        if accuracy is None:
+            return True
+        mistakes = (1 - accuracy) * self._y.numel()
+        return mistakes > MIN_MISTAKES - 0.5  # 0.5 allows for rounding errors
 
     def _shifts(
         self, measure: Measure, outputs: Tensor, whole: Mapping[str, float]
@@ -218,8 +227,8 @@ class Blocks:
             return {name: [math.nan] for name in whole}
         # The jackknife makes one pass over nearly all records for each block. With many records,
         # measure each block alone instead, if every block has enough groups of each class.
-        each_alone = is_many and min(self._groups_of.values()) >= MIN_IN_BLOCK * count
-        block = self._place % count
+        each_alone = is_many and min(self._groups_by_class.values()) >= MIN_IN_BLOCK * count
+        block = self._group_position % count
         block_figures = []
         for number in range(count):
             chosen = (block == number if each_alone else block != number).nonzero().flatten()
@@ -243,10 +252,10 @@ class Blocks:
         yield its numbers of groups and records, and the figures that are still defined without that
         class.
         """
-        by_size = sorted(self._groups_of, key=self._groups_of.__getitem__)
+        by_size = sorted(self._groups_by_class, key=self._groups_by_class.__getitem__)
         for number in (by_size[0], by_size[-1]) if len(by_size) > 1 else ():
             others = self._classes != number
-            sizes = self._groups_of[number], int((~others).sum())
+            sizes = self._groups_by_class[number], int((~others).sum())
             yield sizes, measure(outputs[others], self._y[others])
 
 
@@ -297,6 +306,8 @@ def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
     ]
     below, above = _margins(Moments.of(shifts))
     if bounds == SHARE:
+        # Student's margins vanish if the shifts do, as for shares near 0 or 1. So they are raised
+        # to at least the margins that follow from the two shares' own intervals.
         least_below, least_above = _margins_of_shares(spread, other)
         below = max(below, least_below)
         above = max(above, least_above)
@@ -317,7 +328,7 @@ def _holds(spread: Spread, bounds: Bounds) -> bool:
     return spread.is_enough and (spread.has_mistakes or bounds == SHARE)
 
 
-def _share_interval(share: float, moments: Moments, groups: int, rows: int) -> Bounds:
+def _share_interval(share: float, moments: Moments, groups: int, records: int) -> Bounds:
     """Compute the Agresti-Coull interval of a proportion, with an effective number of records that
     matches its variance.
     """
@@ -328,7 +339,7 @@ def _share_interval(share: float, moments: Moments, groups: int, rows: int) -> B
     effective_records = float(groups)
     if variance > 1e-18 and 0 < share < 1:
         freedom = min(groups, moments.count) - 1
-        effective_records = min(share * (1 - share) / variance, MAX_EFFECTIVE * rows)
+        effective_records = min(share * (1 - share) / variance, MAX_EFFECTIVE * records)
         effective_records *= (Z / student(freedom)) ** 2
     # Agresti & Coull: add Z² / 2, about two, successes and as many failures.
     middle = (share * effective_records + Z**2 / 2) / (effective_records + Z**2)
@@ -349,12 +360,12 @@ def _margins_of_shares(spread: Spread, other: Spread) -> Bounds:
     correlation = together / errors if errors else 0.0
 
     # Combine two margins as standard deviations combine in a difference of correlated values.
-    def reach(a: float, b: float) -> float:
+    def combined(a: float, b: float) -> float:
         return math.sqrt(max(0.0, a * a + b * b - 2 * correlation * a * b))
 
     return (
-        reach(first.value - first.low, second.high - second.value),
-        reach(first.high - first.value, second.value - second.low),
+        combined(first.value - first.low, second.high - second.value),
+        combined(first.high - first.value, second.value - second.low),
     )
 
 
@@ -371,8 +382,8 @@ def _margins(moments: Moments) -> Bounds:
     return (short, long) if moments.third > 0 else (long, short)
 
 
-def _widened_margin(reach: float, room: float, moments: Moments) -> float:
-    """Widen the margin `reach` on the side away from a bound. `room` is the figure's distance from
+def _widened_margin(margin: float, room: float, moments: Moments) -> float:
+    """Widen the `margin` on the side away from a bound. `room` is the figure's distance from
     that bound.
 
     The margin becomes at least that of an interval for log(room). Then the largest shift is added,
@@ -380,7 +391,7 @@ def _widened_margin(reach: float, room: float, moments: Moments) -> float:
     """
     # The exponent is limited to 10, so that a tiny `room` causes no overflow.
     logarithmic = room * math.expm1(min(Z * moments.error / room, 10.0))
-    return max(reach, logarithmic) + moments.largest
+    return max(margin, logarithmic) + moments.largest
 
 
 def _quantile(moments: Moments) -> float:

@@ -191,7 +191,8 @@ class Scoring:
         task = self.task
         y = seen.y
         task_metrics = metrics_of(self.task, seen.width)
-        # In survival analysis, no figure is defined unless some record has had the event.
+        # In survival analysis, no figure is defined unless some record has had the event. There,
+        # `strata` is 1 for such a record, and 0 for a censored one.
         if task.has_events and not task.strata(y).any():
             return {}
         # Figures that count decisions, such as the accuracy, depend on the threshold, and use the
@@ -224,14 +225,15 @@ class Scoring:
     def _shifted_to_threshold(self, outputs: Tensor) -> Tensor:
         """Shift the logits so that the usual decision at 0.5 equals the decision at `threshold`."""
         # No shift is needed at 0.5, unless the event is class 0: its ties are handled below.
-        if self.threshold == 0.5 and self.event:
+        is_event_first = self.event == 0
+        if self.threshold == 0.5 and not is_event_first:
             return outputs
         shifted = outputs.clone()
         # Subtract the threshold's logit, in place: from the event's column, or from all labels.
-        moved = shifted[:, self.event] if self.task.has_classes else shifted
-        moved -= math.log(self.threshold / (1 - self.threshold))
+        event_logits = shifted[:, self.event] if self.task.has_classes else shifted
+        event_logits -= math.log(self.threshold / (1 - self.threshold))
         # A tie goes to the first class, as for the accuracy. If that class is the event, raise its
         # logit by the smallest possible amount, so that it wins ties.
-        if not self.event:
-            moved.nextafter_(moved.new_tensor(math.inf))
+        if is_event_first:
+            event_logits.nextafter_(event_logits.new_tensor(math.inf))
         return shifted
