@@ -7,6 +7,9 @@ the graph of far pairs. A set of rows is stored as the bits of an integer; `far[
 rows that are far from row i. For example, far[0] = 0b0110 says that rows 1 and 2 are far from
 row 0. The *diameter* of a set of rows is the largest distance between two of them.
 
+`gram` computes the inner products (`products`) and the squared distances (`squares`) of all pairs
+of rows, and `mean_of` averages the rows with the given indices.
+
 Rules kept here:
 - the selection uses [n, n] distances in float64; the vectors are read once for these and once for
   the mean;
@@ -217,7 +220,9 @@ def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
 
 
 def _spreads(products: Tensor, indices: Tensor) -> Tensor:
-    """The largest eigenvalue of the scatter matrix of each subset [b, k]: float64 [b]."""
+    """Return the largest eigenvalue of each subset's scatter matrix Σ (x − μ)(x − μ)ᵀ, float64 [b].
+    `indices`, [b, k], has the rows of b subsets.
+    """
     # Subtracting the means of the columns and of the rows gives the inner products of the centred
     # vectors. That [k, k] matrix has the same largest eigenvalue as the scatter matrix.
     inner = products[indices[:, :, None], indices[:, None, :]]
@@ -265,13 +270,13 @@ def _close_subsets(far: list[int], rows: int, f: int) -> Iterator[list[int]]:
         missing = rows - f - len(chosen)
         if not missing:
             yield chosen
-        for row in range(start, rows - missing + 1) if missing else ():
+            return
+        for row in range(start, rows - missing + 1):
             if not excluded >> row & 1:
                 # The rows after this one that could still be chosen with it. The shift drops the
                 # rows up to `row`, and the mask drops the bits beyond the last row.
-                later_candidates = (~excluded & ~far[row]) >> (row + 1) & (
-                    (1 << (rows - row - 1)) - 1
-                )
+                mask = (1 << (rows - row - 1)) - 1
+                later_candidates = ((~excluded & ~far[row]) >> (row + 1)) & mask
                 if later_candidates.bit_count() >= missing - 1:
                     yield from extend([*chosen, row], row + 1, excluded | far[row])
 

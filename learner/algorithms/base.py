@@ -93,8 +93,10 @@ class Algorithm(abc.ABC):
         method_name = f"{type(self).__name__}.local"
         dtype = str(self.x.dtype)
         check_tensor(message, (len(self.x), part.size), method_name, dtype)
-        mixes_part = self.only_averages and part.values < part.size
-        self.__message = None if part.is_whole or mixes_part else self.__unshared(message)
+        # `part.size` is the length of the whole message, and `part.values` of what is sent. If
+        # `mix` needs whole messages, keep this one, so that `receive` can fill in the rest.
+        mix_takes_part = self.only_averages and part.values < part.size
+        self.__message = None if part.is_whole or mix_takes_part else self.__unshared(message)
         taken = message.cpu() if part.is_whole else take_to_cpu(message, part.ranges)
         return self.__unshared(taken) if copy else taken
 
@@ -132,14 +134,15 @@ class Algorithm(abc.ABC):
             share = share.to(device)
         ranges = self.fragments.ranges(1)
         current = take_to_cpu(self.x, ranges).to(device)
-        weights = current.shape[1] - self.fragments.exact
+        # `current` has the weights, followed by `fragments.exact` values of averaged buffers.
+        weight_count = current.shape[1] - self.fragments.exact
         mine = mine.to(device)
         theirs = theirs.to(device)
         rows_differ = (mine != theirs).any(dim=1, keepdim=True)
         mine = self.models(mine)
         theirs = self.models(theirs)
-        stepped = current[:, :weights] + share * (theirs - mine)[:, :weights]
-        buffers = (1 - share) * current[:, weights:] + share * theirs[:, weights:]
+        stepped = current[:, :weight_count] + share * (theirs - mine)[:, :weight_count]
+        buffers = (1 - share) * current[:, weight_count:] + share * theirs[:, weight_count:]
         changed = torch.where(rows_differ, torch.cat([stepped, buffers], dim=1), current)
         self.trainer.put(changed, ranges)
 
@@ -187,12 +190,17 @@ class Algorithm(abc.ABC):
 
     def part(self, round: int) -> Part:
         """Describe the part of a message that this round exchanges."""
+        # A field's kind says what an exchange may do with it. ROUND values are only averaged as
+        # they were sent. STATE values last, so their differences may be sent (see `takes_over`).
+        # Exact values are never rounded. An accelerated consensus changes the mixed model further,
+        # so its model is no STATE.
         fields = [Field(name, Kind.ROUND) for name in self.exchanged]
         if self.takes_over and not self.settings.accelerates:
             fields[0] = Field(fields[0].name, Kind.STATE)
         fields += map(exact, self.scalars)
         fragments = self.fragments
         is_plain = self.settings.gossip.wire == "fp32" and fragments.count == 1
+        # `sends_trained_part` is true if messages leave out the frozen weights.
         if is_plain and not self.settings.sends_trained_part and not fragments.personal:
             return Part.whole(fragments, fields)
         return Part.of(fragments, round, fields)
@@ -267,7 +275,9 @@ class Algorithm(abc.ABC):
         return torch.zeros_like(self.x)
 
     def evaluate(self, dataset: Dataset, *, keeps: bool = False) -> list[Evaluation]:
-        """Evaluate every model on the held-out samples; empty without any."""
+        """Evaluate every model on the held-out samples; empty without any. If `keeps` is true, the
+        results include the predictions.
+        """
         return self.trainer.evaluate(dataset, keeps=keeps)
 
     # Progress and state.
@@ -289,8 +299,11 @@ class Algorithm(abc.ABC):
         Only the state that this call can change is copied.
         """
         memory = dict(self.memory)
-        is_kept = self.trainer.fails_unchanged or not self._trains
-        if not self.only_averages or not (mixes or is_kept):
+        failed_local_keeps_models = self.trainer.fails_unchanged or not self._trains
+        # With `only_averages`, `mix` changes only the memory and the exchanged values. And if a
+        # failed `local` keeps the models, only the memory has to be put back.
+        is_partial_copy_enough = self.only_averages and (mixes or failed_local_keeps_models)
+        if not is_partial_copy_enough:
             return partial(self.restore, self.state())
         part = take_to_cpu(self.x, self.exchanged_ranges) if mixes else None
 

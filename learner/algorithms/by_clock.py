@@ -41,9 +41,9 @@ class RoundClock:
         self._job = job
         self._worked_s = worked_s
         self._start: Tensor | None = None  # the model before the steps, until they are scaled
-        self._seconds = 0.0  # the duration of the round so far
-        self._share = 1.0  # the factor of the round's learning rate
-        self._recent: deque[int] = deque(maxlen=pace.RECENT)  # the steps of the last rounds
+        self._elapsed_s = 0.0  # the duration of the round so far
+        self._lr_share = 1.0  # the factor of the round's learning rate
+        self._recent_steps: deque[int] = deque(maxlen=pace.RECENT)  # of the last rounds
         self.effective = self.counted = 0
         self.scale = 1.0
 
@@ -52,25 +52,28 @@ class RoundClock:
         """How many steps the round in progress will have at its pace so far, for display."""
         done = self._trainer.steps_done
         round_s = self._job.training.round_s
-        return max(done + 1, int(done * round_s / self._seconds) if self._seconds else 0)
+        return max(done + 1, int(done * round_s / self._elapsed_s) if self._elapsed_s else 0)
 
     def steps(self) -> Iterator[None]:
         """Yields once for each step that the caller has to take."""
         trainer = self._trainer
         limit_s = self._job.training.round_s * (1 + 1e-9)
-        if not trainer.steps_done:
+        is_resumed = trainer.steps_done > 0  # `steps_done` counts the steps of this round
+        if not is_resumed:
             self._start = trainer.x.to(CPU, copy=True)
-            self._seconds = 0.0
-            self._share = pace.rate_share(self._expected_scale())
-        earlier_s = self._seconds
-        trainer.lr_share = self._share
+            self._elapsed_s = 0.0
+            self._lr_share = pace.rate_share(self._expected_scale())
+        earlier_s = self._elapsed_s
+        trainer.lr_share = self._lr_share
         while True:
             yield
-            self._seconds = earlier_s + self._worked_s()
+            self._elapsed_s = earlier_s + self._worked_s()
             done = trainer.steps_done
-            is_late = self._seconds * (done + 1) / done > limit_s
-            # Without a start, the round was saved after its last step, and only needs a loss.
-            if is_late or self._start is None or done >= pace.MAX_STEPS:
+            would_end_late = self._elapsed_s * (done + 1) / done > limit_s
+            # A resumed round without a start was saved after its steps were scaled. It has taken
+            # the one step above only to have a loss to report.
+            was_complete = self._start is None
+            if would_end_late or was_complete or done >= pace.MAX_STEPS:
                 return
 
     def normalise(self, momentum: Tensor | None = None) -> None:
@@ -80,14 +83,14 @@ class RoundClock:
         d]. The part of the change that this momentum causes is then made equal at all peers.
         """
         trainer = self._trainer
-        beta = self._job.restarted_momentum
+        beta = self._job.restarted_momentum  # 0 if the momentum is kept from round to round
         start = self._start
         done = trainer.steps_done
-        share = self._share
+        share = self._lr_share
         self._start = None
-        self._share = 1.0
+        self._lr_share = 1.0
         trainer.lr_share = 1.0
-        self._recent.append(done)
+        self._recent_steps.append(done)
         self.counted = self.effective or done
         self.scale = pace.scale(done, self.counted, beta)
         if start is None or (self.counted == done and share == 1):
@@ -95,7 +98,8 @@ class RoundClock:
         # The learning rate has already applied the factor `share`.
         scaled = start.lerp(trainer.x.cpu(), self.scale / share)
         if momentum is not None:
-            # The initial momentum must move the model as far as it would in `counted` steps.
+            # `carried(k)` is how far k steps move along the initial momentum. That move must be as
+            # long as in `counted` steps, so add what is missing after the scaling.
             missing = pace.carried(self.counted, beta) - self.scale * pace.carried(done, beta)
             scaled -= trainer.lr * missing * momentum.cpu()
         trained = trainer.layout.trained
@@ -105,16 +109,19 @@ class RoundClock:
         """Return the state that a round in progress needs to resume. These tensors never change."""
         if self._start is None:
             return {}
-        time_and_share = torch.tensor([self._seconds, self._share], dtype=torch.float64)
+        time_and_share = torch.tensor([self._elapsed_s, self._lr_share], dtype=torch.float64)
         return {"start": self._start, "place": time_and_share}
 
     def restore(self, state: State) -> None:
         """The inverse of `state`."""
         self._start = state["start"] if state else None
-        self._seconds, self._share = state["place"].tolist() if state else (0.0, 1.0)
+        self._elapsed_s, self._lr_share = state["place"].tolist() if state else (0.0, 1.0)
         self._trainer.lr_share = 1.0
 
     def _expected_scale(self) -> float:
-        if not (self._recent and self.effective):
+        """Predict this round's `scale` from the steps of the last rounds."""
+        if not (self._recent_steps and self.effective):
             return 1.0
-        return pace.scale(median_high(self._recent), self.effective, self._job.restarted_momentum)
+        return pace.scale(
+            median_high(self._recent_steps), self.effective, self._job.restarted_momentum
+        )

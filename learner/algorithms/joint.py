@@ -4,7 +4,10 @@ exchange with each other and so can keep one *joint* model.
 `learner.exchange.planned` uses these rounds on slow networks. `learner.algorithms.scaffold`
 explains the correction c, its decay λ, the *tracker* (a peer's mean gradient plus λc), and the
 *lookahead* (the move of the outer momentum). Vectors are processed in small *pieces* to save
-memory.
+memory. The algorithm's `memory` is a dictionary of named tensors; `scaffold` lists its entries and
+constants, such as KEPT (the usual λ). d is a peer's mean gradient in a round, w is the number of
+exchanged weights, and k is the length of a piece. A `Place` says where a piece is in a message and
+in the model.
 
 Theory of operation. All members have the joint weights z, as `start` in the algorithm's memory. The
 *base* is z plus the lookahead, which all members compute alike, so it costs no bytes. A member with
@@ -151,8 +154,9 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         return correction.mul_(KEPT_WITH_CHANGES).add_(self.algorithm.memory["gradient"][0, part])
 
     def apply_joint(self, mean: GroupMean, round: int) -> None:
+        """Update the models as `JointRound` does, and also the correction and the momentum."""
         algorithm = self.algorithm
-        history = self._writable_history()
+        history = self._writable_history()  # the correction, the momentum, and their factors
         kept_memory = algorithm.memory
         # Whole models make a new joint model. The members' shared state may have differed, so it
         # begins anew. Only what belongs to this peer and to this round is kept.
@@ -170,7 +174,8 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         # norm. So the first of them is the weighted fraction of the members that have a tracker.
         tracker_share = float(mean.exact[-2])
         is_used, limits = self._survey_joint(mean, tracker_share, has_tracker=has_tracker)
-        self._update_joint(mean, limits, share=tracker_share if is_used and has_tracker else 0.0)
+        corrects = is_used and has_tracker
+        self._update_joint(mean, limits, share=tracker_share if corrects else 0.0)
 
         # Count the successive rounds in which this peer has sent a tracker, and some member has
         # not.
@@ -187,29 +192,32 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
     ) -> tuple[bool, Limits]:
         """The first pass over the vectors: average the trackers, and test the whole model.
 
-        The mean tracker is stored in the lookahead's buffer. Returns whether the mean tracker is
-        used, and the limits from the tests. `share` is the weighted fraction of the members that
-        have a tracker.
+        To save memory, the mean tracker is stored in the lookahead's buffer, where `_update_joint`
+        reads it. Returns whether the mean tracker is used, and the limits that the tests
+        (`judge_model`) set for the gain and for beta. `share` is the weighted fraction of the
+        members that have a tracker.
         """
         memory = self.algorithm.memory
-        tracker = self._corrected.correction_buffers().lookahead
+        mean_tracker = self._corrected.correction_buffers().lookahead
 
         def mix_trackers() -> Iterator[Tensor]:
             for place in places(self._weight_ranges):
                 piece = mean.tracker(place.in_message)[None]
-                tracker[:, place.in_model] = piece
+                mean_tracker[:, place.in_model] = piece
                 yield piece
 
         # The mean tracker is used if at least two members have sent one, and if no tracker is huge.
         # A huge tracker raises the norm of the mean far above the geometric mean of the norms.
-        geometric_norm = (mean.exact[-1] / (share + TINY)).exp()
-        is_used = mean.gradient_count > 1
-        is_used = is_used and bool(norm_of(mix_trackers()) <= MAX_JUMP * geometric_norm)
+        # Computing the norm also fills `mean_tracker`.
+        mean_log_norm = mean.exact[-1] / (share + TINY)
+        geometric_norm = mean_log_norm.exp()
+        has_two_trackers = mean.gradient_count > 1
+        is_used = has_two_trackers and bool(norm_of(mix_trackers()) <= MAX_JUMP * geometric_norm)
         if not is_used:
-            tracker.zero_()
+            mean_tracker.zero_()
         # The tests of the whole model need only a sample of the weights. Estimate the next
         # correction for them: c ← λc + mean t − share · (d + λc).
-        mean_gradient = sample_of(self._weights_in(tracker))
+        mean_gradient = sample_of(self._weights_in(mean_tracker))
         correction = KEPT * sample_of(memory["correction"])
         if is_used and has_tracker:
             correction += mean_gradient - share * (sample_of(memory["gradient"]) + correction)
@@ -224,19 +232,21 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
 
     @torch.inference_mode()
     def _update_joint(self, mean: GroupMean, limits: Limits, *, share: float) -> None:
-        """The second pass: update the model, the correction and the momentum in place. If `share`
-        is zero, the correction only decays.
+        """The second pass: update the model, the correction and the momentum in place. `share` is
+        as in `_survey_joint`, or zero if this peer uses no trackers in this round. Then the
+        correction only decays, by the usual λ.
         """
         memory: Memory = self.algorithm.memory
-        trackers = self._corrected.correction_buffers().lookahead[0]
+        mean_tracker = self._corrected.correction_buffers().lookahead[0]
         decay = KEPT_WITH_CHANGES if mean.is_of_changes else KEPT
         for place, x in self._weight_pieces(mean):
             part = place.in_message
             # 1. The model becomes the new joint weights, plus what this peer has not sent yet.
             joint, unsent = mean.weights(part, self.base(part), x)
             torch.add(joint, unsent, out=x)
-            mean_gradient = trackers[place.in_model].float()
-            # 2. The move of the joint weights becomes the next momentum.
+            mean_gradient = mean_tracker[place.in_model].float()
+            # 2. The move of the joint weights becomes the next momentum. After whole models, the
+            # momentum stays zero.
             if mean.is_of_changes:
                 beta = memory["beta"][0, part].float()
                 momentum = memory["momentum"][0, part]

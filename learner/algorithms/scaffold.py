@@ -170,6 +170,10 @@ class ScaffoldRound(Round):
         | weights | averaged buffers | 1 if there is a tracker, else 0 | log ‖t‖, or 0 | tracker t |
 
     So in the mixed message, the third field is the total mixing weight of the peers with a tracker.
+
+    A `Vector` is a tensor, or an object that computes its pieces on demand. `places` cuts ranges of
+    the model into pieces, and says where each piece is (`in_message`, `in_model`). `edit_pieces`
+    also yields each piece of the model, to be changed in place.
     """
 
     algorithm: Scaffold
@@ -226,9 +230,12 @@ class ScaffoldRound(Round):
         memory = without(self.algorithm.memory, *OF_THE_MESSAGE)
         ahead_change = memory.pop("ahead.change", None)
         # Start anew if the correction is too old, or if the peer has gone back to an earlier round.
-        if "round" in memory and not 0 <= round - int(memory["round"][0]) <= MAX_AGE:
-            memory = {}
-        if "start" not in memory:  # else the round was resumed from a checkpoint
+        if "round" in memory:
+            age = round - int(memory["round"][0])
+            if not 0 <= age <= MAX_AGE:
+                memory = {}
+        is_resumed = "start" in memory  # the round has begun before, and comes from a checkpoint
+        if not is_resumed:
             memory["start"] = self._copy_weights()
             # Steps that were taken during the last exchange are in the weights already. They belong
             # to this round's move, so the round starts from the weights without them.
@@ -303,7 +310,8 @@ class ScaffoldRound(Round):
         algorithm = self.algorithm
         memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
         is_incomplete = False
-        if "gradient" in algorithm.memory:
+        has_gradient = "gradient" in algorithm.memory
+        if has_gradient:
             trackers, limits = self._survey(mixed)
             history = self._writable_history()
             self._update(history, mixed, trackers, limits)
@@ -323,7 +331,8 @@ class ScaffoldRound(Round):
 
     def _survey(self, mixed: Vector) -> tuple[Trackers, Limits]:
         """The first pass over the mixed message: read the mean tracker Wt, decide whether to use
-        it, and run the tests of the whole model (`judge_model`).
+        it, and run the tests of the whole model (`judge_model`). These give the `Limits`: a factor
+        for all gains, and the largest beta.
         """
         memory = self.algorithm.memory
         # To save memory, Wt is stored in the lookahead's buffer. That is safe, because no step
@@ -470,7 +479,7 @@ class ScaffoldRound(Round):
         memory = self.algorithm.memory
         if "correction" in memory:
             return {name: memory[name].cpu() for name in HISTORY}
-        like = self._corrected.correction_buffers().gradient
+        like = self._corrected.correction_buffers().gradient  # gives the dtype and n
         shape = len(like), self._weight_count
         return {name: like.new_tensor(first).expand(shape) for name, first in HISTORY.items()}
 
@@ -480,7 +489,8 @@ class ScaffoldRound(Round):
         capped = self._corrected.correction_buffers().gradient
         # Copy the tensors if the old ones must stay as they are, or if they are still views of a
         # single initial value, which cannot be written.
-        if not self._in_place or "correction" not in self.algorithm.memory:
+        are_initial_views = "correction" not in self.algorithm.memory
+        if not self._in_place or are_initial_views:
             history = {
                 name: old.clone(memory_format=torch.contiguous_format)
                 for name, old in history.items()
