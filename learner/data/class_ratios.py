@@ -23,6 +23,7 @@ Arithmetic is exact (fractions), so that all machines round alike.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from fractions import Fraction
 from itertools import pairwise
@@ -197,11 +198,13 @@ def _too_few(shares: Rows, requested: list[Fraction], available: Sequence[int]) 
     """
     samples = sum(available)
     wanted = [fraction * samples for fraction in requested]
+    # TOLERANCE may round a size up. Use the larger number, so that a class that was exceeded in
+    # `allocate` is exceeded here too.
     sizes = [max(size, Fraction(int(size + TOLERANCE))) for size in wanted]
     exact = [[size * share for share in row] for size, row in zip(sizes, shares, strict=True)]
     scarce_classes = _exceeded(exact, available)
     counted = ", ".join(
-        f"class {label} has {available[label]} samples, but {-int(-needed // 1)} are requested"
+        f"class {label} has {available[label]} samples, but {math.ceil(needed)} are requested"
         for label, needed in scarce_classes.items()
     )
     # The factor by which all fractions must shrink, so that the scarcest class is enough.

@@ -65,10 +65,11 @@ def read_and_split(
     is_private: bool,
 ) -> tuple[Dataset, History | None]:
     """Do `dataset.load_for_run` for a source that has records. Raises LearnerError (data)."""
-    # If the peer has no data, or no table where the job needs one, `sources.read` reports that
-    # below.
-    is_given = source != OWN and not data.columns
-    if is_given and not data.task.has_classes and gives_classes(source):
+    # Refuse a source of classes for a task without classes. Two other errors come first, and
+    # `sources.read` reports them below: the source is still the placeholder OWN, because the owner
+    # has named no data; or the job needs a table, which a source of classes is not.
+    checks_classes = source != OWN and not data.columns
+    if checks_classes and not data.task.has_classes and gives_classes(source):
         raise LearnerError(
             "data",
             Message(
@@ -104,11 +105,13 @@ def read_and_split(
     is_own = past is not None and not past.is_shared
     outcome = split(records, replace(wanted, is_private=is_private and is_own), past)
     dataset = _dataset(parts, outcome.history.sides, source, data, data.classes or raw.names, seed)
-    # Peers of earlier releases know no groups, and must find the same parts of a shared data set.
+    # Peers of earlier releases know no groups, and all peers must divide a shared data set in the
+    # same way. So groups count only in a split by record, or in a peer's own data.
     keeps_groups = by_record or is_own
-    # Step 4: describe the result. `depends` says whether another version of the preparation would
-    # give other inputs.
-    depends = raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
+    # Step 4: describe the result.
+    depends_on_preparation = (
+        raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
+    )
     dataset = replace(
         _with_split(dataset, outcome, raw, data.task),
         grouped_by=records.grouped_by if keeps_groups else "",
@@ -119,7 +122,7 @@ def read_and_split(
         normal=raw.normal,
         have_pixels=have_pixels and preparation >= AS_SEEN,
         preparation=preparation,
-        depends_on_preparation=depends,
+        depends_on_preparation=depends_on_preparation,
         has_converted_colours=raw.has_converted_colours,
     )
     return dataset, None if past is None else outcome.history
@@ -165,7 +168,8 @@ def _wanted(
     # A source that fixes its own held-out fraction also gets a fixed seed.
     holdout, seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
     is_test = numpy.arange(len(strata)) >= len(y) if len(parts) > 1 else None
-    most = math.inf if isinstance(x, Tensor) else HELD_OUT_ON_DISK
+    is_in_memory = isinstance(x, Tensor)
+    most = math.inf if is_in_memory else HELD_OUT_ON_DISK
     return Wanted(strata, is_test, holdout, most, seed, by_record)
 
 
@@ -194,13 +198,13 @@ def _with_split(dataset: Dataset, outcome: Split, raw: sources.Raw, task: tasks.
         None if units.of_record is None else torch.from_numpy(units.of_record[chosen])
         for chosen in (is_training, is_held_out)
     ]
-    ids = units.for_records(units.keys)[is_held_out].view(numpy.int64)
+    held_out_unit_keys = units.for_records(units.keys)[is_held_out].view(numpy.int64)
     return replace(
         dataset,
         train_groups=train_groups,
         test_groups=test_groups,
         # The half of the held-out samples on which the best model is chosen.
-        choosing=choosing(dataset.y_test, torch.from_numpy(ids), task),
+        choosing=choosing(dataset.y_test, torch.from_numpy(held_out_unit_keys), task),
         held_out_by=outcome.history.held_out_by,
         fingerprint=outcome.history.shown_fingerprint,
         changed=outcome.changed,

@@ -192,9 +192,10 @@ def _encoded(
     if len(parts) == 1:
         return [x, None], [identifying, None]
     indices_by_part = torch.split(torch.arange(x.shape[0]), [len(part.paths) for part in parts])
-    return [select(x, indices) for indices in indices_by_part], [
-        select(identifying, indices) for indices in indices_by_part
-    ]
+    return (
+        [select(x, indices) for indices in indices_by_part],
+        [select(identifying, indices) for indices in indices_by_part],
+    )
 
 
 def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) -> Raw:
@@ -347,41 +348,9 @@ def _code(
     """
     returned = call_factory(reference, options)
     datasets = returned if isinstance(returned, (tuple, list)) else (returned,)
-    # The first case: Datasets. Each gets a reader, so that its samples are read when needed.
-    if len(datasets) in (1, 2) and all(
-        isinstance(dataset, torch.utils.data.Dataset) for dataset in datasets
-    ):
-        readers = [FromDataset(dataset, reference, seed, preparation) for dataset in datasets]
-        # This becomes [x, y] or [x, y, x_test, y_test], the first fields of `Raw`.
-        x_and_y: list[Any] = []
-        for number, (source, reader) in enumerate(zip(datasets, readers, strict=True)):
-            x: Reader = reader
-            if workers := getattr(source, "workers", 0):  # the processes that read it
-                x = InProcesses(
-                    reference,
-                    options,
-                    number,
-                    seed=seed,
-                    workers=workers,
-                    shape=x.shape,
-                    preparation=preparation,
-                )
-            x_and_y += [x, reader.targets()]
-        # Compute the digests that identify the samples, if the caller wants them.
-        pairs = zip(datasets, readers, strict=True) if identify else ()
-        records_and_notes = [
-            of_sources.of_dataset(dataset, reader, reference) for dataset, reader in pairs
-        ]
-        # The added None gives a second entry if there is no test Dataset.
-        groups = [getattr(dataset, "groups", None) for dataset in (*datasets, None)]
-        return replace(
-            Raw(*x_and_y),
-            depends_on_preparation=readers[0].has_channels_last,
-            records=tuple(records for records, _ in records_and_notes),
-            notes=records_and_notes[0][1] if records_and_notes else (),
-            groups=(groups[0], groups[1]),
-        )
-    # The second case: arrays.
+    are_datasets = all(isinstance(dataset, torch.utils.data.Dataset) for dataset in datasets)
+    if len(datasets) in (1, 2) and are_datasets:
+        return _datasets(datasets, reference, options, seed, preparation, identify=identify)
     if not isinstance(returned, (tuple, list)) or len(returned) not in (2, 4):
         raise LearnerError(
             "data", f"{reference}() must return (x, y) or (x, y, x_test, y_test), or a torch"
@@ -389,3 +358,48 @@ def _code(
         )  # fmt: skip
     names = tuple(map(str, getattr(returned[0], "columns", ())))  # of a pandas DataFrame
     return replace(Raw(*returned), inputs=names)
+
+
+def _datasets(
+    datasets: Sequence[Any],
+    reference: str,
+    options: dict[str, Any],
+    seed: int,
+    preparation: int,
+    *,
+    identify: bool,
+) -> Raw:
+    """Wrap the one or two Datasets that the owner's function has returned. Each gets a reader, so
+    that its samples are read when needed.
+    """
+    readers = [FromDataset(dataset, reference, seed, preparation) for dataset in datasets]
+    # This becomes [x, y] or [x, y, x_test, y_test], the first fields of `Raw`.
+    x_and_y: list[Any] = []
+    for number, (dataset, reader) in enumerate(zip(datasets, readers, strict=True)):
+        x: Reader = reader
+        # With the attribute `workers`, a Dataset asks to be read by so many processes.
+        if workers := getattr(dataset, "workers", 0):
+            x = InProcesses(
+                reference,
+                options,
+                number,
+                seed=seed,
+                workers=workers,
+                shape=x.shape,
+                preparation=preparation,
+            )
+        x_and_y += [x, reader.targets()]
+    # Compute the digests that identify the samples, if the caller wants them.
+    pairs = zip(datasets, readers, strict=True) if identify else ()
+    records_and_notes = [
+        of_sources.of_dataset(dataset, reader, reference) for dataset, reader in pairs
+    ]
+    # The added None gives a second entry if there is no test Dataset.
+    groups = [getattr(dataset, "groups", None) for dataset in (*datasets, None)]
+    return replace(
+        Raw(*x_and_y),
+        depends_on_preparation=readers[0].has_channels_last,
+        records=tuple(records for records, _ in records_and_notes),
+        notes=records_and_notes[0][1] if records_and_notes else (),
+        groups=(groups[0], groups[1]),
+    )

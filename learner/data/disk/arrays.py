@@ -1,7 +1,8 @@
 """Checks the arrays that a data source gives, and converts them to tensors.
 
 The *preparation* is the versioned preprocessing of the inputs; AS_SEEN is its version 2. `source`
-names the data source in error messages.
+names the data source in error messages. `values` is an array, a tensor, or a *reader*: an object
+that reads samples from the disk on demand.
 
 Rules kept here:
 - inputs become float32 [n, features] or [n, channels, height, width]; images without a channel axis
@@ -27,41 +28,44 @@ from gossipd.tasks import Task
 from learner.errors import LearnerError
 
 CHANNELS = (1, 3, 4)  # the usual numbers of channels: grey, RGB, RGBA
-MAX_PIECES = 15  # integers up to this are taken for codes, not for pixels
+MAX_CODE = 15  # integers up to this are taken for codes, not for pixels
 
 
 def have_pixels(values: Any, source: str) -> bool:
     """Whether images [n, …] hold pixel values (whole numbers up to 255) in another type than uint8.
 
-    If no value is above MAX_PIECES, the values are taken for codes, such as those of the pieces on
+    If no value is above MAX_CODE, the values are taken for codes, such as those of the pieces on
     a game board. Raises LearnerError (data).
     """
-    if hasattr(values, "read"):  # a reader of samples on disk has decided this itself
+    if _is_reader(values):  # it has decided this itself
         return bool(getattr(values, "have_pixels", False))
     x = _tensor(values, source, "x")
-    if x.ndim < 3 or x.dtype in (torch.uint8, torch.bool) or x.is_complex() or not x.numel():
+    if not _may_have_pixels(x):
         return False
     is_whole = not x.is_floating_point() or bool((x == x.round()).all())
-    return is_whole and MAX_PIECES < float(x.max()) <= 255 and float(x.min()) >= 0
+    return is_whole and MAX_CODE < float(x.max()) <= 255 and float(x.min()) >= 0
 
 
 def refuse_deciding_image(values: Any, source: str) -> None:
     """Raise LearnerError (data) if removing one image would change the result of `have_pixels`.
     That image would change the inputs of all other images, which differential privacy cannot allow.
     """
-    if hasattr(values, "read"):
+    if _is_reader(values):
         return
     x = _tensor(values, source, "x")
-    if x.ndim < 3 or x.dtype in (torch.uint8, torch.bool) or x.is_complex() or not x.numel():
+    if not _may_have_pixels(x):
         return
     x = x.flatten(1)
     highest = x.amax(1).double()
     is_not_pixels = (x.amin(1) < 0) | (highest > 255)
     if x.is_floating_point():
         is_not_pixels |= (x != x.round()).any(1)
-    others = is_not_pixels.nonzero()
-    bright = (~is_not_pixels & (highest > MAX_PIECES)).nonzero()
-    if len(bright) and len(deciding := others if len(others) else bright) == 1:
+    not_pixels = is_not_pixels.nonzero()
+    bright = (~is_not_pixels & (highest > MAX_CODE)).nonzero()
+    # `have_pixels` is true if some image is bright, and no image is in `not_pixels`. So one image
+    # decides if it is the only one in `not_pixels`, or, without any such, the only bright one.
+    deciding = not_pixels if len(not_pixels) else bright
+    if len(bright) and len(deciding) == 1:
         raise LearnerError(
             "data",
             Message(
@@ -74,7 +78,7 @@ def refuse_deciding_image(values: Any, source: str) -> None:
 
 def has_channels_last(values: Any) -> bool:
     """Whether images are stored as [n, height, width, channels]."""
-    if hasattr(values, "read"):
+    if _is_reader(values):
         return bool(getattr(values, "has_channels_last", False))
     shape = values.shape if hasattr(values, "shape") else numpy.shape(values)
     return len(shape) == 4 and shape[1] not in CHANNELS and shape[3] in CHANNELS
@@ -120,6 +124,16 @@ def targets(values: Any, task: Task, source: str) -> Tensor:
         return task.targets(y)
     except ValueError as error:
         raise LearnerError("data", f"{source}: {error}") from None
+
+
+def _is_reader(values: Any) -> bool:
+    return hasattr(values, "read")
+
+
+def _may_have_pixels(x: Tensor) -> bool:
+    """Whether x has images whose dtype leaves open if their values are pixels."""
+    is_dtype_clear = x.dtype in (torch.uint8, torch.bool) or x.is_complex()
+    return x.ndim >= 3 and not is_dtype_clear and x.numel() > 0
 
 
 def _tensor(values: Any, source: str, name: str) -> Tensor:

@@ -2,7 +2,8 @@
 
 The class folders can be directly in the folder, or in two *parts*, such as train/ and test/. The
 *preparation* is the versioned preprocessing: AS_STORED is version 1, and BY_RECORD is version 3. A
-*group* is the images of one patient. A *base* is a pretrained encoder.
+*group* is the images of one patient. A *base* is a pretrained encoder. `Inputs` is a tensor, or a
+*reader* that decodes images on demand. In a message, `page=` is the wording for the web UI.
 
 Rules kept here:
 - the class names may come from the job's author, and must not lead out of the folder;
@@ -71,6 +72,7 @@ class Files:
         patient.
         """
         by_name: dict[str, list[PurePath]] = {}
+        # `telling` replaces ids that tell no patients apart, such as "anonymous", by ''.
         patients = telling([self.ids[p].patient if p in self.ids else "" for p in self.paths])
         for path, below, patient in zip(self.paths, self.below_classes(), patients, strict=True):
             if not patient:
@@ -208,8 +210,8 @@ def not_readable(damaged: Sequence[tuple[Path, PictureDamaged]]) -> LearnerError
     )
     if len(named) > MAX_NAMED:
         message = suffixed(message, f" and {len(named) - MAX_NAMED} others")
-    if hidden := len(damaged) - len(named):
-        count = "1 DICOM file" if hidden == 1 else f"{hidden:,} DICOM files"
+    if dicom_count := len(damaged) - len(named):
+        count = "1 DICOM file" if dicom_count == 1 else f"{dicom_count:,} DICOM files"
         if named:
             count = f" and {count}"
         message = suffixed(
@@ -226,7 +228,8 @@ def _is_dicom(file: Path) -> bool:
     with contextlib.suppress(OSError):
         if formats.format_of(file) == formats.DICOM:
             return True
-    return file.suffix.lower() not in {*formats.SUFFIXES} - {*formats.DICOM_SUFFIXES}
+    other_suffixes = {*formats.SUFFIXES} - {*formats.DICOM_SUFFIXES}
+    return file.suffix.lower() not in other_suffixes
 
 
 def read(
@@ -253,10 +256,10 @@ def read(
     classes = names or _class_names(content)
     # One pair (files, labels) for training, and a second one if there is a test folder.
     labelled = [_labelled(content, part, classes, version) for part in range(len(content.parts))]
-    files, y = labelled[0]
+    training, y = labelled[0]
     # Test a sample of the training images for whether the preparation's version changes their
     # pixels.
-    sampled_files = files.paths[:: len(files.paths) // SAMPLED + 1] if decode else ()
+    sampled_files = training.paths[:: len(training.paths) // SAMPLED + 1] if decode else ()
     has_converted_colours = any(map(pictures.has_converted_colours, sampled_files))
     # With `decode`, the pixels are read now if they fit into the memory. Otherwise they are read on
     # demand.

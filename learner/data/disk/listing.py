@@ -60,7 +60,7 @@ class _Entry:
 
     path: Path
     real: str  # the path with all links resolved
-    place: int | None  # the index of the requested folder that it is in; None if it is in none
+    folder_index: int | None  # of the requested folder that it is in; None if it is in none
     what: str = FILE  # FILE, FOLDER or LINK
     is_hidden: bool = False
     problem: Message = NO_MESSAGE  # if set, why it was not entered or read
@@ -96,19 +96,21 @@ def listed(
                 listing.left_out.add(file, refusal, fate=IN_PART)
         elif entry.problem:
             listing.left_out.add(file, entry.problem, what=entry.what)
-        elif entry.place is None or entry.is_hidden:
+        elif entry.folder_index is None or entry.is_hidden:
             # Decide after the walk, because a link in a class folder may lead to this file.
             outside_or_hidden.append(entry)
-        elif reason := (_too_new(file, advice) if is_old else _examined(file, white, listing.ids)):
+        elif is_old:
+            listing.left_out.add(file, _why_unused_by_old_version(file, advice))
+        elif reason := _why_unused(file, white, listing.ids):
             listing.left_out.add(file, reason)
         else:
             used_real_paths.add(entry.real)
-            listing.pictures[entry.place].append(file)
+            listing.pictures[entry.folder_index].append(file)
     # The folders that directly contain class folders.
     parents = {folder.parent for folder in folders} | {root}
     for entry in outside_or_hidden:
         if entry.real not in used_real_paths:  # otherwise it is used through a link
-            listing.left_out.add(entry.path, _why_beside(entry, parents))
+            listing.left_out.add(entry.path, _why_outside_or_hidden(entry, parents))
     for files in listing.pictures:
         # Compare the parts as strings, because Windows' paths ignore case.
         files.sort(key=lambda file: file.parts)
@@ -142,7 +144,7 @@ def _by_ending(folder: Path, preparation: int) -> list[Path]:
     return [f for f in files if f.suffix.lower() in formats.SECOND_SUFFIXES and f.name[0] != "."]
 
 
-def _examined(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
+def _why_unused(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
     """Return why a file is not used, or NO_MESSAGE. Adds the ids of a DICOM file to `ids`."""
     # A file is a picture if it has a picture's ending. A file with an unknown ending is a picture
     # if its first bytes show a picture format (`form`).
@@ -179,7 +181,7 @@ def _refusal(file: Path, white: float, form: str = "") -> Message:
         return Message.of(error) if isinstance(error, PictureRefused) else NO_MESSAGE
 
 
-def _too_new(file: Path, advice: str) -> Message:
+def _why_unused_by_old_version(file: Path, advice: str) -> Message:
     """Why versions 1 and 2 do not use a file."""
     suffix = file.suffix.lower()
     if (reason := reasons.by_suffix(file)) != reasons.UNKNOWN:
@@ -200,7 +202,7 @@ def _too_new(file: Path, advice: str) -> Message:
     )
 
 
-def _why_beside(entry: _Entry, parents: set[Path]) -> Message:
+def _why_outside_or_hidden(entry: _Entry, parents: set[Path]) -> Message:
     """Return why a file outside the class folders, or a hidden file, is not used."""
     if entry.is_hidden:
         return reasons.HIDDEN
@@ -217,11 +219,11 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
     The walk is depth-first. Links are followed only when no other entry waits, so that a picture is
     found at its real path before it is found through a link.
     """
-    places = {folder: place for place, folder in enumerate(folders)}
+    folder_indices = {folder: folder_index for folder_index, folder in enumerate(folders)}
     # Outside the requested folders, a link to a folder is followed only if it is one of these.
     needed = {*folders, *(folder.parent for folder in folders)}
     top = os.path.realpath(root)
-    waiting = [_Entry(root, top, places.get(root), FOLDER)]
+    waiting = [_Entry(root, top, folder_indices.get(root), FOLDER)]
     links: deque[_Entry] = deque()
     # For each real path: the index of the folder in which it was first found.
     known: dict[str, int] = {}
@@ -229,12 +231,16 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
         entry = waiting.pop() if waiting else _followed(links.popleft(), top)
         # Use each file or folder once. A second path to it is reported as a duplicate, either
         # within one class or across two classes.
-        if entry.place is not None and not entry.is_hidden and not entry.problem:
+        if entry.folder_index is not None and not entry.is_hidden and not entry.problem:
             if (first := known.get(entry.real)) is not None:
-                duplicate_reason = reasons.TWICE if first == entry.place else reasons.OTHER_CLASS
-                yield _Entry(entry.path, entry.real, entry.place, LINK, problem=duplicate_reason)
+                duplicate_reason = (
+                    reasons.TWICE if first == entry.folder_index else reasons.OTHER_CLASS
+                )
+                yield _Entry(
+                    entry.path, entry.real, entry.folder_index, LINK, problem=duplicate_reason
+                )
                 continue
-            known[entry.real] = entry.place
+            known[entry.real] = entry.folder_index
         if entry.what == FILE or entry.problem:
             yield entry
             continue
@@ -242,24 +248,24 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
         try:
             with os.scandir(entry.path) as inside:
                 children = [
-                    _child(entry, dir_entry, places) for dir_entry in sorted(inside, key=os.fspath)
+                    _child(entry, dir_entry, folder_indices)
+                    for dir_entry in sorted(inside, key=os.fspath)
                 ]
         except OSError as error:
-            why = (
-                reasons.FORBIDDEN
-                if isinstance(error, PermissionError)
-                else Message(str(error.strerror))
-            )
-            why = reasons.HIDDEN if entry.is_hidden else why
-            yield _Entry(entry.path, entry.real, entry.place, FOLDER, problem=why)
+            why = _why_unlistable(entry, error)
+            yield _Entry(entry.path, entry.real, entry.folder_index, FOLDER, problem=why)
             continue
         # Queue the folder's links for later, except hidden links and links to unneeded folders.
         for child in children:
             if child.what != LINK:
                 continue
             if child.is_hidden:
-                yield _Entry(child.path, child.real, child.place, is_hidden=True)
-            elif child.place is None and child.path not in needed and os.path.isdir(child.path):
+                yield _Entry(child.path, child.real, child.folder_index, is_hidden=True)
+            elif (
+                child.folder_index is None
+                and child.path not in needed
+                and os.path.isdir(child.path)
+            ):
                 yield _Entry(child.path, child.real, None, LINK, problem=reasons.BESIDE_PARTS)
             else:
                 links.append(child)
@@ -267,18 +273,29 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
         waiting += [child for child in reversed(children) if child.what != LINK]
 
 
-def _child(parent: _Entry, dir_entry: os.DirEntry[str], places: dict[Path, int]) -> _Entry:
-    """Make the entry for one name in the folder `parent`. The entry inherits the parent's `place`
-    unless it is a requested folder itself, and it is hidden if the parent is.
+def _why_unlistable(folder: _Entry, error: OSError) -> Message:
+    """Return the reason to report for a folder that cannot be listed."""
+    if folder.is_hidden:  # it would not be used anyway
+        return reasons.HIDDEN
+    return reasons.FORBIDDEN if isinstance(error, PermissionError) else Message(str(error.strerror))
+
+
+def _child(parent: _Entry, dir_entry: os.DirEntry[str], folder_indices: dict[Path, int]) -> _Entry:
+    """Make the entry for one name in the folder `parent`. The entry inherits the parent's
+    `folder_index` unless it is a requested folder itself, and it is hidden if the parent is.
     """
     path = parent.path / dir_entry.name
     name = dir_entry.name.lower()
     what = LINK if _is_link(dir_entry) else FOLDER if dir_entry.is_dir() else FILE
-    place = parent.place if what == FILE else places.get(path, parent.place)
+    folder_index = (
+        parent.folder_index if what == FILE else folder_indices.get(path, parent.folder_index)
+    )
     is_hidden = parent.is_hidden or name[0] == "." or name in (*SYSTEM_FOLDERS, *SYSTEM_FILES)
     # Pipes, sockets and devices are not regular files.
     problem = reasons.NO_FILE if what == FILE and not dir_entry.is_file() else NO_MESSAGE
-    return _Entry(path, os.path.join(parent.real, dir_entry.name), place, what, is_hidden, problem)
+    return _Entry(
+        path, os.path.join(parent.real, dir_entry.name), folder_index, what, is_hidden, problem
+    )
 
 
 def _is_link(entry: os.DirEntry[str]) -> bool:
@@ -295,14 +312,14 @@ def _followed(link: _Entry, top: str) -> _Entry:
     """
     real = os.path.realpath(link.real)
     if os.path.isfile(real):
-        return _Entry(link.path, real, link.place)
+        return _Entry(link.path, real, link.folder_index)
     problem = NO_MESSAGE
     if not os.path.isdir(real):
         problem = reasons.NO_FILE if os.path.exists(real) else _why_missing(real)
     elif Path(top).is_relative_to(real) or Path(link.real).is_relative_to(real):
         # The target contains the data folder or the link itself, so the walk would never end.
         problem = reasons.LOOP
-    return _Entry(link.path, real, link.place, LINK if problem else FOLDER, problem=problem)
+    return _Entry(link.path, real, link.folder_index, LINK if problem else FOLDER, problem=problem)
 
 
 def _why_missing(real: str) -> Message:

@@ -109,11 +109,12 @@ def groups_of(
     first, second = (patients, pattern_ids) if is_repeated else (pattern_ids, patients)
     ids = [a or b or c for a, b, c in zip(first, second, examinations, strict=True)]
     # Warn about the DICOM files for which no patient is known.
-    known = zip(headers, patients, pattern_ids, strict=True)
+    unknown = sum(
+        header is not None and not (patient or pattern_id)
+        for header, patient, pattern_id in zip(headers, patients, pattern_ids, strict=True)
+    )
     notes = []
-    if unknown := sum(
-        header is not None and not (patient or name) for header, patient, name in known
-    ):
+    if unknown:
         text = (
             f"{unknown:,} DICOM files have no PatientID, or the same one in all, as after"
             " anonymising; only the files of an examination are held out together, if they name"
@@ -122,16 +123,16 @@ def groups_of(
         )
         notes.append(Message(f"{text}, or set data.groups", page=text))
     # Warn about the other pictures that the patterns do not match.
-    without = sum(
+    unmatched = sum(
         not group_id and header is None for group_id, header in zip(ids, headers, strict=True)
     )
-    if patterns and without:
+    if patterns and unmatched:
         notes.append(
             Message(
-                f"{without:,} images have no id where data.groups expects it"
+                f"{unmatched:,} images have no id where data.groups expects it"
                 f" ({', '.join(patterns)}); each counts as its own group. If they belong together,"
                 " rename them, or ask the job's author to add your pattern",
-                page=f"{without:,} images have no id where the study expects it"
+                page=f"{unmatched:,} images have no id where the study expects it"
                 f" ({', '.join(patterns)}); each counts as its own group. If they belong together,"
                 " rename them",
             )
@@ -148,7 +149,9 @@ def telling(ids: Sequence[str]) -> list[str]:
 
 
 def _ids(classes: Sequence[Sequence[PurePath]], pattern: str) -> list[tuple[int, str]]:
-    """The class and the id of each picture that has one."""
+    """Return the class and the id of each picture that has one. A subfolder's name is always an id,
+    and a part of a file's name only if it has a digit.
+    """
     return [
         (label, group_id)
         for label, paths in enumerate(classes)

@@ -53,7 +53,8 @@ from learner.job.bases import feature_folders
 if TYPE_CHECKING:
     from gossipd.bases.encoder import Cut, Encoder
 
-# Raise the number when `seen`, `Encoder` or the constants below give other bytes for a record.
+# The cache's file. Raise its number when the decoding of pictures (`Look.seen`), `Encoder` or the
+# constants below give other bytes for a record.
 FILE = "features-1.db"
 # Prefixes for the keys of features that are computed in another way: each text by itself, from the
 # whole record, or from a picture that was decoded at a reduced size. No UTF-8 text has these bytes.
@@ -124,7 +125,8 @@ class Frozen:
         damaged: dict[Path, PictureDamaged] = {}
         # Newer versions of the preprocessing decode a JPEG at a reduced size. That gives other
         # features, so these need other stamps and keys.
-        reduced = OF_REDUCED if least_side(look.preparation) else b""
+        may_reduce = least_side(look.preparation) > 0
+        reduced = OF_REDUCED if may_reduce else b""
 
         def stamp(index: int) -> bytes:
             return reduced + _stamp(files[index], look)
@@ -372,6 +374,7 @@ def marked(
     files: Sequence[Path], look: Look, side: int = 0
 ) -> Iterator[tuple[Any, bytes] | PictureDamaged]:
     """Decode each picture for a base whose input is `side` pixels wide, and compute its mark."""
+    # The side to which decoding may shrink a large JPEG; 0 in versions that never shrink.
     default_side = least_side(look.preparation)
     for file, picture in zip(files, look.each_seen(files, side), strict=True):
         if isinstance(picture, PictureDamaged):
@@ -381,11 +384,10 @@ def marked(
         # and the default decoding might shrink this picture, decode it again in the default way.
         may_be_smaller = 0 < default_side < side and min(picture.size) >= 2 * default_side
         (at_default_side,) = look.each_seen([file]) if may_be_smaller else [picture]
-        yield (
-            at_default_side
-            if isinstance(at_default_side, PictureDamaged)
-            else (picture, mark_of(at_default_side))
-        )
+        if isinstance(at_default_side, PictureDamaged):
+            yield at_default_side
+        else:
+            yield picture, mark_of(at_default_side)
 
 
 def mark_of(picture: Any) -> bytes:

@@ -64,18 +64,18 @@ class Store:
         self._source = source
         self._db: sqlite3.Connection | None = None
         # The source's stamps from its last reading that have not been seen again yet, with their
-        # keys.
-        self._listed: dict[bytes, bytes] = {}
-        self._values: dict[bytes, bytes] = {}  # values that are not written yet, by key
-        self._uses: dict[bytes, bytes] = {}  # keys that are not written yet, by stamp
+        # keys. `finish` deletes those that remain.
+        self._unseen_stamps: dict[bytes, bytes] = {}
+        self._unwritten_values: dict[bytes, bytes] = {}  # by key
+        self._unwritten_uses: dict[bytes, bytes] = {}  # the key of each stamp
         self._written_at = time.monotonic()
         self.damaged = set[bytes]()
         self.problem = ""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it is not stored. Raises Damaged."""
-        if key in self._values:
-            return self._values[key]
+        if key in self._unwritten_values:
+            return self._unwritten_values[key]
         for checksum, value in self._rows("SELECT checksum, value FROM features WHERE key=?", key):
             if isinstance(value, bytes) and checksum == zlib.crc32(key + value):
                 return value
@@ -84,36 +84,40 @@ class Store:
 
     def begin(self) -> None:
         """Read what the source has used the last time. Raises Damaged."""
-        self._listed = dict(self._rows("SELECT stamp, key FROM uses WHERE source=?", self._source))
+        self._unseen_stamps = dict(
+            self._rows("SELECT stamp, key FROM uses WHERE source=?", self._source)
+        )
 
     def by_stamp(self, stamp: bytes) -> bytes | None:
         """Return the value that this stamp had in the last reading, or None. The value stays in
         use.
         """
-        key = self._listed.get(stamp)
-        if (value := self.get(key) if isinstance(key, bytes) else None) is not None:
-            del self._listed[stamp]
+        key = self._unseen_stamps.get(stamp)
+        if not isinstance(key, bytes):  # the stamp is unknown, or its row is damaged
+            return None
+        if (value := self.get(key)) is not None:
+            del self._unseen_stamps[stamp]
         return value
 
     def use(self, stamp: bytes, key: bytes, new: bytes | None = None) -> None:
         """Record that the source uses the value of `key`. Pass the value as `new` to store it."""
-        self._listed.pop(stamp, None)
-        self._uses[stamp] = key
+        self._unseen_stamps.pop(stamp, None)
+        self._unwritten_uses[stamp] = key
         if new is not None:
-            self._values[key] = new
+            self._unwritten_values[key] = new
 
     def write_if_due(self) -> None:
         """Write if WRITE_EVERY_S have passed, or MAX_WAITING values wait. Raises Damaged."""
         is_due = time.monotonic() - self._written_at > WRITE_EVERY_S
-        if is_due or len(self._uses) >= MAX_WAITING:
+        if is_due or len(self._unwritten_uses) >= MAX_WAITING:
             self.write()
 
     def write(self) -> None:
         """Write what is new. Raises Damaged."""
-        values = self._values
-        uses = self._uses
-        self._values = {}
-        self._uses = {}
+        values = self._unwritten_values
+        uses = self._unwritten_uses
+        self._unwritten_values = {}
+        self._unwritten_uses = {}
         with self._guarded(), self._opened() as db:
             db.execute("REPLACE INTO sources VALUES (?, ?)", (self._source, time.time()))
             rows = ((key, zlib.crc32(key + value), value) for key, value in values.items())
@@ -128,7 +132,7 @@ class Store:
         self.write()
         with self._guarded(), self._opened() as db:
             before = db.total_changes
-            gone = ((self._source, stamp) for stamp in self._listed)
+            gone = ((self._source, stamp) for stamp in self._unseen_stamps)
             db.executemany("DELETE FROM uses WHERE source=? AND stamp=?", gone)
             old = time.time() - UNUSED_S
             db.execute("DELETE FROM sources WHERE read_at < ?", (old,))
@@ -143,6 +147,7 @@ class Store:
         self._db = None
 
     def _rows(self, query: str, argument: bytes) -> list[Any]:
+        """Run a query. The result is empty after an error that `_guarded` only records."""
         rows = []
         with self._guarded():
             rows = self._opened().execute(query, (argument,)).fetchall()
@@ -150,8 +155,8 @@ class Store:
 
     def _opened(self) -> sqlite3.Connection:
         if self._db is None:
-            # Open it only if it is new: closing any descriptor of a file releases this process's
-            # locks on it.
+            # Create the file before SQLite does, so that only this user can read it. Do not open an
+            # existing file here: closing any descriptor of a file releases this process's locks.
             if not self._file.exists():
                 os.close(open_private(self._file, os.O_RDWR | os.O_CREAT))
             db = sqlite3.connect(self._file, timeout=LOCKED_S)
@@ -175,6 +180,7 @@ class Store:
         except OSError as error:
             self.problem = error.strerror or str(error)
         except (sqlite3.Error, UnicodeDecodeError) as error:
+            # The low byte of SQLite's extended error code is its primary code.
             if getattr(error, "sqlite_errorcode", 0) & 0xFF in NOT_DAMAGED:
                 self.problem = str(error)
                 return

@@ -42,7 +42,9 @@ class Records:
     groups: Digests | None = None  # of the persons' ids
     grouped_by: str = ""  # the column or setting that gives these ids
     names: Digests | None = None  # of the files' names, which stay when a picture is saved anew
-    has_halves: bool = True  # whether the keys are from rows of numbers (`digests.of_rows`)
+    # Whether each key has two halves: one hashes the even columns of the inputs, and the other the
+    # odd columns. Keys of rows of numbers have them (`digests.of_rows`).
+    has_halves: bool = True
 
     def __len__(self) -> int:
         return len(self.keys)
@@ -86,16 +88,20 @@ class Records:
         if not self.has_halves or len(self) < 2:
             return False
         sampled_keys = self.keys
+        sampled_share = 1.0
         if len(self) > SAMPLED:
-            sampled_keys = sampled_keys[
-                sampled_keys * ODD < numpy.uint64(2**64 * SAMPLED // len(self))
-            ]
-        share = 1.0 if len(self) <= SAMPLED else SAMPLED / len(self)
-        if len(different := numpy.unique(sampled_keys)) < 2:
+            # Sample by the key, so that the order of the records does not change the sample.
+            is_sampled = self.keys * ODD < numpy.uint64(2**64 * SAMPLED // len(self))
+            sampled_keys = self.keys[is_sampled]
+            sampled_share = SAMPLED / len(self)
+        if len(distinct := numpy.unique(sampled_keys)) < 2:
             return True
-        first, second = map(_chance_of_equal, digests.halves(different))
-        is_one_input = max(first, second) == 1.0
-        return is_one_input or len(different) / share * first * second >= EQUAL_BY_CHANCE
+        first_chance, second_chance = map(_chance_of_equal, digests.halves(distinct))
+        # If one half is the same in all keys, as with a single input, no estimate is possible.
+        has_constant_half = max(first_chance, second_chance) == 1.0
+        # With independent halves, two people have the same key with the product of both chances.
+        expected_equals = len(distinct) / sampled_share * first_chance * second_chance
+        return has_constant_half or expected_equals >= EQUAL_BY_CHANCE
 
     def counted(self, is_test: Mask | None) -> Records:
         """Return the records with distinct keys for equal records, by numbering them. The records
@@ -134,9 +140,11 @@ class Units:
         """
         if self.of_record is None:
             return labels
+        # Rank the classes, with 0 for the rarest. Each unit takes the lowest rank of its records.
         by_rarity = numpy.argsort(numpy.bincount(labels), kind="stable")
+        rank_of_class = numpy.argsort(by_rarity)
         ranks = numpy.full(len(self), len(by_rarity) - 1)
-        numpy.minimum.at(ranks, self.of_record, numpy.argsort(by_rarity)[labels])
+        numpy.minimum.at(ranks, self.of_record, rank_of_class[labels])
         rarest: Numbers = by_rarity[ranks]
         return rarest
 
@@ -148,11 +156,13 @@ def units_of(records: Records) -> Units:
         if not has_equals:
             return Units(records.keys)
         return Units(*numpy.unique(records.keys, return_inverse=True))
-    keys, group = numpy.unique(records.groups, return_inverse=True)
+    group_keys, group_of_record = numpy.unique(records.groups, return_inverse=True)
     if not has_equals:
-        return Units(keys, group)
-    first, unit = numpy.unique(_first_linked(records.keys, group, len(keys)), return_inverse=True)
-    return Units(keys[first], unit[group])
+        return Units(group_keys, group_of_record)
+    # Groups that share a record become one unit, which takes the key of its first group.
+    linked = _first_linked(records.keys, group_of_record, len(group_keys))
+    first_groups, unit_of_group = numpy.unique(linked, return_inverse=True)
+    return Units(group_keys[first_groups], unit_of_group[group_of_record])
 
 
 def with_groups(records: Records, groups: Digests, has_id: Mask, name: str) -> Records:
@@ -160,28 +170,33 @@ def with_groups(records: Records, groups: Digests, has_id: Mask, name: str) -> R
     return replace(records, groups=numpy.where(has_id, groups, records.keys), grouped_by=name)
 
 
-def _first_linked(keys: Digests, group: Numbers, count: int) -> Numbers:
+def _first_linked(keys: Digests, group_of_record: Numbers, count: int) -> Numbers:
     """Find connected groups, where equal records are the edges. Return for each of `count`
     groups the lowest group number in its component."""
+    # List each distinct pair (key, group) once. To do so, number the keys, and encode a pair as one
+    # integer.
     key = numpy.unique(keys, return_inverse=True)[1]
-    key, group = numpy.divmod(digests.different(key * count + group), count)
-    sharing = numpy.bincount(key)[key]
-    is_link = (sharing > 1) & (sharing <= MAX_SHARING)
+    key, group = numpy.divmod(digests.different(key * count + group_of_record), count)
+    # Keep the pairs whose key links several groups, and number their keys from 0 again.
+    groups_with_key = numpy.bincount(key)[key]
+    is_link = (groups_with_key > 1) & (groups_with_key <= MAX_SHARING)
     key = numpy.unique(key[is_link], return_inverse=True)[1]
     group = group[is_link]
-    first = numpy.arange(count)
-    # Label propagation: give each group the lowest label among its linked groups, until nothing
-    # changes.
+    # Label propagation. A group's *label* is the lowest group known to be connected to it.
+    labels = numpy.arange(count)
     while True:
-        of_key = numpy.full(len(key), count)
-        lower = first.copy()
-        numpy.minimum.at(of_key, key, first[group])
-        numpy.minimum.at(lower, first[group], of_key[key])
-        while not numpy.array_equal(lower[lower], lower):
-            lower = lower[lower]
-        if numpy.array_equal(lower, first):
-            return first
-        first = lower
+        # Each key takes the lowest label of its groups, and passes it to the groups that these
+        # labels name.
+        label_of_key = numpy.full(len(key), count)
+        next_labels = labels.copy()
+        numpy.minimum.at(label_of_key, key, labels[group])
+        numpy.minimum.at(next_labels, labels[group], label_of_key[key])
+        # Follow chains of labels to their end: if 5 has the label 3, and 3 has 1, then 5 gets 1.
+        while not numpy.array_equal(next_labels[next_labels], next_labels):
+            next_labels = next_labels[next_labels]
+        if numpy.array_equal(next_labels, labels):
+            return labels
+        labels = next_labels
 
 
 def _chance_of_equal(values: Digests) -> float:

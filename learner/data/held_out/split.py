@@ -32,7 +32,15 @@ import numpy
 from gossipd.messages import Message, Remedy
 from learner.data.held_out import changes, digests, drawing
 from learner.data.held_out.digests import Digests, Mask, Numbers, among
-from learner.data.held_out.history import HELD_OUT, TRAINING, UNUSED, History, Past, Sides
+from learner.data.held_out.history import (
+    HELD_OUT,
+    TRAINING,
+    UNUSED,
+    ByPosition,
+    History,
+    Past,
+    Sides,
+)
 from learner.data.held_out.records import Records, Units, units_of
 from learner.errors import LearnerError
 from learner.metadata.fingerprints import one_way
@@ -73,12 +81,11 @@ class Wanted:
         """The fraction of the records that is held out: `holdout`, or less if that would exceed
         `most` records.
         """
-        # With differential privacy, one more record must not change the share, so the count is
-        # rounded up to a power of two below.
         count = len(self.strata)
-        return min(
-            self.holdout, self.most / (1 << count.bit_length() if self.is_private else count)
-        )
+        if self.is_private:
+            # One more record should not change the share, so use the next higher power of two.
+            count = 1 << count.bit_length()
+        return min(self.holdout, self.most / count)
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,11 +101,9 @@ class Split:
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     """Split the records. `past` is None outside a run. Raises LearnerError (data) if nothing can be
     held out."""
-    # 1. Prepare the records. If records can be equal by chance, `counted` gives equal records
-    # different hashes. A run keeps the choice that it has stored.
-    before = past.history if past is not None else None
-    summary = past.summary if past is not None else None
-    stored = before or summary
+    # 1. Prepare the records. If different people often have equal inputs, `counted` gives equal
+    # records different hashes. A run keeps the choice that it has stored.
+    stored = (past.history or past.summary) if past is not None else None
     is_counted = stored.is_counted if stored is not None else records.are_equal_by_chance()
     if is_counted:
         records = records.counted(wanted.is_test)
@@ -110,18 +115,20 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     if fixed_held_out is None and not is_own_data:
         fixed_held_out = _draw_held_out(units, wanted)
     reading = _hash_of_inputs(records, fixed_held_out, wanted.share)
-    # 2. Find out what the run has trained on. If there is no stored history, reconstruct it: for a
-    # run of an earlier release, or from the summary.
-    if past is not None and past.by_position is not None:
-        before = _of_earlier_release(records, wanted, past, reading)
-    if summary is not None:
-        before = _from_summary(records, fixed_held_out, summary)
-    is_lost = past is not None and past.is_lost
-    doubt = before.doubt if before else LOST if is_lost else ""
 
-    # 3. Choose the sides. There are four cases. In the first, nothing has changed since this very
-    # run stored its history.
-    if before is not None and before.reading == reading and not (past and past.is_inherited):
+    # 2. Find out what the run has trained on.
+    before = (
+        None if past is None else _history_before(past, records, wanted, fixed_held_out, reading)
+    )
+    if before is not None:
+        doubt = before.doubt
+    else:
+        doubt = LOST if past is not None and past.is_lost else ""
+
+    # 3. Choose the sides. There are four cases.
+    is_from_earlier_run = past is not None and past.is_inherited
+    if before is not None and before.reading == reading and not is_from_earlier_run:
+        # Nothing has changed since this very run stored its history.
         sides = before.sides
     elif fixed_held_out is not None:
         # The source or the job decides the split.
@@ -164,6 +171,19 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     )
     notes = _notes(now, units, wanted) if wanted.by_record or past is not None else []
     return Split(now, units, changed, tuple(notes))
+
+
+def _history_before(
+    past: Past, records: Records, wanted: Wanted, fixed_held_out: Mask | None, reading: str
+) -> History | None:
+    """Return the run's stored history, or reconstruct it. Return None if the run is new, or if its
+    history is lost for good.
+    """
+    if past.summary is not None:  # only the summary is left, as after a restore from a backup
+        return _from_summary(records, fixed_held_out, past.summary)
+    if past.by_position is not None:
+        return _of_earlier_release(records, wanted, past, reading)
+    return past.history
 
 
 def _decided_by(wanted: Wanted, before: History | None, *, is_own: bool) -> str:
@@ -226,10 +246,10 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
     old_run = past.by_position
     count = len(records)
 
-    def held_of(first: int) -> Mask:
-        """Return the records that the earlier release held out if the data had `first` rows."""
-        share = min(old_run.holdout, wanted.most / first)
-        return drawing.by_position(wanted.strata[:first], share, old_run.seed)
+    def held_of(rows: int) -> Mask:
+        """Return the records that the earlier release held out if the data had so many rows."""
+        share = min(old_run.holdout, wanted.most / rows)
+        return drawing.by_position(wanted.strata[:rows], share, old_run.seed)
 
     held = held_of(count) if wanted.is_test is None else wanted.is_test
     history = _next_history(records, held.astype(numpy.uint8), None)
@@ -243,19 +263,8 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
     # The data have changed, which the empty fingerprint says. The source still decides the sides.
     if wanted.is_test is not None:
         return replace(history, fingerprint="")
-    # The data have changed. Assume that rows were appended, and find the earlier numbers of rows
-    # that give the known number of training records. Because of rounding, there may be several.
-    estimated_size = int(
-        min(old_run.samples / (1 - old_run.holdout), old_run.samples + wanted.most)
-    )
-    candidate_sizes = range(
-        max(estimated_size - 1, old_run.samples + 1), min(count, estimated_size + 12)
-    )
-    matching_sizes = [
-        n
-        for n in candidate_sizes
-        if n - math.ceil(min(old_run.holdout * n, wanted.most) - 1e-9) == old_run.samples
-    ]
+    # The data have changed. Assume that rows were appended.
+    matching_sizes = _earlier_sizes(old_run, wanted.most, count)
     # If no size fits, any record may have been trained on. The same holds for pictures (`names`),
     # because new files can be anywhere in a folder's order.
     if not matching_sizes or records.names is not None:
@@ -270,10 +279,24 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
     return replace(history, sides=sides, keys=keys, groups=groups, fingerprint="", doubt=APPENDED)
 
 
+def _earlier_sizes(old_run: ByPosition, max_held_out: float, count: int) -> list[int]:
+    """List the numbers of rows below `count` that would have given the old run its number of
+    training records. Because of rounding, there may be several.
+    """
+    training = old_run.samples
+    estimate = int(min(training / (1 - old_run.holdout), training + max_held_out))
+    candidates = range(max(estimate - 1, training + 1), min(count, estimate + 12))
+    return [
+        size
+        for size in candidates
+        if size - math.ceil(min(old_run.holdout * size, max_held_out) - 1e-9) == training
+    ]
+
+
 def _from_summary(records: Records, fixed: Mask | None, summary: History) -> History | None:
     """Rebuild a run's history from its summary. Return None if the records have changed since."""
     reading = _hash_of_inputs(records, fixed, summary.share)
-    if one_way(reading) != summary.reading:
+    if one_way(reading) != summary.reading:  # a summary stores this hash hashed once more
         return None
     hashed = _next_history(records, summary.sides, None)
     return replace(
@@ -337,7 +360,8 @@ def _without(some: Digests, others: Digests) -> Digests:
 
 def _describe_change(before: History, now: History) -> str:
     """Describe for the owner how the data or their split have changed."""
-    new, gone = (int((~among(a.keys, b.keys)).sum()) for a, b in ((now, before), (before, now)))
+    new = int((~among(now.keys, before.keys)).sum())
+    gone = int((~among(before.keys, now.keys)).sum())
     # A corrected record shows as one hash that is gone and one that is new.
     corrected = min(new, gone)
     counts = {"more": len(now.keys) - len(before.keys), "fewer": len(before.keys) - len(now.keys)}
@@ -346,6 +370,7 @@ def _describe_change(before: History, now: History) -> str:
         words.append(f"{corrected:,} corrected or replaced")
     what = f"records: {', '.join(words)}"
     if not words:
+        # A history without a fingerprint is from an earlier release, which kept only a count.
         what = "the records' targets, groups or sides" if before.fingerprint else "their number"
     held = int((now.sides == HELD_OUT).sum())
     return f"the data have changed ({what}; {held:,} are held out now); {NOT_COMPARED}"
@@ -376,7 +401,7 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
                 Remedy(ANEW, page=ANEW_ON_PAGE),
             )
         )
-    elif units.of_record is not None:
+    elif units.of_record is not None:  # units may have several records
         # The held-out records whose unit also has a training record.
         leaked = units.for_records(units.having(now.sides == TRAINING)) & held
         if leaked.sum() == held_count and wanted.is_test is not None:

@@ -9,7 +9,11 @@ them. *Odd* cells are neither empty nor of the column's kind.
 The job describes a numeric column by its `typical` value and its `spread` (standard deviation); a
 spread of 0 gives no scale to compare with. A category may have hash *buckets*, which take the
 values that the job does not list. The column that the model learns to predict has `predict` set.
-MOSTLY is the fraction that counts as nearly all rows, so `1 - MOSTLY` means "a few rows".
+MOSTLY is the fraction that counts as nearly all rows.
+
+`Cells` is one column as it was read, with its distinct `texts` and the `counts` of their rows.
+`rules` parses single cells, and `suspicions` has the statistical tests. `known` is always a sample
+of a column's numbers, without the missing ones.
 
 For example, the job lists the values "female" and "male", and the owner's table has "f" and "m".
 The owner then writes `sex = {female = "f", male = "m"}` under [data.values]. An empty entry,
@@ -102,9 +106,11 @@ class Conversion:
     notes: list[Note] = field(default_factory=list)
 
     def before_labels(self, cells: Cells) -> Cells:
-        """If some cells have the job's value labels, replace the owner's words now, before the
-        labels are turned into codes. Later, `values` would mistake such a code for one of the
-        owner's words.
+        """Replace the owner's words early, if some cells have the job's *value labels* (names for
+        its codes, such as "female" for 1).
+
+        The caller turns these labels into codes next. After that, `values` would mistake such a
+        code for one of the owner's words.
         """
         words = self.own.values.get(self.name)
         if not words or by_labels(cells, self.column, all_words(words)) is None:
@@ -116,8 +122,9 @@ class Conversion:
         return cells
 
     def values(self, cells: Cells, empty: Mask) -> Numbers:
-        """Convert the cells to numbers, in the form of `table_fit.Fit.values`. `empty` marks the
-        rows without a value.
+        """Convert the cells to float64 [n], with NaN for a missing value. A category becomes its
+        index, a date its days since 2000, and a text its hash. `empty` marks the rows without a
+        value.
         """
         self._check_brackets()
         # Report spreadsheet errors such as #DIV/0!. `cells.texts` may also list texts that occur
@@ -274,8 +281,8 @@ class Conversion:
         }
 
         def place(text: str) -> float:
-            if (known := index_by_word.get(word := folded(text))) is not None:
-                return known
+            if (index := index_by_word.get(word := folded(text))) is not None:
+                return index
             if rules.is_missing(text):
                 return math.nan
             return len(column.values) + bucket(word, column.buckets) if column.buckets else -1.0
@@ -296,40 +303,31 @@ class Conversion:
         return cells.converted(place_of.get)
 
     def _report_unlisted_values(
-        self, counts: dict[str, int], others: dict[str, int], absent: list[str]
+        self, counts: dict[str, int], unlisted: dict[str, int], absent: list[str]
     ) -> None:
         """Report the values that the job does not list, as a note or as a problem.
 
-        `counts` has the rows of each value in the table, and `others` has the unlisted values among
-        them. `absent` are the job's values that the table lacks.
+        `counts` has the rows of each value in the table, and `unlisted` has those that the job does
+        not list. `absent` are the job's values that the table lacks.
         """
         column = self.column
-        unlisted_rows = sum(others.values())
+        unlisted_rows = sum(unlisted.values())
         filled_rows = sum(counts.values())
         # The owner has answered already: by an empty entry in data.values, or by mapping words to
         # all of the unlisted values.
-        is_answered = self.name in self.own.values and not self.own.values[self.name]
-        is_answered = is_answered or others.keys() <= self.further_values().keys()
+        is_confirmed = self.name in self.own.values and not self.own.values[self.name]
+        is_answered = is_confirmed or unlisted.keys() <= self.further_values().keys()
         # 1. A column with many buckets expects unlisted values. Add a note only if the job lists
         # many values, and still hardly any row has one of them.
         if column.buckets >= rules.MANY_BUCKETS:
-            if (
-                unlisted_rows > MOSTLY * filled_rows
-                and len(column.values) >= MAX_HINTED
-                and not is_answered
-            ):
-                few = f"few of yours ({named([*others], 3)}) are among"
-                examples = named(column.values, 3)
-                self._note(
-                    f"{few} the job's values ({examples})",
-                    "check that they are written alike",
-                    page=f"{few} the study's values ({examples})",
-                )
+            are_mostly_unlisted = unlisted_rows > MOSTLY * filled_rows
+            if are_mostly_unlisted and len(column.values) >= MAX_HINTED and not is_answered:
+                self._note_few_listed([*unlisted])
             return
         # 2. Guess the cause, to offer the right remedy: other numeric codes (1/2 for 0/1), or other
         # words for the values that the table lacks.
-        subject = named([f"{text} ({counted(count, 'row')})" for text, count in others.items()])
-        subject += " is not" if len(others) == 1 else " are not"
+        subject = named([f"{text} ({counted(count, 'row')})" for text, count in unlisted.items()])
+        subject += " is not" if len(unlisted) == 1 else " are not"
         seems_other_coding = self.name not in self.own.values and suspicions.is_other_coding(
             _sorted_numbers(counts), _sorted_numbers(column.values)
         )
@@ -342,7 +340,7 @@ class Conversion:
         are_all_unlisted = unlisted_rows == filled_rows and len(column.values) > 1
         # 3. Decide. A few unlisted rows are normal if the column has buckets, and the table has all
         # listed values.
-        if column.buckets and not absent and unlisted_rows <= (1 - MOSTLY) * filled_rows:
+        if column.buckets and not absent and _are_few(unlisted_rows, filled_rows):
             return
         # An input column only gets a note, unless it seems to be coded in another way and the owner
         # has not answered.
@@ -367,6 +365,16 @@ class Conversion:
             f"{subject} in the job ({listed})", *remedies, page=f"{subject} in the study ({listed})"
         )
         self._refuse(message, reasons.VALUES)
+
+    def _note_few_listed(self, unlisted: list[str]) -> None:
+        """Note that hardly any row has one of the job's values."""
+        few = f"few of yours ({named(unlisted, 3)}) are among"
+        examples = named(self.column.values, 3)
+        self._note(
+            f"{few} the job's values ({examples})",
+            "check that they are written alike",
+            page=f"{few} the study's values ({examples})",
+        )
 
     def _answers(self, cells: Cells, empty: Mask) -> Numbers:
         """Convert a yes/no column."""
@@ -411,7 +419,8 @@ class Conversion:
         # If most cells are numbers, they count days or seconds from some origin. `rules.days` has
         # read them as a spreadsheet's days. Ask the owner if that gives dates far from the job's,
         # or fails for more than a few cells.
-        if (~numpy.isnan(numbers)).sum() > (~empty).sum() / 2 and self.column.spread:
+        are_mostly_numbers = (~numpy.isnan(numbers)).sum() > (~empty).sum() / 2
+        if are_mostly_numbers and self.column.spread:
             number_sample = suspicions.known_sample(numbers)
             likely_convention = (
                 suspicions.likely_count(number_sample, self.column) if len(number_sample) else ""
@@ -420,8 +429,10 @@ class Conversion:
             is_far = likely_convention != SPREADSHEET and suspicions.are_far(
                 median, self.column, 2.0
             )
-            if is_far or odd.sum() > (1 - MOSTLY) * (~empty).sum():
-                self._ask_for_count(float(numbers[~numpy.isnan(numbers)][0]), likely_convention)
+            if is_far or not _are_few(odd.sum(), (~empty).sum()):
+                self._ask_for_date_origin(
+                    float(numbers[~numpy.isnan(numbers)][0]), likely_convention
+                )
                 return numpy.full(len(values), numpy.nan)
         if odd.any():
             self._report_odd_cells(cells, odd, empty, "write dates as 2024-03-21")
@@ -435,8 +446,10 @@ class Conversion:
             self._note(f"{both} in the job", "check the years", page=f"{both} in the study")
         return values
 
-    def _ask_for_count(self, example: float, likely: str) -> None:
-        """Refuse dates that are stored as numbers, and ask the owner from which day they count."""
+    def _ask_for_date_origin(self, example: float, likely: str) -> None:
+        """Refuse dates that are stored as numbers, and ask the owner from which day they count.
+        `likely` is the convention that fits, such as 'days from 1970', or ''.
+        """
         how = (
             f"they fit the job's dates as {likely}"
             if likely
@@ -512,7 +525,7 @@ class Conversion:
         if not any(map(has_spaced_number, cells.texts)):
             return values
         odd = numpy.isnan(values) & ~empty
-        if odd.sum() <= (1 - MOSTLY) * (~empty).sum() or not self.column.spread:
+        if _are_few(odd.sum(), (~empty).sum()) or not self.column.spread:
             self._note(
                 f"numbers with a space between thousands need data.preparation = {SPACED}",
                 Remedy(
@@ -529,19 +542,19 @@ class Conversion:
         counts = {number_text(code): int((values == code).sum()) for code in codes}
         return suspicions.code_question(self.name, counts, are_numbers=True)
 
-    def _refuse_far_numbers(self, known: Numbers, times: str, on_codes: Message) -> None:
+    def _refuse_far_numbers(self, known: Numbers, times: str, code_question: Message) -> None:
         """Refuse numbers that are far from the job's, and name the likely cause.
 
-        `times` is the text from `suspicions.other_unit`. `on_codes` is the question about codes for
-        missing values, or is empty.
+        `times` gives the ratio to the job's numbers, such as ' (81 times)', or is blank.
+        `code_question` asks about codes for missing values, or is empty.
         """
         median, typical = suspicions.middle(known, self.column)
         both = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)}"
         text = f"{both} in the job{times.rstrip()}:"
         page = f"{both} in the study{times.rstrip()}:"
         # With a median of 0, the zeros may stand for missing values.
-        if not on_codes and median == 0:
-            on_codes = self._question_about_codes([0.0], known)
+        if not code_question and median == 0:
+            code_question = self._question_about_codes([0.0], known)
         has_one_level = len(self.column.levels) == 1
         if has_one_level:
             text += " the job's author had no other number, and can write its typical and spread."
@@ -549,8 +562,8 @@ class Conversion:
         # Name the first cause that applies: codes for missing values, a unit that changes within
         # the table, a job that knows only one number, or another unit. Each message ends by asking
         # for a conversion factor.
-        if on_codes:
-            cause = suffixed(on_codes, ".")
+        if code_question:
+            cause = suffixed(code_question, ".")
         elif end := suspicions.fitting_end(known, self.column):
             cause = Message(
                 f"the {end} rows seem to fit.",
@@ -579,16 +592,17 @@ class Conversion:
         """
         if self.name in self.own.values or not len(known):
             return False
+        # Only small whole numbers can be the codes of answers on a form.
         if not suspicions.are_answers([known.min(), known.max()]):
             return False
         own = numpy.unique(known).tolist()
-        jobs = sorted(self.column.levels)
+        job_levels = sorted(self.column.levels)
         # A code for a missing value is not one of the answers.
         codes = suspicions.missing_codes(known)
-        own = [number for number in own if number not in codes or number in jobs]
+        own = [number for number in own if number not in codes or number in job_levels]
         here = f"has {named([*map(number_text, own)], 10)} here"
-        levels = [*map(number_text, jobs)]
-        if jobs:
+        levels = [*map(number_text, job_levels)]
+        if job_levels:
             text = f"{here}, {named(levels, 10)} in the job"
             page = f"{here}, {named(levels, 10)} in the study"
         else:
@@ -597,7 +611,7 @@ class Conversion:
             page = f"{here}, unlike the study's {usual}"
         match_codes = self._own_words("if only the codes differ, ", levels or ["the job's code"])
         # Strong evidence is a problem. Weaker evidence, below, is only a note.
-        if suspicions.is_other_coding(own, jobs):
+        if suspicions.is_other_coding(own, job_levels):
             confirm = self._confirm_values("if they mean what they say, ")
             message = Message(text, confirm, match_codes, page=page)
             self._refuse(message, reasons.UNCLEAR, is_guess=True)
@@ -641,7 +655,7 @@ class Conversion:
         finding += f" ({self.table.places(odd)})"
         # A few odd cells become missing values, with a note. So do any number of them in a column
         # without a spread. Otherwise they are a problem.
-        if count <= (1 - MOSTLY) * int((~empty).sum()) or not self.column.spread:
+        if _are_few(count, int((~empty).sum())) or not self.column.spread:
             message = Message(finding, "missing values for the model")
             self.notes.append(Note(self.name, message, names_lines=True))
             return
@@ -654,6 +668,11 @@ class Conversion:
             Remedy(f"else {otherwise.terminal}", page=f"else {otherwise.page}"),
         )
         self.problems.append(Problem(self.name, message, reasons.KIND, names_lines=True))
+
+
+def _are_few(rows: int, filled_rows: int) -> bool:
+    """Whether `rows` are so few that the others are still nearly all of the filled rows."""
+    return rows <= (1 - MOSTLY) * filled_rows
 
 
 def _number(text: str, *units: str) -> float | None:

@@ -57,8 +57,10 @@ class Cells:
     def _numbers_as_texts(self) -> Cells:
         assert self.numbers is not None
         different, places = numpy.unique(self.numbers, return_inverse=True)
-        is_long = self.are_codes and (abs(different) >= EXACT).any()
-        if is_long and not (different > numpy.floor(different)).any():
+        # A float64 has rounded very long ids, so take their texts from the file. A column with
+        # fractions has measurements, not ids.
+        has_lost_digits = self.are_codes and (abs(different) >= EXACT).any()
+        if has_lost_digits and not (different > numpy.floor(different)).any():
             return self.written.with_texts(lambda text: "" if is_missing(text) else text)
         return Cells(None, tuple(map(number_text, different.tolist())), places)
 
@@ -76,26 +78,27 @@ class Cells:
     @cached_property
     def counts(self) -> dict[str, int]:
         """How many rows have each text; '' is an empty cell."""
-        same = self.as_texts
-        assert same.places is not None
-        rows_of_text = numpy.bincount(same.places, minlength=len(same.texts))
+        text_cells = self.as_texts
+        assert text_cells.places is not None
+        rows_of_text = numpy.bincount(text_cells.places, minlength=len(text_cells.texts))
         counts: dict[str, int] = {}
-        for text, count in zip(same.texts, rows_of_text.tolist(), strict=True):
+        for text, count in zip(text_cells.texts, rows_of_text.tolist(), strict=True):
             if count:
                 counts[text] = counts.get(text, 0) + count
         return counts
 
     def converted(self, convert: Callable[[str], float | None]) -> Numbers:
         """Apply `convert` to each cell's text. None becomes NaN."""
-        same = self.as_texts
-        values = numpy.array([convert(text) for text in same.texts], numpy.float64)
-        return values[same.places]
+        text_cells = self.as_texts
+        values = numpy.array([convert(text) for text in text_cells.texts], numpy.float64)
+        return values[text_cells.places]
 
     def rows_with(self, texts: Iterable[str]) -> Mask:
         """Which rows have one of these texts."""
-        same = self.as_texts
+        text_cells = self.as_texts
         chosen = set(texts)
-        return numpy.array([text in chosen for text in same.texts], numpy.bool_)[same.places]
+        is_chosen = numpy.array([text in chosen for text in text_cells.texts], numpy.bool_)
+        return is_chosen[text_cells.places]
 
     def only(self, rows: Any) -> Cells:
         """Select rows by a mask or by their indices."""
@@ -116,9 +119,9 @@ class Cells:
         return of_places(map(change, self.texts), self.places)
 
     def __iter__(self) -> Iterator[str]:
-        same = self.as_texts
-        assert same.places is not None
-        return (same.texts[place] for place in same.places)
+        text_cells = self.as_texts
+        assert text_cells.places is not None
+        return (text_cells.texts[place] for place in text_cells.places)
 
 
 class Typed(str):
@@ -157,6 +160,7 @@ class Contents:
         place = len(self.names)
         kinds = {type(cell) for cell in cells if cell != ""}
         self.names.append(name)
+        # Numbers and `Typed` texts go into `typed`, and plain texts into `columns`.
         if kinds <= {int, float}:
             numbers = [numpy.nan if cell == "" else cell for cell in cells]
             self.typed[place] = of_numbers(
@@ -184,6 +188,8 @@ def joined(texts: Cells, typed: Cells | None) -> Cells:
         return texts
     assert texts.places is not None
     assert typed.places is not None
+    # Each row takes its typed cell, unless that is empty. The typed texts are listed last, so their
+    # places move up.
     places = numpy.where(typed.rows_with([""]), texts.places, typed.places + len(texts.texts))
     return of_places([*texts.texts, *typed.texts], places)
 
@@ -199,10 +205,10 @@ def of_places(texts: Iterable[str], places: Places | None) -> Cells:
     """Build a column from `texts` that may repeat. Equal texts are merged."""
     assert places is not None
     different: dict[str, int] = {}
-    moved = [different.setdefault(text, len(different)) for text in texts]
-    if len(different) == len(moved):
+    new_places = [different.setdefault(text, len(different)) for text in texts]
+    if len(different) == len(new_places):  # no text repeats, so the places stay
         return Cells(None, tuple(different), places)
-    return Cells(None, tuple(different), numpy.array(moved, numpy.int64)[places])
+    return Cells(None, tuple(different), numpy.array(new_places, numpy.int64)[places])
 
 
 def _all_digits(cell: float | str) -> str:

@@ -45,17 +45,18 @@ def read(packed: Packed) -> Contents:
     """Read all records as a table. Raises Unclear, OSError."""
     packed.check_beginning()
     columns: dict[str, list[Any]] = {}
-    lines: list[int] = []
+    lines: list[int] = []  # the line number of each row so far
     for line, record in _records(packed):
         width = len(columns) + sum(key not in columns for key in record)
         if width > len(columns) or not len(lines) % CHECKED_EVERY:
             _check_size(len(lines) + 1, width, packed.size_bytes)
         for key, value in record.items():
             cells = columns.setdefault(key, [])
-            if len(cells) < len(lines):
+            if len(cells) < len(lines):  # earlier records lacked this key
                 cells += [None] * (len(lines) - len(cells))
             cells.append(value)
         lines.append(line)
+    # Convert one column at a time, and drop its Python objects, to need less memory.
     contents = Contents([], [], [], lines=lambda rows: [lines[row] for row in rows])
     for key in [*columns]:
         cells = columns.pop(key)
@@ -77,6 +78,7 @@ def _check_size(rows: int, columns: int, size_bytes: int) -> None:
     key of a few bytes adds a cell to every row.
     """
     sizes.check_columns(columns)
+    # `check_cells` assumes a smaller size for a cell, so scale the count.
     sizes.check_cells(rows * columns * CELL_BYTES // sizes.CELL_BYTES)
     if rows * columns * CELL_BYTES > (allowed := unpacked_limit(size_bytes)):
         raise Unclear(
@@ -121,7 +123,7 @@ def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
             raise Unclear(
                 Message(f"{where} is no JSON ({error.msg})", ONE_RECORD_PER_LINE_HINT)
             ) from None
-        except KeyError as error:
+        except KeyError as error:  # from `_object`
             raise Unclear(
                 Message(f"line {line} has the key {error!s:.60} twice", "rename one")
             ) from None

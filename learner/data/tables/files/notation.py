@@ -30,7 +30,8 @@ DATES = {
     "%d-%m-%Y": DAY_FIRST, "%m/%d/%Y": MONTH_FIRST, "%m-%d-%Y": MONTH_FIRST,
 }  # fmt: skip
 TIME = re.compile(r"[ T]\d?\d:\d\d.*")
-# A number with something short beside it: "€ 1.234,50", "<0,1", "12,5 %", "70 kg".
+# A number with something short beside it: "€ 1.234,50", "<0,1", "12,5 %", "70 kg". The groups are
+# the text before the number, the number itself (its *core*), and the text after it.
 FORMATTED = re.compile(r"([^\d.,]{0,4})(\d(?:[\d.,’' ]*\d)?)([^\d]{0,10})")
 # Matches digits with a mark before the last digits. That mark is a decimal mark unless THOUSAND
 # matches too: 1.5, 1,234.5, 0.125, 1.2345.
@@ -38,7 +39,8 @@ SURE = re.compile(r"(?:[\d,]*\d(\.)|[\d.]*\d(,))\d+")
 # 1.234 may be a thousand, or a fraction with three digits.
 THOUSAND = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
 # Thousands that are separated by an ordinary, a figure or a thin space. (`tidy` has replaced
-# non-breaking spaces.) A mark before the last digits is then certainly a decimal mark.
+# non-breaking spaces.) A mark before the last digits is then certainly a decimal mark. The groups
+# are the text before, the whole part, the mark with the decimals, and the text after.
 SPACED_NUMBER = re.compile(
     r"([^\d.,]{0,4})([1-9]\d{0,2}(?:[ \u2007\u2009]\d{3})+)([.,]\d+)?([^\d]{0,10})"
 )
@@ -124,8 +126,8 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
     which it is, use the mark that usually goes with the `separator` of the cells. Raises Unclear if
     that does not decide it.
     """
-    marks = Counter[str]()
-    doubtful = ""
+    marks = Counter[str]()  # for each mark, the texts in which it is certainly the decimal mark
+    doubtful = ""  # the first number such as 1.234
     for text in texts:
         core = parts[2] if (parts := FORMATTED.fullmatch(text)) else ""
         if not ("." in core or "," in core) or (mark := SURE.fullmatch(core)) is None:
@@ -138,6 +140,8 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
         return marks.most_common(1)[0][0]
     if not doubtful:
         return ""
+    # A file with commas between its cells has decimal points. Semicolons suggest decimal commas,
+    # but that is trusted only if the doubtful number has a comma.
     usual = {",": ".", ";": ","}.get(separator, "")
     if usual == "." or (usual and usual in doubtful):
         return usual
@@ -190,15 +194,19 @@ def plain_dates(cells: Cells, order: str = "") -> Cells:
     MONTH_FIRST, or '' to find it from the cells. Raises Unclear.
     """
     known = [text for text in cells.texts if not is_missing(text)]
-    forms = [form for form, first in DATES.items() if not (order and first) or first == order]
+    # If the owner has chosen an order, drop the formats that have the other order.
+    forms = [form for form, its_order in DATES.items() if not order or its_order in ("", order)]
     # Loop over the formats on the outside, because strptime caches only five compiled formats.
     if not any(_date(text, form) for form in forms for text in known[:FEW]):
         return cells
-    read = {form: {text: day for text in known if (day := _date(text, form))} for form in forms}
-    most = max(map(len, read.values()))
+    days_by_form = {
+        form: {text: day for text in known if (day := _date(text, form))} for form in forms
+    }
+    most = max(map(len, days_by_form.values()))
     if most < MOSTLY * len(known):
         return cells
-    fitting = [days for days in read.values() if len(days) == most]
+    # Keep the formats that read the most texts. If they disagree about a text, ask the owner.
+    fitting = [days for days in days_by_form.values() if len(days) == most]
     for text, day in fitting[0].items():
         others = {days[text] for days in fitting if text in days} - {day}
         if others:

@@ -115,6 +115,7 @@ class Packed:
         content = io.BytesIO()
         with self.opened() as file:
             while chunk := file.read(CHUNK_BYTES):
+                # Leave room for one copy of the bytes.
                 if lack := beyond_memory(2 * content.tell()):
                     raise Unclear(Message(f"needs {lack}", UNPACK))
                 content.write(chunk)
@@ -128,6 +129,8 @@ class Packed:
         if self.codec in ("", "zip"):
             return
         with self.path.open("rb") as file, self._unpacking(file) as unpacked:
+            # A file may unpack to UNPACKED_BYTES, or to EXPANSION times its size if that is more.
+            # Read as much of it as may fill UNPACKED_BYTES, and check against that limit alone.
             count = 0
             while file.tell() <= UNPACKED_BYTES // EXPANSION and (
                 chunk := unpacked.read(CHUNK_BYTES)
@@ -151,6 +154,7 @@ class Packed:
             yield stack.enter_context(io.BufferedReader(Chunks(self._counted(stream))))
 
     def _counted(self, stream: IO[bytes]) -> Iterator[bytes]:
+        """Yield the stream's chunks. Raises Unclear once their total exceeds the file's limit."""
         count = 0
         with _explain_damage():
             while chunk := stream.read(CHUNK_BYTES // 16):
@@ -187,9 +191,11 @@ class Chunks(io.RawIOBase):
 
 @contextmanager
 def _explain_damage() -> Iterator[None]:
+    """Turn the errors of unpacking into Unclear."""
     try:
         yield
     except (zipfile.BadZipFile, lzma.LZMAError, zlib.error, EOFError, OSError) as error:
+        # An OSError with a number comes from the system. Those of the decompressors have none.
         if isinstance(error, OSError) and error.errno is not None:
             raise
         raise Unclear(Message(f"is damaged or not complete ({error})", "copy it again")) from error
@@ -216,7 +222,8 @@ def located(source: str) -> Packed:
     if WORKBOOK_PARTS & {member.filename.lower() for member in members}:
         return Packed(path, size, sheet=part)
     member, sheet = _member(path.name, members, part)
-    if member.flag_bits & 1:
+    is_encrypted = member.flag_bits & 1
+    if is_encrypted:
         raise Unclear(Message("has a password", UNPACK))
     # Python unpacks the other compression methods without a limit on memory.
     if member.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
@@ -238,6 +245,8 @@ def _member(archive: str, members: list[zipfile.ZipInfo], part: str) -> tuple[zi
     for name, entry in files.items():
         if part == name or part.startswith(f"{name}#"):
             return entry, part[len(name) + 1 :]
+    # The owner has named no file of the archive. Look for the only table, and count a file such as
+    # README.txt only if there is no other. A single file is the table, whatever its name.
     tables = [name for name in files if PurePosixPath(name).suffix.lower() in TABLES]
     tables = [name for name in tables if not ABOUT.match(PurePosixPath(name).name)] or tables
     if len(files) == 1:

@@ -40,12 +40,14 @@ def read(packed: Packed, *, in_parts: bool = False) -> Contents:
     """Read the file. If `in_parts` is true and the file is long, return a sample whose `parts`
     reads all rows. Raises Unclear, OSError.
     """
-    return (in_parts and _sample(packed)) or _contents(*stored_columns(packed))
+    if in_parts and (sample := _sample(packed)) is not None:
+        return sample
+    return _contents(*stored_columns(packed))
 
 
 def of_table(table: Any, fields: Fields) -> Contents:
     """Convert a pyarrow table. It has a column for each of the `fields` that is not nested."""
-    return _contents(fields, _in_order(table, fields))
+    return _contents(fields, _reversed_columns(table, fields))
 
 
 def stored_columns(packed: Packed) -> tuple[Fields, list[Any]]:
@@ -53,7 +55,7 @@ def stored_columns(packed: Packed) -> tuple[Fields, list[Any]]:
     Raises Unclear.
     """
     with opened(packed, is_whole=True) as (file, fields):
-        return fields, _in_order(file.read([*plain_fields(fields)]), fields)
+        return fields, _reversed_columns(file.read([*plain_fields(fields)]), fields)
 
 
 @contextmanager
@@ -78,11 +80,11 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
         sizes.check_parquet(
             metadata, [*plain_fields(fields).values()], packed.size_bytes, is_whole=is_whole
         )
-        leaves = range(metadata.num_columns)
+        all_columns = range(metadata.num_columns)
         buffers = {} if is_whole else {"buffer_size": BUFFER_BYTES, "pre_buffer": False}
         # As dictionaries, so that a long text is in memory once, however many rows have it.
         with parquet.ParquetFile(
-            path, metadata=metadata, read_dictionary=leaves, **buffers
+            path, metadata=metadata, read_dictionary=all_columns, **buffers
         ) as file:
             yield file, fields
     except Unclear:
@@ -113,7 +115,9 @@ def _sample(packed: Packed) -> Contents | None:
             return None
         if any("binary" in str(kind) for kind in plain_fields(fields).values()):
             return None
-        length = count * math.ceil(rows / count**2)  # a multiple of the sample's step
+        # The length of a part: rows / count, rounded up to a multiple of `count`. So taking every
+        # `count`-th row of each part gives every `count`-th row of the file.
+        length = count * math.ceil(rows / count**2)
         sample = pyarrow.concat_tables(_compact(t[::count]) for t in _tables(file, names, length))
     contents = of_table(sample, fields)
     texts = {
@@ -192,7 +196,7 @@ def plain_fields(fields: Fields) -> dict[str, Any]:
     return {name: kind for name, kind in fields if not types.is_nested(kind)}
 
 
-def _in_order(table: Any, fields: Fields) -> list[Any]:
+def _reversed_columns(table: Any, fields: Fields) -> list[Any]:
     """Return the table's columns in the reverse order of `fields`. Matching by name needs care: a
     name may occur twice, and reading "a" also selects the children of a nested column "a".
     """

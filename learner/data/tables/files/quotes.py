@@ -139,7 +139,8 @@ def rows_in(
         yield Row(cells, last_line + 1, last_line + len(taken), is_stray)
         last_line += len(taken)
         # Without a given width, the last row that is not empty sets it.
-        width = width if is_width_given else len(cells) or width
+        if cells and not is_width_given:
+            width = len(cells)
 
 
 def _is_stray(lines: Sequence[str], cells: Sequence[str], separator: str, width: int) -> bool:
@@ -167,7 +168,8 @@ def _is_stray(lines: Sequence[str], cells: Sequence[str], separator: str, width:
     matching_numbers = sum(
         _is_number(row[place]) for row in same_width_rows for place in number_columns
     )
-    if len(cells) != len(first_cells) == width or matching_numbers >= SURE_NUMBERS:
+    only_first_line_fits = len(first_cells) == width and len(cells) != width
+    if only_first_line_fits or matching_numbers >= SURE_NUMBERS:
         return True
     # Without numbers, it takes many lines, all of the same width.
     return (

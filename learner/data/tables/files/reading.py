@@ -146,20 +146,21 @@ def read(
     """
     own = own or OwnTable()
 
-    def finished(contents: Contents) -> Table:
+    def table_of(contents: Contents) -> Table:
+        """Convert the whole file, its sample, or one of its parts."""
         if packed.member:
             contents.notes.insert(0, f"{packed.member} of the archive")
-        table = replace(_finished(contents, own, preparation), folder=packed.path.absolute().parent)
+        table = replace(_to_table(contents, own, preparation), folder=packed.path.absolute().parent)
         if (parts := contents.parts) is not None:
-            table.parts = lambda: map(finished, parts())
+            table.parts = lambda: map(table_of, parts())
         return table
 
     try:
         if (folder := Path(source).expanduser()).is_dir():
-            table = _finished(parquet_folders.read(folder), own, preparation)
+            table = _to_table(parquet_folders.read(folder), own, preparation)
             return replace(table, folder=folder.absolute().parent)
         packed = packing.located(source)
-        return finished(_contents(packed, own, preparation, in_parts))
+        return table_of(_contents(packed, own, preparation, in_parts))
     except MemoryError:
         raise Unclear(Message("does not fit into the memory", sizes.SMALLER)) from None
 
@@ -169,7 +170,7 @@ def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts:
     start = packed.start(START_BYTES)
     if start.startswith(WORKBOOKS):
         contents = _workbook(packed, preparation)
-    elif packed.member and packed.sheet:
+    elif packed.member and packed.sheet:  # the name after '#' is neither a file nor a sheet
         raise Unclear(Message(f"has no {packed.sheet}", f"its table is {packed.member}"))
     elif start.startswith(parquet.START):
         contents = parquet.read(packed, in_parts=in_parts)
@@ -218,12 +219,15 @@ class _AsTexts(Sequence[str]):
 
 
 def _sheet_cell(cell: float | str | list[str]) -> float | str:
+    """Convert a cell of `workbooks.filled_rows`. That wraps a text in a list if the file states its
+    type, as for a date.
+    """
     if isinstance(cell, list):
         return Typed(cell[0])
     return tidy(cell) if isinstance(cell, str) else cell
 
 
-def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
+def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
     """Rewrite numbers and dates in standard form, and drop empty rows and empty unnamed columns.
     Raises Unclear.
     """
@@ -246,14 +250,12 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
     # 3. Find the decimal mark, once for the whole table. If the ordinary numbers leave it unclear,
     # numbers such as 1 234,5 may still show it.
     try:
-        decimal_sign = (
-            (own.decimal or _mark(contents, [*text_columns.values()])) if text_columns else ""
-        )
+        mark = (own.decimal or _mark(contents, [*text_columns.values()])) if text_columns else ""
     except Unclear:
-        decimal_sign = decimal_mark_after_spaces(text_columns[name].texts for name in spaced)
-        if not decimal_sign:
+        mark = decimal_mark_after_spaces(text_columns[name].texts for name in spaced)
+        if not mark:
             raise
-    if decimal_sign == ",":
+    if mark == ",":
         notes.append("your file is read with decimal commas")
     # 4. Rewrite each text column.
     columns: dict[str, Cells] = {}
@@ -271,14 +273,14 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
             unclear[name] = Message.of(question)
             rewritten = column
         else:
-            # `rewritten is column` means that the column has no dates to rewrite, so it may have
-            # numbers. A column from another program may have decimal points where the others have
-            # commas; it is left as it is.
-            if decimal_sign == "," and not own.decimal and has_points_only(column.texts):
-                if rewritten is column:
-                    notes.append(f"{name} has decimal points")
-            elif decimal_sign and rewritten is column and name not in bands:
-                rewritten = plain_numbers(column, decimal_sign)
+            has_dates = rewritten is not column
+            # A column from another program may have decimal points where the others have commas.
+            # It is left as it is.
+            keeps_points = mark == "," and not own.decimal and has_points_only(column.texts)
+            if keeps_points and not has_dates:
+                notes.append(f"{name} has decimal points")
+            elif mark and not has_dates and name not in bands:
+                rewritten = plain_numbers(column, mark)
             if name in spaced and name not in bands:
                 rewritten = rewritten.with_texts(as_plain_number)
         # Keep a way to get the cells as they were written.
@@ -296,15 +298,25 @@ def _finished(contents: Contents, own: OwnTable, preparation: int) -> Table:
         durations=contents.durations,
         has_spaced_numbers=bool(spaced),
     )
-    goes_on = bool(contents.rows_below)
-    is_left_out = _superfluous_rows(table, goes_on) if len(table) else numpy.empty(0, numpy.bool_)
-    # A sample or a part of a long file may have no rows, but a whole table must have some.
-    if is_left_out.all() and contents.parts is None and contents.rows_below is None:
+    _drop_superfluous_rows(table, contents)
+    return table
+
+
+def _drop_superfluous_rows(table: Table, contents: Contents) -> None:
+    """Remove the rows that are no records, in place. Raises Unclear if a whole table has no other
+    rows. A sample or a part of a long file may have none.
+    """
+    is_sample = contents.parts is not None
+    is_part = contents.rows_below is not None
+    has_later_part = bool(contents.rows_below)
+    is_left_out = (
+        _superfluous_rows(table, has_later_part) if len(table) else numpy.empty(0, numpy.bool_)
+    )
+    if is_left_out.all() and not is_sample and not is_part:
         raise Unclear("there is no row below the column names")
     if is_left_out.any():
         table.rows = numpy.flatnonzero(~is_left_out)
-        table.columns = {name: column.only(table.rows) for name, column in columns.items()}
-    return table
+        table.columns = {name: column.only(table.rows) for name, column in table.columns.items()}
 
 
 def _named(contents: Contents) -> tuple[dict[str, int], dict[str, Message]]:
@@ -334,8 +346,11 @@ def _named(contents: Contents) -> tuple[dict[str, int], dict[str, Message]]:
 
 
 def _all_texts(contents: Contents, place: int) -> Iterator[str]:
+    """Yield the distinct texts of a column, including those of its typed cells."""
     for column in (contents.columns[place], contents.typed.get(place)):
-        yield from () if column is None else column.texts or column.counts
+        if column is not None:
+            # A column of numbers has no `texts`, but the keys of its `counts` are texts.
+            yield from column.texts or column.counts
 
 
 def _mark(contents: Contents, columns: Sequence[Cells]) -> str:
@@ -347,15 +362,20 @@ def _mark(contents: Contents, columns: Sequence[Cells]) -> str:
         return decimal_mark(texts, contents.separator)
     except Unclear:
         # The text 1.234 is a fraction if it stands among typed fractions. 1,234 may still be both.
-        beside = (t for n, t in contents.typed.items() if contents.columns[n] is not None)
-        if has_points_only([*texts, *(text for typed in beside for text in typed.texts)]):
+        typed_texts = [
+            text
+            for place, typed in contents.typed.items()
+            if contents.columns[place] is not None
+            for text in typed.texts
+        ]
+        if has_points_only([*texts, *typed_texts]):
             return "."
         raise
 
 
-def _superfluous_rows(table: Table, goes_on: bool) -> Mask:
+def _superfluous_rows(table: Table, has_later_part: bool) -> Mask:
     """Return the mask of the rows to leave out: empty rows, repeated column names, and a last row
-    of sums. Adds notes to the table. `goes_on` is true if another part follows.
+    of sums. Adds notes to the table.
     """
     columns = table.columns
     notes = table.notes
@@ -388,7 +408,7 @@ def _superfluous_rows(table: Table, goes_on: bool) -> Mask:
     last_kept_row = len(is_left_out) - 1 - int(numpy.argmin(is_left_out[::-1]))
     if first_column.numbers is None and first_column.places is not None and not is_left_out.all():
         text = first_column.texts[first_column.places[last_kept_row]]
-        if SUM.fullmatch(text) and (is_left_out[-1] or not goes_on):
+        if SUM.fullmatch(text) and (is_left_out[-1] or not has_later_part):
             line = table.places(table.rows == last_kept_row)
             notes.append(LossNote(f"the last row ({named([text])}) is a sum: left out ({line})"))
             is_left_out[last_kept_row] = True

@@ -111,8 +111,8 @@ def read(packed: Packed, form: str) -> Contents:
         raise Unclear(
             Message(f"is no readable file of {program} ({reason})", "save it as .csv")
         ) from None
-    # Unpack the columns (see `_packed`). Texts go into `columns`. A column of numbers goes into
-    # `typed` under its index, and `columns` has None there.
+    # Unpack the columns (see `_column_for_parent`). Texts go into `contents.columns`. A column of
+    # numbers goes into `contents.typed` under its index, and `contents.columns` has None there.
     contents = Contents([], [], notes)
     partly_labelled = []
     for name, shown_as, numbers, texts, places, labels, description in columns:
@@ -124,9 +124,8 @@ def read(packed: Packed, form: str) -> Contents:
                 of_places(map(tidy, texts), numpy.frombuffer(places, numpy.int64))
             )
             continue
-        contents.typed[len(contents.columns)] = cells = _column(
-            numpy.frombuffer(numbers).copy(), program, shown_as, dict(labels)
-        )
+        cells = _column(numpy.frombuffer(numbers).copy(), program, shown_as, dict(labels))
+        contents.typed[len(contents.columns)] = cells
         contents.columns.append(None)
         if cells.labelled is not None:
             partly_labelled.append(f"{name} ({cells.legend})")
@@ -170,12 +169,11 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
     codes = [*map(number_text, different.tolist())]
     legend = named([f"{code} = {word}" for code, word in zip(codes, words, strict=True) if word])
     texts = of_places((word or code for code, word in zip(codes, words, strict=True)), places)
-    # A column is a category if nearly all its values have labels. A scale has labels only at its
-    # ends, and an age may have one for 999.
-    is_category = counts[has_label].sum() >= MOSTLY * counts[is_known].sum() and (
-        2 * (is_known & ~has_label).sum() <= has_label.sum()
-    )
-    if is_category:
+    # A column is a category if nearly all rows, and two thirds of the distinct values, have labels.
+    # A scale has labels only at its ends, and an age may have one for 999.
+    are_most_rows_labelled = counts[has_label].sum() >= MOSTLY * counts[is_known].sum()
+    are_most_values_labelled = 2 * (is_known & ~has_label).sum() <= has_label.sum()
+    if are_most_rows_labelled and are_most_values_labelled:
         return replace(texts, coded=numbers, legend=legend)
     return replace(numbers, labelled=texts, legend=legend)
 
@@ -186,17 +184,18 @@ def _dates(values: Numbers, origin: str, unit: Any, times: float) -> Cells:
     later reported as an invalid date.
     """
     different, places = numpy.unique(numpy.floor(values * times + 1e-9), return_inverse=True)
+    # Both limits are about 2,500 years. NaN is not within them.
     is_day = abs(different) < (1e6 if unit == "D" else 3e4)
     steps = numpy.where(is_day, different, 0).astype(numpy.int64)
     days = (numpy.datetime64(origin, unit) + steps).astype("datetime64[D]").astype(str).tolist()
     others = map(number_text, different.tolist())
-    both = zip(is_day, days, others, strict=True)
-    return of_places((day if is_one else other for is_one, day, other in both), places)
+    choices = zip(is_day, days, others, strict=True)
+    return of_places((day if is_valid else other for is_valid, day, other in choices), places)
 
 
 def _read(file: IO[bytes], allowed_bytes: int, form: str) -> tuple[list[Any], list[str]]:
-    """In the child: return the columns as `_packed` makes them, and notes. Raises Refused,
-    MemoryError, and pyreadstat's errors.
+    """In the child: return the columns as `_column_for_parent` makes them, and notes. Raises
+    Refused, MemoryError, and pyreadstat's errors.
     """
     import pyreadstat
 
@@ -216,22 +215,23 @@ def _read(file: IO[bytes], allowed_bytes: int, form: str) -> tuple[list[Any], li
     notes = []
     # At most two attempts: with the file's own encoding, and after a decoding error with that of
     # Windows. Each attempt reads the metadata first, to refuse a table that is too large.
-    chosen = dict[str, str]()
+    encoding_option = dict[str, str]()
     while True:
         try:
-            _, metadata = parsed(metadataonly=True, **chosen)
+            _, metadata = parsed(metadataonly=True, **encoding_option)
             if metadata.number_columns > sizes.MAX_COLUMNS:
                 raise limited.Refused(f"has more than {sizes.MAX_COLUMNS:,} columns, the limit")
             if (metadata.number_rows or 0) * metadata.number_columns * CELL_BYTES > allowed_bytes:
                 raise MemoryError
-            cells, metadata = parsed(**chosen)
+            cells, metadata = parsed(**encoding_option)
             break
         except (UnicodeDecodeError, pyreadstat.ReadstatError) as error:
-            if chosen or not re.search("encoding|decode|character set", str(error)):
+            if encoding_option or not re.search("encoding|decode|character set", str(error)):
                 raise
-            chosen = {"encoding": "WINDOWS-1252"}
+            encoding_option = {"encoding": "WINDOWS-1252"}
             notes.append("its encoding is not clear: read as Windows text; check its accents")
-    return [_packed(name, cells.pop(name), metadata) for name in metadata.column_names], notes
+    names = metadata.column_names
+    return [_column_for_parent(name, cells.pop(name), metadata) for name in names], notes
 
 
 def _check_xport(file: IO[bytes]) -> None:
@@ -247,7 +247,7 @@ def _check_xport(file: IO[bytes]) -> None:
         raise limited.Refused(f"has {tables} tables; export each to a file of its own")
 
 
-def _packed(name: str, cells: Sequence[Any], metadata: Any) -> list[Any]:
+def _column_for_parent(name: str, cells: Sequence[Any], metadata: Any) -> list[Any]:
     """Pack a column for the parent: [name, format, numbers, texts, text indices, value labels,
     description]. Either the numbers, or the texts and their indices, are None.
     """

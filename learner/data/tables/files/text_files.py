@@ -70,7 +70,7 @@ class Met:
     """The state of one pass over a file: what pyarrow has encountered so far."""
 
     rejected: list[str] = field(default_factory=list)  # The rows that have another number of cells.
-    has_long_rows: bool = False  # Whether a row may have several lines.
+    may_span_lines: bool = False  # Whether some row may have several lines.
     rows: int = 0  # The number of rows that were not rejected.
     step: int = 1  # every `step`-th row is kept
 
@@ -93,6 +93,8 @@ class TextFile:
         """
         form = self.form
         contents = Contents([*form.names], [], [*self.notes], separator=form.separator)
+        # If pyarrow has read fractions with this decimal mark, it holds for the texts too.
+        # Otherwise the caller finds the mark from the texts.
         contents.mark = form.decimal if "double" in form.types else None
         contents.lines = self._lines
         for place, column in enumerate(columns):
@@ -112,8 +114,9 @@ class TextFile:
 
     def written(self, place: int) -> Cells:
         """The texts of one column in the kept rows. Raises LearnerError (data)."""
+        met = Met(step=self.step)
         with suppress(OSError, ValueError):
-            (cells,) = _read_rows(self.packed, self.form, met := Met(step=self.step), only=place)
+            (cells,) = _read_rows(self.packed, self.form, met, only=place)
             if met.rows == self.rows:
                 return cells
         raise self.changed()
@@ -149,8 +152,9 @@ def read_through(
     while True:
         columns = []
         failure = ""
+        met = Met(step=met.step)
         try:
-            columns = _read_rows(packed, form, met := Met(step=met.step), most=max_rows)
+            columns = _read_rows(packed, form, met, most=max_rows)
         except TooManyRows:
             met.step *= THINNING
             continue
@@ -161,7 +165,7 @@ def read_through(
         # A cell with several lines, or a very long row, may come from a stray quotation mark. Check
         # that once. If it does, start again from the first form: the types that were changed since
         # may have come from wrongly split rows.
-        if survey is None and (met.has_long_rows or TOO_LONG in failure):
+        if survey is None and (met.may_span_lines or TOO_LONG in failure):
             survey = text_lines.surveyed(packed, form)
             if survey.stray.count:
                 form = replace(first_form, encoding=form.encoding, has_stray_quotes=True)
@@ -225,7 +229,7 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
     def reject(row: Any) -> str:
         """Note a row with a wrong number of cells, and tell pyarrow whether to go on."""
         met.rejected.append(row.text)
-        met.has_long_rows |= '"' in row.text
+        met.may_span_lines |= '"' in row.text  # a quoted cell may contain line breaks
         return "skip" if len(met.rejected) < MAX_REJECTED else "error"
 
     arrow_types = {
@@ -338,7 +342,8 @@ class Texts:
         """Append these rows of a pyarrow DictionaryArray."""
         known = self._known
         texts = block.dictionary.to_pylist()
-        self._met.has_long_rows |= "\n" in (all_texts := "".join(texts)) or "\r" in all_texts
+        all_texts = "".join(texts)
+        self._met.may_span_lines |= "\n" in all_texts or "\r" in all_texts
         places: Any = numpy.from_dlpack(block.indices)[rows]
         # If only some rows are kept, drop the texts that none of them has.
         if len(places) < len(block):
@@ -392,7 +397,8 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
     # `filled` has the rejected lines that are not blank, and `wrong` those that are no remarks.
     filled = [place for place, text in enumerate(rejected) if text.strip()]
     wrong = [place for place in filled if not is_remark(rejected[place])]
-    if wrong and met.rows and len(filled) <= MAX_REMARKS:
+    are_few = len(filled) <= MAX_REMARKS
+    if wrong and met.rows and are_few:
         # A footer may have any form, if an empty line sets it off from the last row. So accept the
         # wrong lines if all come after the last row, and the line right after that row is not one
         # of the filled lines.
@@ -406,15 +412,23 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
         ):
             wrong = []
     # Only a few remarks: leave them out, with a note for each.
-    if not wrong and len(filled) <= MAX_REMARKS and len(rejected) < MAX_REJECTED:
+    if not wrong and are_few and len(rejected) < MAX_REJECTED:
         notes: list[str] = []
         for line, place in zip_longest(lines(filled), filled, fillvalue=0):
             note = f"left out: {' '.join(rejected[place].split()):.80}"
             notes.append(LossNote(f"line {line} is {note}" if line else note))
         return notes
-    # Otherwise refuse the file. Name the most telling lines, and guess the cause: an unquoted
-    # separator, a wrong quotation mark, or missing cells.
-    wrong = wrong or filled or [*range(len(rejected))]
+    # Otherwise refuse the file, and name the most telling lines.
+    telling = wrong or filled or [*range(len(rejected))]
+    raise _ragged_error(form, rejected, telling, lines(telling[:SHOWN_LINES]))
+
+
+def _ragged_error(
+    form: Form, rejected: Sequence[str], wrong: Sequence[int], shown_lines: Sequence[int]
+) -> Unclear:
+    """Build the error for the `rejected` lines with the indices `wrong`. It guesses the cause: an
+    unquoted separator, a wrong quotation mark, or missing cells.
+    """
     count = str(len(wrong))
     if len(rejected) >= MAX_REJECTED:
         count += " or more"
@@ -424,10 +438,10 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
     elif all(rejected[place].count(form.separator) + 1 < len(form.names) for place in wrong):
         hint = "add the missing cells, or remove lines that are no records, such as totals"
     have = "line has" if count == "1" else "lines have"
-    raise Unclear(
+    return Unclear(
         Message(
             f"{count} {have} another number of cells than the {len(form.names)} names (line"
-            f" {', '.join(map(str, lines(wrong[:SHOWN_LINES])))})",
+            f" {', '.join(map(str, shown_lines))})",
             hint,
         )
     )
