@@ -276,8 +276,8 @@ def _parse_table(
             if len(problems) == earlier_problem_count:
                 _check_bounds(fields[key], value, source, name, problems)
                 values[key] = value
-    # A required field that is absent gets None, so that the dataclass can still be built and
-    # further mistakes can be found.
+    # A required field that is absent or of a wrong type gets None, so that the dataclass can still
+    # be built and further mistakes can be found.
     required_names = [
         f.name
         for f in fields.values()
@@ -286,7 +286,7 @@ def _parse_table(
     for name in required_names:
         if name not in table:
             problems.append(Problem(source, f"{prefix}{name}", "is required"))
-            values.setdefault(name, None)
+        values.setdefault(name, None)
     return cls(**values)
 
 

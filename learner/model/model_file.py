@@ -314,7 +314,9 @@ def _refuse_gaps(path: Path, header: Mapping[str, Any], size: int) -> None:
     """Raise LearnerError unless the tensors fill exactly `size` bytes, without a gap or an
     overlap.
     """
-    places = [entry.get("data_offsets") for entry in header.values()]
+    places: list[Any] = [
+        entry.get("data_offsets") if isinstance(entry, dict) else None for entry in header.values()
+    ]
     if not all(isinstance(place, list) and [*map(type, place)] == [int, int] for place in places):
         raise _no_safetensors(path, "its header does not fit its tensors")
     # In the order of their offsets, each tensor must begin where the previous one ends.

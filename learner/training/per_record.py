@@ -72,7 +72,8 @@ def _is_plain(layer: nn.Module) -> bool:
     if not all(weight.requires_grad for weight in layer.parameters()):
         return False  # a frozen weight gets no noise, so it must not get a gradient either
     if isinstance(layer, nn.Conv2d):
-        return layer.groups == 1 and layer.padding_mode == "zeros" and layer.padding != "same"
+        is_padding_named = isinstance(layer.padding, str)  # "same" or "valid"
+        return layer.groups == 1 and layer.padding_mode == "zeros" and not is_padding_named
     return isinstance(layer, nn.Linear)
 
 

@@ -89,6 +89,10 @@ def test_a_missing_required_key_is_a_problem():
     assert messages({}, Strict) == ["here.toml: name: is required"]
 
 
+def test_a_required_key_of_a_wrong_type_is_a_problem():
+    assert messages({"name": 1}, Strict) == ["here.toml: name: must be a string, not 1"]
+
+
 def test_the_cross_check_runs_although_fields_are_wrong():
     def check(value, source):
         return [Problem(source, "", "always wrong")]

@@ -90,6 +90,14 @@ def test_of_a_script_only_what_it_exchanges_is_read(path, model):
     assert (found.keys(), found["1.weight"].tolist()) == ({"1.weight"}, [1, 1])
 
 
+def test_a_surplus_entry_that_is_no_tensor_is_refused(path):
+    entries = {"w": {"dtype": "F32", "shape": [1], "data_offsets": [0, 4]}, "z": 1}
+    header = json.dumps(entries).encode()
+    path.write_bytes(struct.pack("<Q", len(header)) + header + bytes(4))
+    with pytest.raises(LearnerError, match="header does not fit"):
+        model_file.load(path, {"w": torch.zeros(1)}, may_have_more=True)
+
+
 def test_every_mismatch_is_listed_at_once(path, model):
     written(
         path, model,

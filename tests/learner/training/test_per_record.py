@@ -76,11 +76,13 @@ def test_all_records_at_once_give_the_same(name):
         nn.BatchNorm2d(2),
         nn.GroupNorm(1, 2),
         nn.Conv2d(2, 2, 3, groups=2),
+        nn.Conv2d(2, 2, 3, padding="same"),
+        nn.Conv2d(2, 2, 3, padding="valid"),
         nn.ConvTranspose2d(2, 2, 3),
     ],
 )
 def test_other_layers_take_the_general_way(layer):
-    assert not per_record.is_sequence(nn.Sequential(layer, nn.Flatten(), nn.LazyLinear(4)))
+    assert not per_record.is_sequence(nn.Sequential(layer, nn.Flatten(), nn.Linear(4, 4)))
 
 
 @pytest.mark.parametrize("bias", [True, False])
