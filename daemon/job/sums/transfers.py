@@ -13,6 +13,9 @@ share) from B and from C, and adds both to its own first third; the result is A'
 same with the second thirds, and C with the last. Then each fetches the two other slices, and has
 the whole sum. A share and a slice have the same size.
 
+The `Agreement` is the state machine by which the members choose a group. Its effect `Mask` holds no
+random mask. It describes the agreed group: its members with their keys, and its digest (`group`).
+
 Training with secure aggregation and `daemon.averaging` both use this module, so it knows nothing
 about models.
 
@@ -117,8 +120,9 @@ class Served:
 
     def _put(self, mask: Mask, kind: str, peer: str, data: Buffer) -> None:
         stream = stream_of(kind, mask.members[peer].key)
-        # The blob's version is the round of the sum. Its field `layout` carries the digest of the
-        # group, so that the receiver can check which sum it belongs to.
+        # The blob's version is the round of the sum: one after the last completed round. Its field
+        # `layout` carries the digest of the group, so that the receiver can check which sum it
+        # belongs to.
         self._open[peer, stream] = Blob(mask.joint.round + 1, mask.group, 0, data)
         self._added.unpark_all()
 
@@ -132,11 +136,11 @@ class Piece:
     offer: Offer | None = None
     data: Payload = b""
     # How often the transfer has failed after some data had arrived.
-    starts: int = 0
+    broken_attempts: int = 0
     began_at: float = math.inf  # when the sender first offered the blob
     ended_at: float = math.inf  # when the data were complete
     # The time of the last data, or of the first failure if no data have arrived.
-    failing_since: float = math.inf
+    silent_since: float = math.inf
     received_bytes: int = 0
 
 
@@ -169,7 +173,7 @@ class Incoming:
         self._nursery = nursery
         self._on_event = on_event
         self._run = run
-        self._number = number
+        self._round = number
         self._key = key
         self._sizes = sizes
         self._wake = wake
@@ -195,7 +199,7 @@ class Incoming:
                 pieces.pop(peer).scope.cancel()
         self.ask(mask.members)
         for peer in self._pieces[SHARE]:
-            self._judge(peer)
+            self._report_blobs_of(peer)
 
     def lacking(self, kind: str) -> list[str]:
         """Return the members whose share or slice (`kind`) has not arrived."""
@@ -228,8 +232,8 @@ class Incoming:
         sending_s = {peer: share.ended_at - share.began_at for peer, share in shares.items()}
         # No slice can exist before its shares have arrived. So measure each slice's delay from the
         # time when this peer got its last share.
-        last_at = max(share.ended_at for share in shares.values())
-        late_s = {peer: max(0.0, piece.ended_at - last_at) for peer, piece in slices.items()}
+        last_share_at = max(share.ended_at for share in shares.values())
+        late_s = {peer: max(0.0, piece.ended_at - last_share_at) for peer, piece in slices.items()}
         for durations_s in (sending_s, late_s):
             limit_s = max_duration_s(durations_s.values(), local_s)
             slow_peers = sorted(peer for peer in durations_s if durations_s[peer] > limit_s)
@@ -257,7 +261,7 @@ class Incoming:
 
         def progress(received: int, size: int) -> None:
             piece.received_bytes = received
-            piece.failing_since = trio.current_time()
+            piece.silent_since = trio.current_time()
 
         with piece.scope:
             while piece.offer is None:
@@ -266,7 +270,7 @@ class Incoming:
                         peer,
                         self._run,
                         stream,
-                        self._number,
+                        self._round,
                         check=check,
                         progress=progress,
                         ahead=True,
@@ -279,7 +283,7 @@ class Incoming:
                     await trio.sleep(RETRY_S)
         if not piece.scope.cancel_called:
             piece.ended_at = trio.current_time()
-            self._judge(peer)
+            self._report_blobs_of(peer)
             if not self.lacking(kind):
                 self._wake()
 
@@ -288,9 +292,11 @@ class Incoming:
         for any group will do."""
         mask = self._mask
         # `offer.layout` is the digest of the group for which the sender has made the blob.
-        is_known = mask is not None and offer.layout == mask.group
-        sizes = [self._sizes[len(mask.members)]] if mask and is_known else self._sizes.values()
-        if offer.size_bytes not in sizes:
+        if mask is not None and offer.layout == mask.group:
+            has_slice_size = offer.size_bytes == self._sizes[len(mask.members)]
+        else:
+            has_slice_size = offer.size_bytes in self._sizes.values()
+        if not has_slice_size:
             raise Unfit(SIZE, f"{offer.size_bytes} bytes offered are no slice of this sum")
 
     def _is_hopeless(self, peer: str, piece: Piece, error: FetchFailed) -> bool:
@@ -304,13 +310,14 @@ class Incoming:
             self._local.trust.refuse(peer, error.cause, str(error))
             return True
         # Count an attempt that broke off after some data. Its bytes still count as received.
-        piece.starts += bool(piece.received_bytes)
+        if piece.received_bytes:
+            piece.broken_attempts += 1
         self.received_bytes += piece.received_bytes
         piece.received_bytes = 0
-        piece.failing_since = min(piece.failing_since, now)
-        return piece.starts >= MAX_STARTS or now >= piece.failing_since + STALLED_S
+        piece.silent_since = min(piece.silent_since, now)
+        return piece.broken_attempts >= MAX_STARTS or now >= piece.silent_since + STALLED_S
 
-    def _judge(self, peer: str) -> None:
+    def _report_blobs_of(self, peer: str) -> None:
         """Tell the agreement if a member's blobs are complete, or belong to another group."""
         if (mask := self._mask) is None:
             return

@@ -10,7 +10,10 @@ Terms:
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
 - a *donor* is a neighbour that gives its model;
 - the *leaders* are the neighbours to whose round this peer has to jump;
-- the *preparation* is the data preprocessing, which has a version.
+- the *preparation* is the data preprocessing, which has a version;
+- a `TrainState` is what a peer tells its neighbours about its training. Its `round` counts the
+  completed rounds of this run. `trained` also counts the rounds of the earlier runs whose model
+  this run continues; these alone are called `earlier`. `life` is a state such as `training`.
 
 Rules kept here:
 - a model's weight in the average is its number of training records × (1 + the rounds that trained
@@ -28,7 +31,7 @@ Rules kept here:
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import trio
 
@@ -66,6 +69,7 @@ TENSORS = "tensors"
 # If Byzantine neighbours are possible and too few neighbours have a model, the peer starts with its
 # own model after this time, because the others may be waiting too.
 TOO_FEW_DONORS_S = 15.0
+WHOLE_MODEL = 0  # in place of a fragment's number; fragments are numbered from 1
 
 
 class Bootstrapper:
@@ -104,7 +108,7 @@ class Bootstrapper:
         self._parts = model_parts(job)
         # If the job fixes the version of the preparation, or a script prepares the data itself,
         # this peer does not adopt its neighbours' version.
-        self._names_preparation = bool(job.data.preparation) or job.trains_script
+        self._is_preparation_fixed = bool(job.data.preparation) or job.trains_script
         # True in sync mode, where neighbours wait for each other in each round.
         self._is_lockstep = exchange_of(job).lockstep
         self._is_joint = exchange_of(job).is_joint
@@ -137,14 +141,14 @@ class Bootstrapper:
         """
         view = self._local.view
         max_byzantine = self._max_byzantine
-        if not own_state.trained and not self._names_preparation:
+        if not own_state.trained and not self._is_preparation_fixed:
             states = self._local.view.states().values()
             store = self._local.store
             if version := preparation.of_neighbours(own_state, states, max_byzantine=max_byzantine):
                 await store.in_thread(preparation.change, store, self._run, version)
-        if own_state.round == 0 and (
-            other := of_other_layout(view, own_state, self._goes_first, max_byzantine)
-        ):
+        if own_state.round != 0:
+            return
+        if other := of_other_layout(view, own_state, self._goes_first, max_byzantine):
             difference = await self._difference_to(other)
             raise LearnerFailed("layout", difference, reason_code=reasons.MODEL)
 
@@ -179,12 +183,13 @@ class Bootstrapper:
         rounds than the neighbours' models.
         """
         view = self._local.view
-        others = self._donors(1)
+        donors = self._donors(min_round=1)
         # This applies only before this peer's first round, and needs at least one honest neighbour.
-        if own_state.round or len(others) <= self._max_byzantine:
+        if own_state.round or len(donors) <= self._max_byzantine:
             return None
         round = view.progress(self._run, max_byzantine=self._max_byzantine)
-        return round if own_state.trained > round + max(map(view.earlier, others)) else None
+        donors_trained = round + max(map(view.earlier, donors))
+        return round if own_state.trained > donors_trained else None
 
     async def start(self, own_state: TrainState) -> int | None:
         """Replace this peer's model by the average of the neighbours' trained models. If this peer
@@ -195,13 +200,7 @@ class Bootstrapper:
         peer waits a limited time for more than 2b models.
         """
         until = trio.current_time() + TOO_FEW_DONORS_S
-        # A peer at round 0 with a model of an earlier run takes only models that have a round of
-        # this run. A peer with an untrained model takes any trained model.
-        while donors := (
-            self.leaders(own_state, lead=1)
-            if own_state.round
-            else self._donors(min(1, own_state.trained))
-        ):
+        while donors := self._donors_at_start(own_state):
             if len(donors) <= 2 * self._max_byzantine:
                 if trio.current_time() > until:
                     return None
@@ -215,8 +214,17 @@ class Bootstrapper:
                 await self._local.changed()
         return None
 
+    def _donors_at_start(self, own_state: TrainState) -> tuple[str, ...]:
+        """Return the neighbours whose models may replace the model that this peer has loaded."""
+        if own_state.round:
+            return self.leaders(own_state, lead=1)
+        # A model of an earlier run is replaced only by models that have a round of this run. An
+        # untrained model is replaced by any trained model.
+        return self._donors(min_round=1 if own_state.trained else 0)
+
     def leaders(self, own_state: TrainState, *, lead: int) -> tuple[str, ...]:
-        """Return the leaders (`View.leaders`); empty if all of them may be Byzantine.
+        """Return the leaders (`View.leaders`); empty if all of them may be Byzantine. `lead` is
+        how many rounds a neighbour may be ahead before this peer counts as left behind.
 
         In two cases, only neighbours that are ahead can lead. In async mode, slower peers are at
         earlier rounds anyway. And a peer that has only dropped out of its group, for example by a
@@ -247,15 +255,15 @@ class Bootstrapper:
         """Start from the average of the donors' models, and stay `bootstrapping` until the loop
         goes on. Returns the round to continue at, None if too few models arrived or they cannot be
         used."""
-        return await self._take(donors, then=BOOTSTRAPPING)
+        return await self._take_average(donors, then=BOOTSTRAPPING)
 
     async def take_final(self, donors: Sequence[str]) -> int | None:
         """Replace the model as `start_from` does, but after the last round. The state is then
         `training` until the run has concluded.
         """
-        return await self._take(donors, then=TRAINING)
+        return await self._take_average(donors, then=TRAINING)
 
-    async def _take(self, donors: Sequence[str], *, then: Activity) -> int | None:
+    async def _take_average(self, donors: Sequence[str], *, then: Activity) -> int | None:
         """Replace the model by the donors' average, and then show the activity `then`. Returns the
         round to continue at; None if that has failed.
         """
@@ -272,7 +280,7 @@ class Bootstrapper:
         round. Returns that round, or None if too few models arrived."""
         self._local.progress.start.fetched_bytes = 0
         for fragment in self._parts:
-            replaced = await self._replace(donors, fragment)
+            replaced = await self._replace_fragment(donors, fragment)
             if replaced is None:
                 return None
             # The next fragment is fetched only from the donors that have delivered this fragment.
@@ -280,8 +288,8 @@ class Bootstrapper:
         self.taken_from = donors
         self._local.contribution.on_replaced()
         if self._configured.keeps_sum:
-            # The algorithm keeps a sum over all peers. A new member entry makes all peers restart
-            # that sum.
+            # The algorithm keeps a sum over all peers, as gradient tracking does, and this peer has
+            # lost its summand. Publishing a new member entry makes all peers restart that sum.
             self._local.overlay.describe_me()
         # A joint model belongs to exactly its own round. Otherwise, go to the round that the donors
         # have reached by now.
@@ -297,10 +305,10 @@ class Bootstrapper:
         self._local.report("train.bootstrapped", data)
         return round
 
-    async def _replace(
+    async def _replace_fragment(
         self, donors: Sequence[str], fragment: int
     ) -> tuple[Sequence[str], Bootstrap, Bootstrapped] | None:
-        """Replace one fragment of this peer's model (0: the whole model) by the average of the
+        """Replace one fragment of this peer's model, or the WHOLE_MODEL, by the average of the
         donors' fragments.
 
         Returns the donors whose models arrived, the command to the learner, and its reply. Returns
@@ -308,18 +316,18 @@ class Bootstrapper:
         """
         configured = self._configured
         start = self._local.progress.start
-        earlier_bytes = start.fetched_bytes  # the bytes of the fragments that were fetched before
+        previous_fragments_bytes = start.fetched_bytes
+        value_count = configured.fragment_values if fragment else configured.dimension
 
         def on_progress(received_bytes: int) -> None:
-            start.fetched_bytes = earlier_bytes + received_bytes
+            start.fetched_bytes = previous_fragments_bytes + received_bytes
 
         models = await ModelDownloads(
             self._local.overlay,
             donors,
             run=self._run,
             layout=configured.layout,
-            size_bytes=BYTES_PER_VALUE
-            * (configured.fragment_values if fragment else configured.dimension),
+            size_bytes=BYTES_PER_VALUE * value_count,
             rounds=self._rounds,
             max_byzantine=self._max_byzantine,
             refuse=self._local.trust.refuse,
@@ -328,21 +336,15 @@ class Bootstrapper:
         ).run()
         if len(models) <= 2 * self._max_byzantine:
             return None
-        # Ignore the `max_byzantine` highest rounds, which may be false.
-        newest_round = sorted((donation.round for donation in models.values()), reverse=True)[
-            self._max_byzantine
-        ]
+        newest_round = self._highest_credible(donation.round for donation in models.values())
         if self._is_joint and newest_round < self._local.progress.position.round:
             return None  # the donor has gone back to a checkpoint since it told its round
         view = self._local.view
         weights = tuple(donation.weight(view.earlier(peer)) for peer, donation in models.items())
-        # The rounds of earlier runs that are in the new model; again without the b highest claims.
-        earlier_rounds = sorted(map(view.earlier, models), reverse=True)[self._max_byzantine]
+        earlier_rounds = self._highest_credible(map(view.earlier, models))
         payload: list[Payload] = [donation.model for donation in models.values()]
-        # The last argument says whether this fragment completes the model.
-        command = Bootstrap(
-            newest_round, weights, earlier_rounds, fragment, fragment == self._parts[-1]
-        )
+        is_last = fragment == self._parts[-1]
+        command = Bootstrap(newest_round, weights, earlier_rounds, fragment, is_last)
         try:
             reply, _ = await self._learner.call(command, Bootstrapped, payload)
         except LearnerFailed as error:
@@ -350,17 +352,21 @@ class Bootstrapper:
             return None
         return tuple(models), command, reply
 
+    def _highest_credible(self, claims: Iterable[int]) -> int:
+        """Return the highest of the donors' claims, apart from the b highest, which may be lies."""
+        return sorted(claims, reverse=True)[self._max_byzantine]
+
     def _donors(self, min_round: int) -> tuple[str, ...]:
         """The neighbours that have completed `min_round` rounds and have a model of this layout."""
         return self._local.view.donors(self._local.train_state(), min_round)
 
 
 def model_parts(job: Job) -> tuple[int, ...]:
-    """Return the parts in which a job's models are fetched: the numbers of the fragments, or (0,)
-    for whole models. With `model.personal`, the shared layers are one fragment.
+    """Return the parts in which a job's models are fetched: the numbers of the fragments, or only
+    WHOLE_MODEL. With `model.personal`, the shared layers are one fragment.
     """
     count = job.gossip.fragments
-    return tuple(range(1, count + 1)) if count > 1 or job.model.personal else (0,)
+    return tuple(range(1, count + 1)) if count > 1 or job.model.personal else (WHOLE_MODEL,)
 
 
 def all_states_known(overlay: Group, view: View, run: str) -> bool:

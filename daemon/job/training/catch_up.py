@@ -56,20 +56,23 @@ class CatchUp:
         self._exchange = exchange
         self._counter = counter
         self._bootstrapper = bootstrapper
-        self._first = first
-        self._continues = setup.configured.continues
+        self._first_weights = first
+        # The earlier run whose model the learner has loaded to continue it, or ''.
+        self._continued_run = setup.configured.continues
         self._retry_at = 0.0
 
     async def start(self, own_state: TrainState) -> None:
         """Choose the first model and round: the neighbours' average, or this peer's own model."""
         bootstrapper = self._bootstrapper
-        # A script takes no steps while its daemon is down. A group size of 0 means that the daemon
-        # has just started.
         position = self._local.progress.position
-        if self._job.trains_script and not position.group_size:
+        # `group_size` is how many peers have trained together lately, so it is 0 in a new daemon. A
+        # script takes no steps while its daemon is down, so it has dropped out of its group.
+        has_daemon_just_started = not position.group_size
+        if self._job.trains_script and has_daemon_just_started:
             position.drop_out()
         else:
             position.rejoin()
+        # A peer whose model is trained further than the neighbours' takes only their round.
         if (round := bootstrapper.round_of_less_trained(own_state)) is None:
             leaders = bootstrapper.leaders(own_state, lead=1) if own_state.round else ()
             if leaders and self._keeps_model(leaders):
@@ -78,23 +81,32 @@ class CatchUp:
             round = await bootstrapper.start(own_state)
         if round is not None:
             self._counter.continue_at(round)
-        if own_state.round and not self._continues:
-            return
+        resumes_own_checkpoint = own_state.round and not self._continued_run
+        if not resumes_own_checkpoint:
+            await self._settle_first_weights(own_state, round)
+
+    async def _settle_first_weights(self, own_state: TrainState, round: int | None) -> None:
+        """Tell a script whose weights it starts from, and choose them if no trained model exists.
+
+        `round` is the neighbours' round to which this peer has jumped, or None.
+        """
+        bootstrapper = self._bootstrapper
         if round is not None and bootstrapper.taken_from:
-            await self._first.on_joined(bootstrapper.taken_from, round)
+            await self._first_weights.on_joined(bootstrapper.taken_from, round)
         elif not own_state.trained and self._job.trains_script:
-            await self._first.choose(bootstrapper.join)
-        elif self._continues:
-            await self._first.on_replaced(
-                f"this peer's model of run {self._continues}. To start anew, submit the job with"
-                " --fresh"
+            await self._first_weights.choose(bootstrapper.join)
+        elif self._continued_run:
+            await self._first_weights.on_replaced(
+                f"this peer's model of run {self._continued_run}. To start anew, submit the job"
+                " with --fresh"
             )
 
     def leaders(self) -> tuple[str, ...]:
         """Return the neighbours to whose round this peer has to jump now. In async mode, rounds
         differ anyway, so only a peer that was cut off from the others jumps.
         """
-        if not (self._exchange.lockstep or self._counter.repeats):
+        was_cut_off = self._counter.repeats > 0  # it has repeated its round without partners
+        if not (self._exchange.lockstep or was_cut_off):
             return ()
         if trio.current_time() < self._retry_at:
             return ()
@@ -136,10 +148,13 @@ class CatchUp:
         missed = max(map(view.round_of, leaders)) - position.round
         if position.has_dropped_out and missed > MAX_MISSED_ROUNDS:
             return False
+        # A leader in the merge, the averaging after the last round, trains no more.
         states = [view.state(peer) for peer in leaders if view.merging(peer) is None]
+        can_mix_diverged_models = self._job.exchanges_over_rounds
+        has_trained_with_others = position.was_joint
         return (
-            self._job.exchanges_over_rounds
-            and position.was_joint
+            can_mix_diverged_models
+            and has_trained_with_others
             and any(state is not None and state.life.is_active for state in states)
         )
 

@@ -172,7 +172,8 @@ def earlier_runs(
         for saved in runs
         if saved.metadata is not None and _may_start_from(saved, job, run, gave_way)
     ]
-    # The model `values` is the input data of a consensus job, so another job's is not reused.
+    # A job with the model `values` only averages the peers' numbers. Its model is its input data,
+    # so it does not take the model of another training.
     return tuple(
         (folder, layout, is_same_training)
         for folder, layout, is_same_training in candidates
@@ -205,7 +206,7 @@ def supersedes(latest: SavedRun, finished: SavedRun) -> bool:
     later = latest.job
     if job is None or later is None or finished.metadata is None or latest.metadata is None:
         return False
-    # A finished run of a script's experiment is never resumed.
+    # A finished run of a script's experiment is never resumed. Other runs have the number 0.
     if job.experiment.number:
         return True
     # The job could not start from the latest model if that would reveal a secret model, or if the
@@ -216,7 +217,9 @@ def supersedes(latest: SavedRun, finished: SavedRun) -> bool:
     if job.model.name == "values" and not job.is_same_training(later):
         return False
     has_same_layout = finished.metadata.layout == latest.metadata.layout
-    return has_same_layout and _is_same_run(job, later) and _has_same_columns(job, later)
+    return (
+        has_same_layout and _is_same_run_of_experiment(job, later) and _has_same_inputs(job, later)
+    )
 
 
 def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
@@ -229,14 +232,14 @@ def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
         return False
     earlier = saved.job
     if job.training.start != "fresh":
-        return _is_same_run(job, earlier) and _has_same_columns(job, earlier)
+        return _is_same_run_of_experiment(job, earlier) and _has_same_inputs(job, earlier)
     if saved.run != gave_way or earlier is None:
         return False
     # The job must be the very next version, and the replacement of the one that gave way.
     return _version_of(run) == _version_of(saved.run) + 1 and is_fallback(job, earlier)
 
 
-def _is_same_run(job: Job, earlier: Job | None) -> bool:
+def _is_same_run_of_experiment(job: Job, earlier: Job | None) -> bool:
     """Whether both jobs are the same run of an experiment, or neither job belongs to an
     experiment.
     """
@@ -280,8 +283,11 @@ def why_not_continued(job: Job, runs: Iterable[SavedRun]) -> str:
         before = saved.job
         if before is None or saved.metadata is None or not saved.metadata.trained:
             continue
-        is_same_model = _model_of(before) == _model_of(job) and _is_same_run(job, before)
-        if is_same_model and _has_same_columns(job, before):
+        if (
+            _model_of(before) == _model_of(job)
+            and _is_same_run_of_experiment(job, before)
+            and _has_same_inputs(job, before)
+        ):
             return why_exposed(job, before, saved.run)
     return ""
 
@@ -291,18 +297,22 @@ def _model_of(job: Job) -> tuple[object, ...]:
     return job.model.name, job.model.options, job.data.source
 
 
-def _has_same_columns(job: Job, earlier: Job | None) -> bool:
+def _has_same_inputs(job: Job, earlier: Job | None) -> bool:
     """Whether the model's inputs mean the same in both jobs. A model is of no use with differently
     scaled columns, or with another pretrained base model.
     """
     before = earlier or Job()
     has_same_base = (job.base and job.base.digest) == (before.base and before.base.digest)
     has_same_columns = job.data.columns == before.data.columns
+    # A job with too many columns for its message has only their hash, in `attached`.
     return has_same_base and has_same_columns and job.data.attached == before.data.attached
 
 
 def _is_same_training(job: Job, saved: SavedRun, gave_way: str) -> bool:
-    """Check whether `job` goes on at the round of a saved run."""
+    """Whether `job` goes on at the round of a saved run, and does not count its rounds from 0.
+
+    That needs the same settings for training. After a run that gave way, the algorithm may differ.
+    """
     if saved.job is None:
         return False
     return job.is_same_training(saved.job) or (saved.run == gave_way and continues(job, saved.job))

@@ -108,25 +108,17 @@ class Conclusion:
         """
         job = self._job
         progress = self._local.progress
-        # Step 1: evaluate the final model. `repeats` is not 0 if the last round had no partners.
+        # Step 1: evaluate the final model.
         evaluation = await evaluate_last(self._local, self._learner)
         final_figures = self._monitors.final_figures
-        is_alone = self._monitors.is_alone or bool(self._counter.repeats)
-        final_figures.finish(evaluation, is_alone=is_alone)
+        final_figures.finish(evaluation, is_alone=self._has_ended_alone)
         if is_new_model and evaluation is not None:
             await self._best.see_final_model(evaluation)
         self._monitors.on_finished(evaluation.scores if evaluation else None)
-        # Step 2: save the model. Then reduce the runs that this run supersedes to their models, but
-        # only at this run's first end (it can end again after a restart), and only if saving has
-        # worked.
+        # Step 2: save the model. The checkpoints of the runs that this run supersedes then need no
+        # optimizer state. Remove it only at this run's first end, and only if saving has worked.
         await self._checkpoints.save()
-        tally = self._local.contribution.tally
-        # A run that a release before 0.3.0 has finished had no tally, so its new tally has no
-        # rounds.
-        has_ended_before = tally is not None and (
-            bool(tally.model_sha256) or (OLDER in tally.gaps and not tally.rounds)
-        )
-        if not (has_ended_before or progress.checkpoint.error):
+        if not (self._has_ended_before() or progress.checkpoint.error):
             await trim_earlier_runs(self._local, self._folder)
         # Step 3: tell the other members which model this peer has, and report the end.
         final = await self._one_model.post()
@@ -136,14 +128,32 @@ class Conclusion:
             await self._finish_script(reason)
         self._report_end(reason)
 
+    @property
+    def _has_ended_alone(self) -> bool:
+        """Whether this peer lacked partners at the end. `repeats` counts how often it has repeated
+        its last round without any.
+        """
+        return self._monitors.is_alone or self._counter.repeats > 0
+
+    def _has_ended_before(self) -> bool:
+        """Whether this run has ended here already. A finished run ends again after a restart."""
+        tally = self._local.contribution.tally
+        if tally is None:
+            return False
+        # Releases before 0.3.0 kept no tally. If one of them has finished the run, the new tally
+        # has the mark OLDER, and has counted no round.
+        was_finished_by_old_release = OLDER in tally.gaps and not tally.rounds
+        return tally.has_final_model or was_finished_by_old_release
+
     async def _finish_script(self, reason: str) -> None:
         """Store the run's outcome, print the closing lines in the script's terminal, and tell the
         script that it has finished.
         """
         job = self._job
         progress = self._local.progress
-        # Send the others this peer's scores. If all are to end with one model, wait briefly for the
-        # hashes of their models. Then store who has trained the run.
+        # Send the others this peer's scores, or learn why they are withheld. If all are to end with
+        # one model, wait briefly for the hashes of their models. Then store who has trained the
+        # run.
         why_withheld = self._owners.post()
         if self._exchange.is_joint or self._local.ends_with_merge(job):
             await self._one_model.until_confirmed()
@@ -155,7 +165,7 @@ class Conclusion:
         end_text = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
         if differences := self._final_models.differences(job):
             end_text = f"{end_text}; {differences}"
-        if progress.health.drops:
+        if progress.health.drops:  # metrics that have collapsed during training
             end_text = f"{end_text}; {collapse_warning(progress.health.drops).text}"
         report = TimeReport(self._local, job, has_plan=self._has_plan())
         lines = [*report.last_lines(), self._final_models.participation(), why_withheld]
@@ -201,7 +211,7 @@ class Conclusion:
         local = self._local
         monitors = self._monitors
         number = self._local.progress.position.round
-        if monitors.is_alone or self._counter.repeats:
+        if self._has_ended_alone:
             alone_reason = monitors.alone_warning or Message(
                 "the other peers were away at the end", page="the other sites were away at the end"
             )

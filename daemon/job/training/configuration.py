@@ -10,7 +10,8 @@ Terms:
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
 - the *board* (`JobBoard`) holds the network's current job, as `posted`;
 - the *store* is the daemon's database on disk;
-- a *private* job uses differential privacy, and ε is its privacy budget;
+- *private data* are the owner's own, non-public data. The word does not mean differential privacy,
+  which a job uses if `privacy.active` is true;
 - a model's *layout* is the names, shapes and dtypes of its tensors;
 - a *part* is this peer's shard of a data set that all peers load;
 - the *preparation* is the data preprocessing, which has a version.
@@ -92,7 +93,8 @@ class Configuration:
         self._config = config
         self._store = local.store
         self._attachments = attachments
-        # The site (institution) that the last learner was told this peer belongs to.
+        # The site (institution) that the last learner was told this peer belongs to; '' if the
+        # model needs no site. None before the first learner, and after a change was reported.
         self._site: str | None = None
 
     def folder(self, posted: PostedJob) -> Path:
@@ -124,8 +126,8 @@ class Configuration:
 
     async def continuable(self, posted: PostedJob, runs: list[SavedRun]) -> list[SavedRun]:
         """Return the saved runs from whose model a job may start."""
-        on_private = await self._remember_private_data(posted)
-        return [run for run in runs if self._may_go_on(posted, run, on_private)]
+        runs_on_private_data = await self._remember_private_data(posted)
+        return [run for run in runs if self._may_continue(posted, run, runs_on_private_data)]
 
     async def command(
         self,
@@ -156,12 +158,12 @@ class Configuration:
             job = dataclasses.replace(
                 job, partition=dataclasses.replace(job.partition, kind="none")
             )
-        is_large = bool(posted.job.data.attached)
+        has_many_columns = bool(posted.job.data.attached)
         part = await self._part_of(job)
         self._local.progress.part = part
         # Encoding thousands of columns takes long, and must not delay the heartbeats.
-        text = await trio.to_thread.run_sync(job.to_json) if is_large else job.to_json()
-        # The name of the run that was replaced because an older member joined (`defaults`), or ''.
+        text = await trio.to_thread.run_sync(job.to_json) if has_many_columns else job.to_json()
+        # The last run that was resubmitted for a member with an older release (`defaults`), or ''.
         gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
         self._site = self._site_in(job)
         return Configure(
@@ -208,13 +210,15 @@ class Configuration:
             await store.in_thread(store.put, {"private_runs": " ".join(stored_runs)})
         return stored_runs
 
-    def _may_go_on(self, posted: PostedJob, saved: SavedRun, on_private: list[str]) -> bool:
+    def _may_continue(
+        self, posted: PostedJob, saved: SavedRun, runs_on_private_data: list[str]
+    ) -> bool:
         """Whether a job may start from the model of a saved run, and so send that model to other
         peers.
 
         A job with differential privacy continues only runs that had it too. A job that the owner
         did not approve continues no run that was trained on the owner's non-public data
-        (`on_private`). `why_exposed` has further rules.
+        (`runs_on_private_data`). `why_exposed` has further rules.
         """
         board = self._board
         if saved.run != posted.run and why_exposed(posted.job, saved.job, saved.run):
@@ -233,7 +237,9 @@ class Configuration:
         # data of a script are unknown, so they count as the owner's own.
         was_trained_by_script = saved_job.trains_script and not posted.job.trains_script
         return is_trusted or not (
-            was_trained_by_script or saved.run in on_private or board.private_data(saved_job)
+            was_trained_by_script
+            or saved.run in runs_on_private_data
+            or board.private_data(saved_job)
         )
 
     def _accomplices(self) -> tuple[str, ...]:
@@ -376,14 +382,15 @@ class Configuration:
         If an earlier release began the run without this comparison, the digest gets the prefix
         LENIENT, and a difference is tolerated.
         """
-        if not configured.facts:
+        digest = configured.facts  # '' if the job itself defines what the inputs mean
+        if not digest:
             return ""
         # The run begins with this release, so remember that its inputs are compared strictly.
         if not configured.round:
             await self._store.in_thread(self._store.put, {COMPARED: run})
-            return configured.facts
+            return digest
         is_compared = await self._store.in_thread(self._store.get, COMPARED) == run
-        return configured.facts if is_compared else f"{LENIENT}{configured.facts}"
+        return digest if is_compared else f"{LENIENT}{digest}"
 
     async def _was_joint(self, run: str, history: list[RoundResult]) -> bool:
         """Whether this peer has trained a run together with others. For runs of earlier releases,

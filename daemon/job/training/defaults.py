@@ -136,6 +136,7 @@ def choice_of(notices: Notices, posted: PostedJob | None) -> Choice | None:
     if posted is None or not posted.job.trains_script:
         return None
     for notice in notices.of_all(DEFAULTS.name, posted.run):
+        # Only the author's notice counts. A network without certificates names no author.
         if posted.brief()["author"] in (None, notice.peer):
             return DEFAULTS.value_of(notice.text)
     return None
@@ -184,10 +185,11 @@ class Defaults:
         traits = script or ScriptTraits()
         posted = self._board.posted
         last_choice = self.current()
-        # Without `algorithm_keys`, the job is a copy of a posted job, and does not come from a
-        # file. A posted job names everything, so the last choice has to say what was open. A
-        # setting stays open only if the copy has not changed it.
-        if job.algorithm_keys is None and job.trains_script and posted and last_choice:
+        # `algorithm_keys` lists what a job's file has in [algorithm]. It is None without a file.
+        is_copy_of_posted_job = job.trains_script and job.algorithm_keys is None
+        # A posted job names everything, so the last choice has to say what was open. A setting
+        # stays open only if the copy has not changed it.
+        if is_copy_of_posted_job and posted and last_choice:
             current_algorithm = posted.job.algorithm
             open_settings = tuple(
                 key
@@ -239,8 +241,8 @@ class Defaults:
         """
         posted = self._board.posted
         is_script = posted is not None and posted.job.trains_script
-        # Prefer the current job, if it has trained. Otherwise take the newest saved run of a
-        # script.
+        # Prefer the current job, if it has trained, or is of an earlier release and so has no
+        # choice. Otherwise take the newest saved run of a script.
         if posted and is_script and (self.current() is None or self._has_begun(posted)):
             return posted.job
         saved_jobs = (saved.job for saved in _with_rounds(runs))

@@ -63,12 +63,13 @@ class Ending:
         self._monitors = monitors
         self._final_models = final_models
         # Since when the merge has waited only for members that could all be Byzantine.
-        self._few_since = math.inf
+        self._few_awaited_since = math.inf
 
     def is_due(self) -> bool:
         """Whether training ends."""
-        done = self._local.progress.position.round + self._counter.repeats
-        is_over = done >= self._job.training.rounds or self._monitors.stop
+        trained_rounds = self._local.progress.position.round + self._counter.repeats
+        # `monitors.stop` is set if the models have converged, and the job says to stop then.
+        is_over = trained_rounds >= self._job.training.rounds or self._monitors.stop
         return is_over or self.is_agreed or self._lacks_updates
 
     def awaited_by_idle_peer(self) -> set[str]:
@@ -81,18 +82,25 @@ class Ending:
         # All other scripts have ended too, except at interrupted members, which may return.
         if local.members.others_ended:
             return self._may_return()
-        # The wait below is only for sync jobs without a joint model.
-        if not self._exchange.lockstep or self._exchange.is_joint:
-            return set()
+        if self._exchange.lockstep and not self._exchange.is_joint:
+            return self._neighbours_left_behind()
+        return set()
+
+    def _neighbours_left_behind(self) -> set[str]:
+        """Return the neighbours whose scripts still train, if this peer has run ahead of all of
+        them in a sync job. Otherwise the set is empty.
+        """
+        local = self._local
         own_state = local.train_state()
+        # `members.ended` have ended their scripts, and `members.left_out` say that they do not
+        # train.
         not_ended = local.trainers.live_others() - local.members.ended - local.members.left_out
         linked = not_ended & local.overlay.links.keys()
         training = local.view.partners(own_state, linked, lead=math.inf)
         # Do not wait here if a peer that still trains is at about this peer's round: the round
         # itself waits for it.
-        if any(
-            local.view.round_of(peer) >= own_state.round - self._exchange.lead for peer in training
-        ):
+        min_partner_round = own_state.round - self._exchange.lead
+        if any(local.view.round_of(peer) >= min_partner_round for peer in training):
             return set()
         # Nor wait if a peer has done all its rounds, because this peer has to follow it to the end.
         is_merging = any(local.view.merging(peer) is not None for peer in linked)
@@ -112,8 +120,8 @@ class Ending:
         # If all awaited members could be Byzantine, wait for them only a limited time.
         if robust.active and len(awaited) <= robust.liars:
             now = trio.current_time()
-            self._few_since = min(self._few_since, now)
-            if now > self._few_since + end_patience_s(self._job, self._local.progress):
+            self._few_awaited_since = min(self._few_awaited_since, now)
+            if now > self._few_awaited_since + end_patience_s(self._job, self._local.progress):
                 return set()
         return awaited
 
@@ -156,11 +164,10 @@ class Ending:
         round. In an async job, peers are in different rounds, so each peer stops at once.
         """
         progress = self._local.progress
-        # `ending.last_round` is the agreed last round; 0 while there is no agreement.
-        is_last = (
-            progress.position.round >= progress.ending.last_round or not self._exchange.lockstep
-        )
-        return is_last and progress.ending.last_round > 0
+        last_round = progress.ending.last_round  # 0 while there is no agreement
+        has_agreement = last_round > 0
+        has_reached_it = progress.position.round >= last_round
+        return has_agreement and (has_reached_it or not self._exchange.lockstep)
 
     @property
     def _have_scripts_ended(self) -> bool:
@@ -196,9 +203,10 @@ class Ending:
     def _lacks_updates(self) -> bool:
         """Whether too few members can still add an update for a secure sum."""
         local = self._local
-        if not self._exchange.is_joint or not local.trainers.have_too_few_updates(
-            self._job.peers_needed
-        ):
+        if not self._exchange.is_joint:
             return False
-        # Right after a start, the member table may lack members that have trained this run.
+        if not local.trainers.have_too_few_updates(self._job.peers_needed):
+            return False
+        # Right after a start, the member table may lack members that have trained this run. The
+        # count above misses these, so it holds only if the table knows all awaited members.
         return all(local.overlay.members.get(peer) is not None for peer in self._may_return())

@@ -75,10 +75,11 @@ def following(local: LocalPeer) -> Iterator[None]:
 
 def follow(local: LocalPeer, working: Working) -> Activity:
     """Record how far the learner is with the features, and return that as its activity."""
+    # In this report, `done` and `steps` count the finished records and all records.
     features = Features(working.done, working.steps, working.left_s)
-    is_first = local.progress.start.features is None
+    is_first_report = local.progress.start.features is None
     local.progress.start.features = features if working.done < working.steps else None
-    if is_first:
+    if is_first_report:
         local.touch()  # wake the supervisor: another job may be due to run by now
     if local.progress.start.features is None:
         return STARTING
@@ -109,7 +110,7 @@ class FirstRound:
     def __init__(self, local: LocalPeer, run: str, job: Job, *, after: int = 0) -> None:
         """`after` is the round at which this run continues an earlier version of the job, or 0."""
         self._local = local
-        self._after = after
+        self._start_round = after
         self._run = run
         self._has_roster = bool(job.study.sites)
         self._max_byzantine = job.robust.liars if job.robust.active else 0
@@ -122,7 +123,7 @@ class FirstRound:
         self._fetching_since: dict[str, float] = {}
         self._too_slow: set[str] = set()  # the neighbours about which the owner was warned
         self._experiment = job.experiment.number  # 0 if the run belongs to no experiment
-        self._scripts_s = job.training.start_wait_s  # the longest wait for expected scripts
+        self._script_wait_s = job.training.start_wait_s  # the longest wait for expected scripts
         self.until = math.inf
 
     def sites(self) -> str:
@@ -136,17 +137,18 @@ class FirstRound:
 
     def waits(self) -> str:
         """Say for which members the first round waits; '' if it does not wait."""
-        return self._waits_for_records() or self._waits_for_weights() or self._waits_for_scripts()
+        return self._waits_for_features() or self._waits_for_weights() or self._waits_for_scripts()
 
     def _waits_for_scripts(self) -> str:
         """Return a reason while an expected member is not ready, for a limited time."""
         local = self._local
         members = local.members
-        has_begun = local.progress.position.round > self._after
+        has_begun = local.progress.position.round > self._start_round
         if has_begun or not members.expected or self._have_others_begun():
             return ""
-        # A member whose notice still says that it does not train (`left_out`) is awaited too. No
-        # round would wait for it, so it could miss a short run.
+        # A member's script may be ready while its last message to all still says that it does not
+        # train (`left_out`). Await it too: no round would wait for it, so it could miss a short
+        # run.
         awaited = set()
         for peer in members.expected:
             is_ready = local.trainers.reports_ready(peer) or peer in members.ready
@@ -156,7 +158,7 @@ class FirstRound:
             # a member is not awaited again in that experiment.
             elif local.waited_in_vain.get(peer) != self._experiment:
                 awaited.add(peer)
-        self.until = self._began + self._scripts_s
+        self.until = self._began + self._script_wait_s
         # The time is up. Remember who has not come, for the experiment's next runs.
         if awaited and self._experiment and trio.current_time() >= self.until:
             local.waited_in_vain |= dict.fromkeys(awaited, self._experiment)
@@ -164,7 +166,7 @@ class FirstRound:
             return ""
         return (
             f"the first round waits for the script of {local.names_of(awaited)}, at most"
-            f" {self._scripts_s:g} s (training.start_wait_s)"
+            f" {self._script_wait_s:g} s (training.start_wait_s)"
         )
 
     def _waits_for_weights(self) -> str:
@@ -205,7 +207,7 @@ class FirstRound:
             data = {"kind": "first weights", "round": 0, "reason": reason}
             self._local.report("train.warning", data)
 
-    def _waits_for_records(self) -> str:
+    def _waits_for_features(self) -> str:
         """Return a reason while members still compute their features, and no round has begun."""
         local = self._local
         now = trio.current_time()
@@ -237,6 +239,6 @@ class FirstRound:
             state
             for state in states
             if state.run == self._run
-            and (state.round > self._after or state.life is State.TRAINING)
+            and (state.round > self._start_round or state.life is State.TRAINING)
         ]
         return len(begun) > self._max_byzantine

@@ -50,7 +50,8 @@ FOUNDER_S = 120.0
 LOWEST_ID_S = 10.0
 RETRY_S = 1.0
 MAX_NAMED = 3  # members in a sentence
-STORED = "first_weights"
+STORED = "first_weights"  # the database's key for the status text about the first weights
+SILENT_WAIT = ""  # in place of a reason: wait, but show no reason in the status
 # States of a founder whose script may still attach.
 EXPECTED = (State.IDLE, State.STARTING, State.NO_SCRIPT, State.FAILED)
 
@@ -88,7 +89,7 @@ class FirstWeights:
         involves_founder = self._job.trains_script and self._founder in (peer, self._me)
         if involves_founder and self._local.overlay.version_of(peer) >= FOUNDER_SINCE:
             return peer == self._founder
-        return peer < self._me
+        return peer < self._me  # the lower id wins
 
     async def choose(self, start_from: StartFrom, *, is_joint: bool = False) -> None:
         """Take a neighbour's weights, or wait until it is clear that this peer's own weights are
@@ -100,9 +101,11 @@ class FirstWeights:
         began = trio.current_time()
         # The state now has a layout, by which the others know that a script is attached here.
         local.send_state()
-        takes_weights = not (self._job.robust.active and self._job.robust.liars)
-        own_sha256 = await self._hash() if takes_weights else ""
-        while takes_weights:
+        if self._job.robust.active and self._job.robust.liars:
+            self._keep_own_weights(sha256="")  # any donor could be Byzantine
+            return
+        own_sha256 = await self._hash()
+        while True:
             # Step 1: if a neighbour has begun, take its weights; prefer the founder. With a joint
             # model, try all such neighbours. Equal hashes save the download.
             begun_neighbours = local.view.donors(local.train_state(), 0, trained=False)
@@ -117,9 +120,9 @@ class FirstWeights:
                     await self.on_replaced(f"those of {self._describe_donor(donor)}")
                     return
             # Step 2: no weights have arrived. Decide whether to wait for another peer's script.
-            # None means not to wait, and '' means to wait without showing a reason. A joint model
-            # has further reasons to wait.
-            wait_reason = self._awaited(trio.current_time() - began)
+            # None means not to wait. A joint model has further reasons to wait, which also replace
+            # a SILENT_WAIT.
+            wait_reason = self._why_wait(trio.current_time() - began)
             if is_joint and not wait_reason:
                 wait_reason = self._why_not_given_out(donors) or wait_reason
             if wait_reason is None:
@@ -129,7 +132,11 @@ class FirstWeights:
             with local.doing(activity), trio.move_on_after(RETRY_S):
                 await local.changed()
         # Step 3: there is no peer to wait for, so this peer's own weights are the first weights.
-        local.progress.start.first_sha256 = own_sha256
+        self._keep_own_weights(sha256=own_sha256)
+
+    def _keep_own_weights(self, *, sha256: str) -> None:
+        """Make this script's weights the first weights. The neighbours get their hash `sha256`."""
+        self._local.progress.start.first_sha256 = sha256
         self._show("those of this peer's script")
 
     async def _hash(self) -> str:
@@ -180,10 +187,10 @@ class FirstWeights:
             )
         return name
 
-    def _awaited(self, waited_s: float) -> str | None:
+    def _why_wait(self, waited_s: float) -> str | None:
         """Return None if this peer need not wait, and can use its own weights.
 
-        Otherwise return the reason for the wait, to be shown in the status. That reason may be ''.
+        Otherwise return the reason for the wait, to be shown in the status, or SILENT_WAIT.
         """
         overlay = self._local.overlay
         own_state = self._local.train_state()
@@ -192,19 +199,20 @@ class FirstWeights:
             for peer, state in self._local.view.states().items()
             if state.run == self._run
         }
-        # The neighbours whose scripts are attached, and have a model that fits this peer's.
+        # The neighbours whose scripts are attached, and have a model that fits this peer's. A state
+        # has a layout only once a script is attached.
         ready = {peer for peer, state in states.items() if state.layout and own_state.fits(state)}
         if any(states[peer].life is State.BOOTSTRAPPING for peer in ready):
-            return ""  # that peer is fetching a model, so a neighbour of it has begun
+            return SILENT_WAIT  # that peer is fetching a model, so a neighbour of it has begun
         if self._founder == self._me:
             return None
-        if reason := self._founder_awaited(states, ready, waited_s):
+        if reason := self._why_wait_for_founder(states, ready, waited_s):
             return reason
         # The founder is not awaited, so the lowest id wins. At first, wait for any live member with
         # a lower id. After LOWEST_ID_S, wait only for those whose scripts are attached.
         live = {record.peer_id for record in overlay.members.live() if record.learner}
         others = ready if waited_s > LOWEST_ID_S else live
-        return "" if any(peer < self._me for peer in others) else None
+        return SILENT_WAIT if any(peer < self._me for peer in others) else None
 
     def _why_not_given_out(self, begun: Sequence[str]) -> str:
         """Say why this script's weights must not become the joint model yet; '' if they may.
@@ -220,7 +228,7 @@ class FirstWeights:
         needed = self._job.peers_needed
         return f"{present} of at least {needed} scripts are here" if present < needed else ""
 
-    def _founder_awaited(
+    def _why_wait_for_founder(
         self, states: dict[str, TrainState], ready: set[str], waited_s: float
     ) -> str:
         """Say why this peer waits for the founder's script; '' if it does not wait. `ready` has the

@@ -1,11 +1,14 @@
 """Chooses the version of `model.freezing` for a run. A job can freeze a model's *body* and train
-only its *head*. Releases have divided models into these parts in two ways (AS_RELEASED, then
-BY_OUTPUTS), and the peers of a run should all use the same way. The *version* names that way. A
-*run* is one training of a job. A *base* is a pretrained model, and a *script* is a user's own
-training program.
+only its *head*. The *version* names how a model is divided into these parts, and the peers of a run
+should all use the same version:
+- AS_RELEASED (1), of gossipd 0.1: the head is the layer that was assigned last;
+- BY_OUTPUTS (2): the head is the layer that gives the outputs.
+
+A job that names no version has `model.freezing` 0. A *run* is one training of a job. A *base* is a
+pretrained model, and a *script* is a user's own training program.
 
 Rules kept here:
-- a job that names a version uses it, and a job with a base uses the newest version;
+- a job that names a version uses it. For a job with a base, the version makes no difference;
 - a trained run keeps its version. A checkpoint that names no version comes from an earlier release,
   and has AS_RELEASED;
 - a new run takes the version of the model that it continues, or else the version of its neighbours,
@@ -37,11 +40,12 @@ async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) 
     if not job.depends_on_freezing or model.freezing:
         return model.freezing
     trained = [saved for saved in runs if saved.metadata and saved.metadata.trained]
-    own_runs = [saved for saved in trained if saved.run == posted.run]
-    if not own_runs and job.training.start != "fresh" and not job.trains_script:
-        own_runs = [saved for saved in trained if saved.job and saved.job.model == model]
-    if own_runs:
-        return await trio.to_thread.run_sync(_version_in_checkpoint, own_runs[0])
+    # The model comes from this run's own checkpoint, or else from an earlier run of the same model.
+    continued_runs = [saved for saved in trained if saved.run == posted.run]
+    if not continued_runs and job.training.start != "fresh" and not job.trains_script:
+        continued_runs = [saved for saved in trained if saved.job and saved.job.model == model]
+    if continued_runs:
+        return await trio.to_thread.run_sync(_version_in_checkpoint, continued_runs[0])
     # For a script, the version only decides whether a neighbour with different frozen weights is
     # tolerated. It is enough that one of two neighbours tolerates the other, so a script does not
     # wait for the neighbours' states.
@@ -54,6 +58,7 @@ async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) 
     votes = [state.freezing for state in states_in_run if state.trained and state.freezing]
     if votes:
         return max((AS_RELEASED, BY_OUTPUTS), key=votes.count)
+    # No neighbour has trained. Take the old version only if a neighbour needs or uses it.
     has_older = any(local.overlay.version_of(peer) < FREEZING_SINCE for peer in states)
     uses_first_version = any(state.freezing == AS_RELEASED for state in states_in_run)
     return AS_RELEASED if has_older or uses_first_version else BY_OUTPUTS
@@ -64,6 +69,8 @@ def refusal(local: LocalPeer, model: Model) -> str:
 
     Such a job would replace the network's job, and then fail at every peer. For a model from the
     owner's code, only the learner can check this."""
+    # A built-in network has a body unless it lacks hidden layers. Built-in and torchvision models
+    # begin with random weights, unless the job names a base.
     has_body = model.name in ("mlp", "cnn", "table") and model.options.get("hidden") not in (0, [])
     has_random_body = (has_body or model.name.startswith("torchvision:")) and not model.base
     overlay = local.overlay

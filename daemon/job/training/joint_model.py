@@ -44,12 +44,13 @@ class JointModel:
         """`start_from` replaces this peer's model by a donor's (`Bootstrapper.start_from`)."""
         self._local = setup.local
         self._job = setup.job
-        self._continues = setup.configured.continues
+        # The earlier run whose model the learner has loaded to continue it, or ''.
+        self._continued_run = setup.configured.continues
         self._exchange = exchange
         self._counter = counter
         self._start_from = start_from
-        self._first = first
-        self._taken = "", -1  # the last donor, and the round of its model
+        self._first_weights = first
+        self._last_taken = "", -1  # the last donor, and the round of its model
 
     async def start(self, own_state: TrainState) -> None:
         """Choose the first model: a neighbour's later joint model if there is one, and otherwise an
@@ -58,30 +59,37 @@ class JointModel:
         The exchange has not heard from the neighbours yet, so their states of training are used to
         find who is ahead. Otherwise a peer that joins would train its first round in vain.
         """
+        if not await self._take_later_model(own_state):
+            if not own_state.trained and self._job.trains_script:
+                await self._first_weights.choose(self._take, is_joint=True)
+            elif self._continued_run:
+                await self._first_weights.on_replaced(
+                    f"the joint model of run {self._continued_run}. To start anew, submit the job"
+                    " with --fresh"
+                )
+        # Tell the exchange that the learner has a model which no round of this peer has produced.
+        await self._exchange.take_up_model()
+
+    async def _take_later_model(self, own_state: TrainState) -> bool:
+        """Try the neighbours whose joint model is later than this peer's, the latest first. Returns
+        whether one of them has given its model.
+        """
         view = self._local.view
         # A model is later if it has more rounds in this run, or else more rounds in earlier runs.
+        # `trained` counts both kinds of rounds.
+        own_rank = (own_state.round, own_state.trained - own_state.round)
         ranks = {
-            peer: (view.round_of(peer), view.earlier(peer)) for peer in view.donors(own_state, 0)
+            peer: (view.round_of(peer), view.earlier(peer))
+            for peer in view.donors(own_state, min_round=0)
         }
-        ahead = [
-            peer
-            for peer in ranks
-            if ranks[peer] > (own_state.round, own_state.trained - own_state.round)
-        ]
+        ahead = [peer for peer in ranks if ranks[peer] > own_rank]
         for donor in sorted(self._in_turn(ahead), key=ranks.__getitem__, reverse=True):
             if (round := await self._take([donor])) is not None:
-                if not own_state.round or self._continues:
-                    await self._first.on_joined([donor], round)
-                break
-        else:
-            if not own_state.trained and self._job.trains_script:
-                await self._first.choose(self._take, is_joint=True)
-            elif self._continues:
-                await self._first.on_replaced(
-                    f"the joint model of run {self._continues}. To start anew, submit the job with"
-                    " --fresh"
-                )
-        await self._exchange.take_up_model()
+                resumes_own_checkpoint = own_state.round and not self._continued_run
+                if not resumes_own_checkpoint:
+                    await self._first_weights.on_joined([donor], round)
+                return True
+        return False
 
     def leaders(self) -> tuple[str, ...]:
         """The neighbours whose model this peer has to take now."""
@@ -100,7 +108,7 @@ class JointModel:
         """
         local = self._local
         donor = self._in_turn(leaders)[0]
-        is_first = not local.progress.position.round
+        is_first_model = not local.progress.position.round
         local.report("train.behind", {"round": local.progress.position.round})
         if (round := await self._take([donor])) is None:
             self._exchange.on_not_given(donor)
@@ -108,13 +116,14 @@ class JointModel:
         await self._exchange.take_up_model()
         # The same donor has given the same round again, and still leads. So its model is not what
         # it announced.
-        if self._taken == (donor, round) and donor in self.leaders():
+        if self._last_taken == (donor, round) and donor in self.leaders():
             self._exchange.on_not_given(donor)
-        self._taken = donor, round
-        if is_first and (round or local.progress.position.earlier):
-            await self._first.on_joined([donor], round)
-        elif is_first:
-            await self._first.on_replaced(f"those of {local.name_of(donor)}")
+        self._last_taken = donor, round
+        is_model_trained = round or local.progress.position.earlier  # in this or an earlier run
+        if is_first_model and is_model_trained:
+            await self._first_weights.on_joined([donor], round)
+        elif is_first_model:
+            await self._first_weights.on_replaced(f"those of {local.name_of(donor)}")
         return True
 
     async def _take(self, donors: Sequence[str]) -> int | None:

@@ -39,11 +39,12 @@ from daemon.job.state.status_keeper import Scope
 from daemon.job.training import features
 from daemon.job.training.checkpoint_folders import (
     GAVE_WAY,
+    SavedRun,
     drop_older_checkpoints,
     saved_runs,
     trained_before,
 )
-from daemon.job.training.configuration import Configuration
+from daemon.job.training.configuration import Configuration, Start
 from daemon.job.training.extension import Extension
 from daemon.job.training.failures import Failures
 from daemon.job.training.preparation import Choice
@@ -110,12 +111,13 @@ class Launcher:
         """Load the job into a learner, and train."""
         try:  # import only here, because a daemon without a job does not need the training code
             from daemon.job.training.run import Run
-        except Upgraded as error:
+        except Upgraded as error:  # gossipd's files were replaced while this daemon runs
             raise LearnerFailed("library", str(error)) from None
 
         local = self._local
         progress = self._local.progress
         configuration = self._configuration
+        # Find the saved runs whose model this run may continue, and how far that model is trained.
         related_runs = self._experiments.related_versions(posted.job, also=self._last_run)
         runs = await self._store.in_thread(saved_runs, self._config.data_dir, related_runs)
         continuable = await configuration.continuable(posted, runs)
@@ -136,27 +138,8 @@ class Launcher:
                 nursery.start_soon(self._failures.await_recovery)
                 progress.learner_pid = learner.pid
                 try:
-                    self.is_configured = False
-                    command = await configuration.command(
-                        posted,
-                        continuable,
-                        preparation_choice.version,
-                        on_delay=partial(_show_delay, stage),
-                    )
-                    with features.following(local):
-                        configured, tensors = await learner.call(
-                            command, Configured, between=partial(self._while_loading, stage)
-                        )
-                    await self._extension.check_records(learner)
-                    self.is_configured = True
-                    configured = await configuration.prepared(configured, preparation_choice)
-                    stage.change(STARTING)
-                    start = await configuration.start(
-                        posted,
-                        configured,
-                        tensors,
-                        stage=stage,
-                        await_script=partial(self._await_script, stage),
+                    start = await self._load(
+                        learner, posted, stage, runs=continuable, preparation=preparation_choice
                     )
                     self.current = Run(local, learner, nursery, start, self._notices)
                     progress.is_ready = True
@@ -178,6 +161,41 @@ class Launcher:
                     progress.is_ready = False
         finally:
             progress.learner_pid = None
+
+    async def _load(
+        self,
+        learner: Learner,
+        posted: PostedJob,
+        stage: Scope,
+        *,
+        runs: list[SavedRun],
+        preparation: Choice,
+    ) -> Start:
+        """Make the learner load the job, its data and a checkpoint.
+
+        `runs` are the saved runs whose model the job may continue. `preparation` has the version of
+        the data preprocessing.
+        """
+        configuration = self._configuration
+        self.is_configured = False
+        command = await configuration.command(
+            posted, runs, preparation.version, on_delay=partial(_show_delay, stage)
+        )
+        with features.following(self._local):
+            configured, tensors = await learner.call(
+                command, Configured, between=partial(self._while_loading, stage)
+            )
+        await self._extension.check_records(learner)
+        self.is_configured = True
+        configured = await configuration.prepared(configured, preparation)
+        stage.change(STARTING)
+        return await configuration.start(
+            posted,
+            configured,
+            tensors,
+            stage=stage,
+            await_script=partial(self._await_script, stage),
+        )
 
     async def _run_without_model(self, posted: PostedJob, stage: Scope) -> None:
         """Compute the totals of a job that trains no model. If a script provides the totals, no
@@ -228,7 +246,8 @@ class Launcher:
         """Handle a progress report from a learner that is not ready yet. It is either computing the
         features of a pretrained model, or waiting for a script.
         """
-        if not working.steps:
+        is_computing_features = bool(working.steps)  # `steps` is then the number of records
+        if not is_computing_features:
             await self._await_script(stage, working)
             return
         activity = features.follow(self._local, working)

@@ -131,7 +131,7 @@ class Loop:
         self._exchange = exchange
         self._merging = merging
         self._checkpoints = checkpoints
-        self._ledger = ledger
+        self._ledger = ledger  # reserves and counts the budget of differential privacy
         self._optimizers = optimizers
         self._round_lock = round_lock
         # Shows in the status what the loop is doing or waiting for.
@@ -139,13 +139,14 @@ class Loop:
         # Waits until a training script connects, after the previous script was lost.
         self._await_script = start.await_script
         # The time until which the loop waits for the first links (see FIRST_LINK_S).
-        has_partners = start.was_joint or job.experiment.number > 0
-        self._links_until = trio.current_time() + FIRST_LINK_S if has_partners else -math.inf
+        # `was_joint` says that this peer has trained the model with others before.
+        expects_partners = start.was_joint or job.experiment.number > 0
+        self._links_until = trio.current_time() + FIRST_LINK_S if expects_partners else -math.inf
         history = start.history
         # The result of the last round. The merge records it again with new metrics.
-        self._last = history[-1] if history else RoundResult()
+        self._last_result = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, start.folder, job.training.best_by)
-        self._owners = owners
+        self._owners = owners  # records which members have trained the run with their scripts
         self._last_complete = LastComplete(local, learner, job=job, folder=start.folder)
         # Watches the rounds' metrics, and raises the warnings.
         self._monitors = Monitors(
@@ -173,7 +174,7 @@ class Loop:
         # leaders.
         founder = start.posted.brief()["author"]
         first_weights = FirstWeights(local, learner, run=setup.run, job=job, founder=founder)
-        self._first = first_weights
+        self._first_weights = first_weights
         self._bootstrapper = Bootstrapper(
             local,
             learner,
@@ -245,21 +246,8 @@ class Loop:
             if progress.position.has_dropped_out:
                 progress.position.rejoin()
                 self._local.send_state()
-            # Step 3: train one round. With a plan for slow connections, it can cover several
-            # rounds.
-            round_before = progress.position.round
-            if (result := await self._round(round_before + 1)) is not None:
-                # Step 4: keep the best model, and save a checkpoint if one is due. A round that did
-                # not count, for lack of partners, has not advanced the round number.
-                completed_round = (
-                    progress.position.round if progress.position.round > round_before else None
-                )
-                await self._best.see(result)
-                are_all_training = self._owners.see_round(result)
-                await self._last_complete.after_round(
-                    result.round, are_all_training=are_all_training
-                )
-                await self._checkpoints.end_round(completed_round, span=result.round - round_before)
+            # Step 3: train.
+            await self._train_next_round()
         # The rounds are over: merge the models, and report the result.
         progress.position.rejoin()
         self._ledger.release()
@@ -275,7 +263,7 @@ class Loop:
 
     async def on_imported(self) -> None:
         """The owner has replaced the model. If it was final, the others have to know."""
-        self._first.withdraw_hash()
+        self._first_weights.withdraw_hash()
         if self._final_models.compare() is not None:
             await self._one_model.post()
 
@@ -291,12 +279,29 @@ class Loop:
 
     # A round.
 
+    async def _train_next_round(self) -> None:
+        """Train one round, keep the best model, and save a checkpoint if one is due."""
+        progress = self._local.progress
+        round_before = progress.position.round
+        if (result := await self._round(round_before + 1)) is None:
+            return
+        # A round that did not count, for lack of partners, has not advanced the round number.
+        has_advanced = progress.position.round > round_before
+        completed_round = progress.position.round if has_advanced else None
+        await self._best.see(result)
+        # If a member's script stops training, keep the last model to which all have contributed.
+        are_all_training = self._owners.see_round(result)
+        await self._last_complete.after_round(result.round, are_all_training=are_all_training)
+        # On slow connections, one exchange can span several rounds.
+        await self._checkpoints.end_round(completed_round, span=result.round - round_before)
+
     async def _wait_until_ready(self) -> None:
         """Wait until the next round may begin, or none follows."""
         local = self._local
         position = local.progress.position
         peers_needed = self._job.peers_needed
-        is_evaluated = not position.round + position.earlier  # an untrained model needs no metrics
+        # Only a model that was trained, in this run or in an earlier run, needs metrics.
+        needs_metrics = position.round + position.earlier > 0
         while True:
             # Await these two first, because changes that happen during an await after the checks
             # would be missed.
@@ -305,11 +310,11 @@ class Loop:
             ready_count = local.trainers.count_ready() if peers_needed > 1 else 1
             # A wait for a pause, for sites or for more peers can be long. Evaluate the model once
             # before it, so that the status has metrics meanwhile.
-            if not is_evaluated and (
+            if needs_metrics and (
                 local.pause or self._first_round.sites() or ready_count < peers_needed
             ):
                 await evaluate_last(local, self._learner)
-                is_evaluated = True
+                needs_metrics = False
             elif local.pause:
                 await local.wait_while_paused(self._stage)
             elif self._has_no_next_round:
@@ -402,10 +407,8 @@ class Loop:
         # `repeats` counts how often this round was repeated without a partner. The cause may be
         # that the partners' models no longer have this peer's layout.
         elif self._job.trains_script and self._counter.repeats >= MISSED_ROUNDS:
-            own_state = local.train_state()
-            if (
-                other := of_other_layout(local.view, own_state, self._first.goes_first)
-            ) is not None:
+            other = of_other_layout(local.view, local.train_state(), self._first_weights.goes_first)
+            if other is not None:
                 await self._work.warn("layers", OTHER_LAYERS.format(local.name_of(other)))
 
     async def _compare_optimizers(self) -> None:
@@ -472,7 +475,7 @@ class Loop:
         """Show, report and store a result."""
         local = self._local
         row = result.to_json()
-        self._last = result
+        self._last_result = result
         add_round(local.progress, result)
         has_mixed = bool(result.mixed or result.merged)
         local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
@@ -521,6 +524,8 @@ class Loop:
         while is_joint and (leaders := self._catch_up.leaders()):
             await self._catch_up.follow(leaders)
         reason = self._ending.reason or reason
+        # `repeats` counts how often the last round was repeated without partners. The final model
+        # keeps that count, which may be cleared below.
         self._one_model.repeats = self._counter.repeats
         # If the peers have agreed to end, the last rounds without partners are no cause for a
         # warning.
@@ -565,7 +570,7 @@ class Loop:
         if merged is not None:
             self._counter.repeats = 0
             self._monitors.on_merged()
-            self._record(merged.after(self._last))
+            self._record(merged.after(self._last_result))
             await self._best.see(merged)
 
     async def _before_merge_step(self) -> None:

@@ -70,6 +70,7 @@ class PeopleWait:
         # The status that describes a fault of this peer's own data or script, or None.
         self._own_fault: Status | None = None
         self._turn = 0
+        # The last run that has finished here. A job that gives way shows another state.
         self._finished_run = ""
 
     def try_again(self) -> None:
@@ -124,10 +125,11 @@ class PeopleWait:
         # First the causes at this peer: its own fault, a pause, and a missing approval.
         if self._own_fault is not None:
             return self._own_fault
+        # `local.pause` says who has paused training, or is ''. `local.paused` is true if this
+        # peer's owner has; otherwise the job is paused at all peers.
         if local.pause:
             command = "gossipctl train resume" if local.paused else "gossipctl job resume"
             resume = Remedy(f"to go on: {command}", page="")
-            # `local.paused` is set by this peer's owner. Otherwise all peers were paused.
             code = reasons.PAUSED if local.paused else reasons.TURN
             return _giving_way(Message(f"training is paused {local.pause}", resume), code)
         if self._has_unapproved_sites(job):

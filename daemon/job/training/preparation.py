@@ -2,6 +2,9 @@
 model's inputs (`gossipd.inputs.preparation`). It is the data preprocessing. It has changed between
 releases, and a trained model needs the version with which it was trained.
 
+The versions are numbered from 1: AS_STORED, AS_SEEN, BY_RECORD, WHOLE, and later ones. UNNAMED is
+the version of a job that names none, and equals AS_SEEN. UNKNOWN (0) stands for no version.
+
 Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
@@ -68,15 +71,15 @@ class Choice:
         self._runs = {
             saved.run: saved for saved in runs if saved.metadata and saved.metadata.trained
         }
-        # The version that the job names, or with which this run began here; 0 if there is none.
-        self._fixed = posted.job.data.preparation or remembered(store, posted.run)
+        # The version that the job names, or with which this run began here; otherwise UNKNOWN.
+        self._fixed_version = posted.job.data.preparation or remembered(store, posted.run)
         earlier = earlier_runs(posted.job, self._runs.values(), run=posted.run)
-        # The run whose model the learner will probably load.
-        likely_run = (
-            posted.run if posted.run in self._runs or not earlier else Path(earlier[0][0]).name
-        )
-        # UNNAMED is the default version, for a job that names none.
-        self.version = self._fixed or self._of_model(likely_run) or UNNAMED
+        # The learner will probably load this run's own checkpoint, or else the newest earlier run.
+        likely_run = posted.run
+        if earlier and posted.run not in self._runs:
+            newest_folder, _, _ = earlier[0]
+            likely_run = Path(newest_folder).name
+        self.version = self._fixed_version or self._version_of_model(likely_run) or UNNAMED
 
     def confirm(self, configured: Configured) -> tuple[str, ...]:
         """Store the version, now that the learner has its model. Returns notes for the owner.
@@ -86,13 +89,15 @@ class Choice:
         if self._posted.job.trains_script:
             return ()
         run = configured.continues or self._posted.run
-        trained_with = self._of_model(run) if configured.trained else UNNAMED
-        if self._fixed:
+        trained_with = self._version_of_model(run) if configured.trained else UNNAMED
+        if self._fixed_version:
             has_base = bool(self._posted.job.model.base)
             differs = configured.continues and _inputs_differ(
-                trained_with, self._fixed, configured, has_base
+                trained_with, self._fixed_version, configured, has_base
             )
-            return (CHANGED.format(now=self._fixed, before=trained_with),) if differs else ()
+            return (
+                (CHANGED.format(now=self._fixed_version, before=trained_with),) if differs else ()
+            )
         if trained_with == UNKNOWN and configured.depends_on_preparation:
             raise LearnerFailed("job", question(run), reason_code=reasons.PREPARATION)
         wanted = trained_with or self.version
@@ -103,7 +108,8 @@ class Choice:
             remember(self._store, self._posted.run, wanted)
         return ()
 
-    def _of_model(self, run: str) -> int:
+    def _version_of_model(self, run: str) -> int:
+        """Return the version that trained a run's model, or UNKNOWN; UNNAMED without a model."""
         return of_saved_run(self._store, self._runs[run]) if run in self._runs else UNNAMED
 
 
@@ -153,7 +159,8 @@ def of_neighbours(
     """Return the version that a peer without a trained model adopts from its neighbours, or UNKNOWN
     if it keeps its own version.
 
-    Untrained neighbours that merely use the default version do not count.
+    Untrained neighbours that merely use the default version do not count. An older release, which
+    does not send `depends_on_preparation`, always counts, because it may be unable to change.
     """
     versions = [
         state.preparation
@@ -200,10 +207,13 @@ def _inputs_differ(before: int, now: int, configured: Configured, has_base: bool
     """Whether two versions are known to give different inputs for this peer's data."""
     if before not in SAME_INPUTS or before == now:
         return False
+    # From WHOLE on, a pretrained base reads whole pictures and long texts.
     if has_base and max(before, now) >= WHOLE:
         return True
+    # BY_RECORD has changed the pixels of pictures with transparency or a colour profile.
     if configured.has_converted_colours and min(before, now) < BY_RECORD <= max(before, now):
         return True
+    # Apart from that, SAME_INPUTS maps each version to the earliest version with the same inputs.
     return configured.depends_on_preparation and SAME_INPUTS[before] != SAME_INPUTS[now]
 
 

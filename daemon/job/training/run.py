@@ -124,7 +124,7 @@ class Run:
         self._round_lock = trio.Lock()  # held during a round, so that the model is not replaced
         self.run = run  # the run's name: the job's version and digest
         # The neighbours' requests that wait for a message that does not exist yet.
-        self._waiting: set[trio.CancelScope] = set()
+        self._waiting_requests: set[trio.CancelScope] = set()
         self._has_ended = False
         # Neighbours learn only a rounded number of records, and with differential privacy no
         # number.
@@ -134,7 +134,7 @@ class Run:
         # Only the run's own commands are watched for stalls. A long export, which the owner
         # requests, is not a lack of progress.
         self._watched = WatchedLearner(local, learner, job)
-        learner = self._watched
+        watched = self._watched
 
         def is_planned() -> bool:
             """Whether the run has a *plan*, by which peers compress their messages on slow
@@ -145,7 +145,7 @@ class Run:
 
         # The rounds: the kind of exchange that the job asks for, and the count of completed rounds.
         setup = Setup(
-            local, learner, nursery, run, job, shareable_reply, self._take_model, is_planned
+            local, watched, nursery, run, job, shareable_reply, self._take_model, is_planned
         )
         self.exchange = exchange_of(job)(setup)
         self._counter = RoundCounter(
@@ -155,7 +155,7 @@ class Run:
         final_models = FinalModels(local, notices)
         merging = MergeAtEnd(
             local,
-            learner,
+            watched,
             run=run,
             job=job,
             configured=configured,
@@ -165,10 +165,10 @@ class Run:
         )
         self.merging = merging.exchange
         self.exchanges: Exchanges = (self.exchange, self.merging)
-        self.checkpoints = Checkpoints(local, learner, job=job)
+        self.checkpoints = Checkpoints(local, watched, job=job)
         self._report_start()
         # The ledger counts the privacy budget ε that training spends.
-        self.ledger = Ledger(local, learner, run=run, job=job, owner=start.owner)
+        self.ledger = Ledger(local, watched, run=run, job=job, owner=start.owner)
         # `RunOwners` records which members have trained the run with their scripts.
         self._owners = RunOwners(local, notices, job)
         self._loop = Loop(
@@ -182,7 +182,7 @@ class Run:
             paces=Paces(local, notices, job, run),
             final_models=final_models,
             owners=self._owners,
-            optimizers=OptimizerCheck(local, learner, notices, start.posted),
+            optimizers=OptimizerCheck(local, watched, notices, start.posted),
             round_lock=self._round_lock,
         )
 
@@ -196,7 +196,7 @@ class Run:
         progress.model.layout_text = configured.layout_text
         progress.model.size_bytes = BYTES_PER_VALUE * configured.dimension
         local.touch()
-        # The learner has loaded a checkpoint, either of this run (it is resumed) or of the earlier
+        # A round above 0 comes from a checkpoint: of this run (it is resumed), or of the earlier
         # run that `continues` names.
         if configured.round:
             self._restart_sums()
@@ -219,9 +219,10 @@ class Run:
         self._nursery.start_soon(self._watched.watch)
         self._nursery.start_soon(self._owners.follow)
         try:
-            # Note that this release trains the run from its first private step, so that the owner
-            # gets no warning about a flaw in the ε of earlier releases.
-            await mark_if_new(self._local.store, self._folder.parents[1], self.run, self._job)
+            # Earlier releases had a flaw in the ε of differential privacy, and the owner is warned
+            # of runs that they trained. Mark a run that begins now as not affected.
+            data_dir = self._folder.parents[1]
+            await mark_if_new(self._local.store, data_dir, self.run, self._job)
             await self._loop.train()
         finally:
             # Free the reserved privacy budget, note that this peer waits for nobody, and end the
@@ -229,7 +230,7 @@ class Run:
             self.ledger.release()
             self._local.progress.waits.wait_for((), trio.current_time())
             self._has_ended = True
-            for scope in self._waiting:
+            for scope in self._waiting_requests:
                 scope.cancel()
 
     def _restart_sums(self) -> None:
@@ -244,8 +245,9 @@ class Run:
 
     def has_gradients(self, stream: str) -> bool:
         """Whether the blobs of a stream carry this peer's mean gradient, if it has computed one."""
-        # Only the algorithm SCAFFOLD sends gradients, in the streams of a round's messages.
-        # ASK also covers the stream ANSWER, whose name begins with the same word.
+        # Only the algorithm SCAFFOLD sends gradients, and only in a round's messages. The first
+        # word of their stream's name is STREAM, SHARE (in a secure sum), or ASK (in an exchange
+        # in the background, for the messages of both neighbours).
         has_messages = stream.partition(" ")[0] in (STREAM, SHARE, ASK)
         return self._job.algorithm.name == SCAFFOLD and has_messages
 
@@ -324,11 +326,11 @@ class Run:
         with trio.CancelScope() as scope:
             if self._has_ended:
                 scope.cancel()
-            self._waiting.add(scope)
+            self._waiting_requests.add(scope)
             try:
                 return await self.exchange.provide(peer, want)
             finally:
-                self._waiting.remove(scope)
+                self._waiting_requests.remove(scope)
         raise FetchFailed("the run has ended")
 
     async def _take_model(self, fragment: int = 0, *, sent: bool = False) -> tuple[int, Buffer]:

@@ -113,7 +113,8 @@ class Supervisor:
         # The job, if it needs nothing at this peer except a place; otherwise None.
         self._runnable: Job | None = None
         self._base = base  # gets the job's pretrained model to this peer
-        # The status of a finished run whose learner was ended to make room for another job, by run.
+        # A finished run *rests* if its learner was ended to make room for another job. This has the
+        # run's last status by its name, and at most one entry.
         self._resting: dict[str, Status] = {}
         self.script = ScriptProcess(local, board, config, may_run=self.may_run)
         self._stopped = False  # whether this peer's owner has stopped training
@@ -188,8 +189,8 @@ class Supervisor:
         """End the learner when the job is stopped at all peers or another job has its turn, and
         start it again when the job continues. Runs until cancelled."""
         local = self._local
-        # The last value of `stopped_for_all`: by whom the job is stopped at all peers, or ''.
-        was_stopped = ""
+        # `local.stopped_for_all` says by whom the job is stopped at all peers, or is ''.
+        was_stopped = False
         while True:
             self._follow_people()
             # A finished job gives up its place, so that another job can run.
@@ -198,7 +199,8 @@ class Supervisor:
                 self._places.want(self._config.job, None)
             # The job has lost its place while its learner computes features with the base, before
             # the run is loaded. There is no checkpoint to save yet.
-            if local.progress.start.features is not None and not self._places.has(self._config.job):
+            is_computing_features = local.progress.start.features is not None
+            if is_computing_features and not self._places.has(self._config.job):
                 self._end_run()  # the learner goes on computing features in the job's next turn
             # The job has lost its place during the run: save, and end the learner. A finished run
             # keeps its status, and is not loaded again.
@@ -216,9 +218,9 @@ class Supervisor:
             if local.stopped_for_all and not was_stopped:
                 await self.save(evaluates=True)
                 await self.finish_script(f"the job was stopped {local.stopped_for_all}")
-            if bool(local.stopped_for_all) != bool(was_stopped):
+            if bool(local.stopped_for_all) != was_stopped:
                 self.restart()
-            was_stopped = local.stopped_for_all
+            was_stopped = bool(local.stopped_for_all)
             with trio.move_on_at(self.people.look_at):
                 await local.news()
 
@@ -288,6 +290,7 @@ class Supervisor:
         if self.current is None:
             return False
         try:
+            # An empty order tells the script nothing, and only gets the learner's reply.
             reply, _ = await self.current.ask(TellScript(""), ScriptTold)
         except (LearnerDied, LearnerFailed):
             return False
@@ -309,22 +312,27 @@ class Supervisor:
                     continue
                 if (lived_s := trio.current_time() - began) > STABLE_S:
                     wait_s = FIRST_RESTART_S
-                # `may_recur` starts as true if the learner failed before it had loaded the job. Two
-                # errors are not counted as repeated failures, because the state shows them until
-                # they are solved: a missing script, and a job that cannot be loaded (unless
-                # counting has begun already).
-                may_recur = isinstance(error, LearnerFailed) and not self._launcher.is_configured
-                is_script_error = isinstance(error, LearnerFailed) and error.kind == "script"
-                if is_script_error or (may_recur and not self._failures.have_begun):
-                    self._failures.forget()
-                else:
-                    self._failures.add(posted.run, error, lived_s=lived_s)
-                    may_recur = may_recur or bool(self._local.progress.health.failing)
+                may_recur = self._count_failure(posted, error, lived_s=lived_s)
                 status = self._report_retry(error, wait_s)
                 if self._local.progress.run == posted.run:  # else a new run has begun meanwhile
                     self._local.status.on_failure(Failure(status, may_recur=may_recur))
                 await trio.sleep(wait_s)
                 wait_s = min(2 * wait_s, MAX_RESTART_S)
+
+    def _count_failure(self, posted: PostedJob, error: BaseException, *, lived_s: float) -> bool:
+        """Count a failure, so that the owner is told if failures repeat. Returns whether the next
+        learner will probably fail too.
+        """
+        failed_to_load = isinstance(error, LearnerFailed) and not self._launcher.is_configured
+        is_script_error = isinstance(error, LearnerFailed) and error.kind == "script"
+        # Two errors are not counted, because the state shows them until they are solved: a missing
+        # script, and a job that cannot be loaded (unless counting has begun already).
+        if is_script_error or (failed_to_load and not self._failures.have_begun):
+            self._failures.forget()
+            return failed_to_load
+        self._failures.add(posted.run, error, lived_s=lived_s)
+        fails_repeatedly = bool(self._local.progress.health.failing)
+        return failed_to_load or fails_repeatedly
 
     def _report_retry(self, error: BaseException, wait_s: float) -> Status:
         """Report why the learner failed and when it is restarted; return the status until then."""
@@ -346,7 +354,7 @@ class Supervisor:
     async def _next_job(self, learners: LearnerKeeper) -> PostedJob:
         """Wait for a job that may run here, and for its turn."""
         places = self._places
-        job = self._config.job
+        job_id = self._config.job
         while True:
             # Step 1: check whether anything but the lack of a place keeps the job from running.
             posted = self._board.posted
@@ -354,11 +362,11 @@ class Supervisor:
             self._runnable = posted.job if posted is not None and obstacle is None else None
             self._follow_people()
             # Step 2: a finished run that has given up its place does not ask for it again.
-            if obstacle is None and posted is not None and not places.has(job):
+            if obstacle is None and posted is not None and not places.has(job_id):
                 obstacle = self._resting.get(posted.run)
             # Step 3: ask for a place, or withdraw the request (None) if there is an obstacle.
-            places.want(job, self._config.priority if obstacle is None else None)
-            if obstacle is None and not places.has(job):
+            places.want(job_id, self._config.priority if obstacle is None else None)
+            if obstacle is None and not places.has(job_id):
                 obstacle = self.people.status or IN_TURN
             self._local.status.on_obstacle(obstacle)
             if obstacle is None and posted is not None:

@@ -10,6 +10,10 @@ The member that submits the job stores its template. Every other member derives 
 posted job, and from the leader's signed notice about what was left open
 (`daemon.job.training.defaults`). So a member that takes over also plans each run anew.
 
+A job from a file lists which settings the file has: those of the length in `length_keys`, and those
+of [algorithm] in `algorithm_keys`. Both are None in a posted job and in its copies. The notice is a
+`Choice`: its `keys` are the open settings of [algorithm], and its `length` is the written length.
+
 Rules kept here:
 - only a job from an owner's file or table becomes the template. A copy of the posted job, as from a
   script or from `job.repeat`, changes only the template's sites and its `training.min_peers`;
@@ -70,6 +74,9 @@ class Templates:
         posted = self._board.posted
         if posted is None or not posted.job.trains_script or not self.is_assumed():
             return
+        # A run's name is its version and a digest of its job. Compute the previous version's name,
+        # assuming the same job with the default rounds. If the audit log knows that name, and no
+        # round is stored under it, a script has replaced the default before any training.
         training = replace(posted.job.training, rounds=DEFAULTS["rounds"])
         unplanned = run_name(posted.version - 1, replace(posted.job, training=training).to_json())
         store = self._local.store
@@ -89,6 +96,7 @@ class Templates:
         template = template_of(posted.job, self._defaults.current() or Choice())
         if posted.run != self._planned_run:
             return template
+        # A script has set the rounds under an earlier release (see `restore`), so they are open.
         length = dict(written_length(template))
         length.pop("rounds", None)
         return as_written(template, length)
@@ -101,6 +109,7 @@ class Templates:
         return choice is None or choice.length is None
 
     def _stored(self) -> Job | None:
+        """Read the stored template. In one of release 0.5.0, default values count as left open."""
         store = self._local.store
         if text := store.get(TEMPLATE_KEY):
             return job_from_table(json.loads(text), source="the stored job")
@@ -138,7 +147,13 @@ class Templates:
             return job
         still_open = set(open_length_keys(job)) & set(open_length_keys(template))
         job = with_length_of(job, posted.job, tuple(still_open))
-        weighting = posted.job.algorithm.weighting  # a Flower client sets this value
+        return self._with_last_weighting(job, posted)
+
+    def _with_last_weighting(self, job: Job, posted: PostedJob) -> Job:
+        """Return `job` with the current run's weighting of the peers, unless gossipd has chosen
+        that. A script for the Flower framework sets the weighting as a part of its plan.
+        """
+        weighting = posted.job.algorithm.weighting
         choice = self._defaults.current() or Choice()
         if WEIGHTING in choice.keys or weighting == job.algorithm.weighting:
             return job
@@ -153,8 +168,9 @@ class Templates:
         posted = self._board.posted
         if posted is None:
             return False
-        unplanned = replace(with_length_of(job, posted.job), algorithm=posted.job.algorithm)
-        if unplanned != posted.job:
+        # The job is only a new plan if it differs in nothing but its length and algorithm.
+        with_posted_plan = replace(with_length_of(job, posted.job), algorithm=posted.job.algorithm)
+        if with_posted_plan != posted.job:
             return False
         states = (self._local.train_state(), *self._local.view.states().values())
         rounds = [state.round for state in states if state.run == posted.run]
@@ -193,6 +209,7 @@ def template_of(posted: Job, choice: Choice) -> Job:
     job = as_written(replace(posted, experiment=Experiment()), length)
     if not choice.keys:
         return job
+    # gossipd has chosen the algorithm, so the file has at most the weighting in [algorithm].
     written = () if WEIGHTING in choice.keys else (WEIGHTING,)
     return replace(job, algorithm_keys=written, leaves_plan=choice.plans)
 
