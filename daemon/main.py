@@ -17,6 +17,7 @@ import random
 import secrets
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import trio
 
@@ -107,6 +108,7 @@ async def run_node(
                 if config.background_log.exists():
                     nursery.start_soon(bound_log, config.background_log)
                 previous: Node | None = None
+                # Each pass runs one node. The control API stays open from one node to the next.
                 while previous is None or previous.wants_restart:
                     # Keep the settings that were reloaded.
                     config = config if previous is None else previous.config
@@ -220,19 +222,7 @@ async def _open_overlay(
     network_id, transport = await _join_network(config, store, credentials)
     signer = None if config.overlay.insecure else credentials.signer()
     keeper = MemberKeeper(store)
-    pools = Pools()
-
-    def start_learner(of_job: Config) -> StartLearner:
-        log_file = of_job.data_dir / "learner.log"
-        nice = of_job.learner.nice
-
-        @asynccontextmanager
-        async def start(run: Callable[[], str], reach: Reach | None) -> AsyncIterator[Learner]:
-            with pools.new(run) as pool:
-                async with open_learner(log_file, pool, nice=nice, reach=reach) as learner:
-                    yield learner
-
-        return start
+    pools = Pools()  # shared memory, through which models pass between the links and the learners
 
     def make_node(overlay: Overlay) -> Node:
         return Node(
@@ -247,7 +237,7 @@ async def _open_overlay(
             transport=transport,
             signer=signer,
             read_config=read_config,
-            start_learner=start_learner,
+            start_learner=partial(_learner_starter, pools),
         )
 
     def open_at(address: str) -> AbstractAsyncContextManager[Node]:
@@ -281,6 +271,24 @@ async def _open_overlay(
         yield node
 
 
+def _learner_starter(pools: Pools, job_config: Config) -> StartLearner:
+    """Return the context manager that starts a learner for one job.
+
+    Its argument `run` returns the name of the learner's run. `reach` lists the files that the
+    learner's sandbox allows, and is None without a sandbox.
+    """
+    log_file = job_config.data_dir / "learner.log"
+    nice = job_config.learner.nice
+
+    @asynccontextmanager
+    async def start(run: Callable[[], str], reach: Reach | None) -> AsyncIterator[Learner]:
+        with pools.new(run) as pool:
+            async with open_learner(log_file, pool, nice=nice, reach=reach) as learner:
+                yield learner
+
+    return start
+
+
 def _open_credentials(config: Config) -> Credentials:
     try:
         lifetime_s = config.overlay.certificate_days * 86400
@@ -295,7 +303,8 @@ async def _join_network(
     """Become a member. Returns the network's id ('' if it is not known yet) and the transport of
     the links. Raises CannotJoin, OSError or StoreFailed."""
     plain = config.overlay.insecure
-    tcp = Tcp(loopback_only=plain or bool(config.lie.attack), asks_for_bbr=config.overlay.bbr)
+    forges_models = bool(config.lie.attack)  # for tests of robustness
+    tcp = Tcp(loopback_only=plain or forges_models, asks_for_bbr=config.overlay.bbr)
     network_id = await join_network(config, store, credentials, tcp)
     if plain:
         log.warning("links are PLAIN: neither encrypted nor authenticated (--insecure)")
@@ -306,7 +315,8 @@ async def _join_network(
 def _own_record(config: Config, store: Store, credentials: Credentials, network: str) -> Record:
     """Build this peer's entry for the member table.
 
-    Its SWIM incarnation increases by a random step. So two daemons with copies of the same data
+    Its *incarnation* is the entry's version number, as in the SWIM protocol: the higher one wins.
+    At each start it increases by a random step. So two daemons with copies of the same data
     directory get different incarnations, and notice each other.
     """
     peer_id = credentials.peer_id
@@ -314,5 +324,6 @@ def _own_record(config: Config, store: Store, credentials: Credentials, network:
     name = config.node.name or store.get("name") or config.display_name
     values = {"peer": peer_id, "network": network, "incarnation": str(incarnation)}
     store.put({**values, "name": config.node.name} if config.node.name else values)
-    trains = config.learner.enabled and not store.get(LEFT)
+    trains = config.learner.enabled and not store.get(LEFT)  # LEFT: it has left the first job
+    # The entry has no addresses yet, and claims no part of a shared data set (-1).
     return Record(peer_id, name, (), incarnation, trains, -1)

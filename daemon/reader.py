@@ -131,6 +131,7 @@ class Reader:
         return {name: self._offered(method, named_job) for name, method in table.items()}
 
     def _offered(self, method: Method, job: LocalJob) -> Method:
+        """Return an API method as it works without a daemon: unchanged, limited or refusing."""
         match method.without_daemon:
             case WithoutDaemon.READS:
                 return method
@@ -138,8 +139,8 @@ class Reader:
                 return _without_download(method, job)
             case WithoutDaemon.WRITES if method.name == DELETE and job.id in self._unrecorded:
                 return _refusing(method, UNRECORDED)
-            # A directory of version 0 is read through a temporary directory, in which a change
-            # would be lost. So allow writes only on the real directory.
+            # A directory of the oldest format (version 0) is read through a temporary directory, in
+            # which a change would be lost. So allow writes only on the real directory.
             case WithoutDaemon.WRITES if self.node.config.data_dir == self._auditor.data_dir:
                 return method
             case _:
@@ -187,6 +188,7 @@ def _without_download(method: Method, job: LocalJob) -> Method:
         saved = await StoredRuns(job).find(run)
         if saved is not None and saved.newest is not None and (settings := saved.job) is not None:
             evaluates = method.without_daemon is WithoutDaemon.EVALUATES
+            # An export needs the data only if the checkpoint does not describe the model's inputs.
             needs_data = evaluates or not read_meaning(saved.newest)
             downloads = DOWNLOAD in settings.local_names(own_data=bool(config.data.source))
             if needs_data and downloads and not (config.datasets / "MNIST").is_dir():
@@ -203,11 +205,13 @@ async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
     # If the directory has no key, a new key is made. Put it into the temporary folder, because it
     # must not stay.
     credentials = Credentials(data_dir if (data_dir / "identity.pem").exists() else folder)
-    store, has_own_names = _copy_store(data_dir, folder)
-    if has_own_names:
-        node = replace(config.node, data_dir=str(folder))
-        data = config.data
-        config = replace(config, node=node, data=replace(data, dir=str(config.datasets)))
+    store, has_renamed_runs = _copy_store(data_dir, folder)
+    if has_renamed_runs:
+        # Only `folder` has the checkpoints under the new names, so it serves as the data directory.
+        # The data sets stay where they are.
+        node_settings = replace(config.node, data_dir=str(folder))
+        data_settings = replace(config.data, dir=str(config.datasets))
+        config = replace(config, node=node_settings, data=data_settings)
     with closing(store):
         async with open_unwrapping_nursery() as nursery:
             idle_node = _idle_node(config, store, credentials, nursery)
@@ -234,15 +238,17 @@ def _copy_store(data_dir: Path, folder: Path) -> tuple[Store, bool]:
             shutil.copyfile(data_dir / name, folder / name)
     with closing(Store(folder / DATABASE, version=VERSION)) as store:
         version = store.version
-        # Make no further copy before the conversion; the original stays unchanged anyway.
+        # A conversion first keeps a copy for a downgrade, unless KEPT says that there is one. None
+        # is needed here, because the original stays unchanged.
         store.put({KEPT: str(version)})
     if version > VERSION:
         raise DirectoryTooNew("a later version of gossipd wrote it; install that version again")
-    if version == 0:
+    has_renamed_runs = version == 0  # the conversion of the oldest format renames the runs
+    if has_renamed_runs:
         (folder / "checkpoints").mkdir()
         for run in data_dir.glob("checkpoints/*"):
             _link(run, folder / "checkpoints" / run.name)
-    return open_store(folder), version == 0
+    return open_store(folder), has_renamed_runs
 
 
 def _link(source: Path, target: Path) -> None:
@@ -268,7 +274,9 @@ def _idle_node(
     signer = credentials.signer() if credentials.chain else None
     peer = credentials.peer_id if signer else store.get("peer") or credentials.peer_id
     name = store.get("name") or config.display_name
-    me = Record(peer, name, (), 1, config.learner.enabled and not store.get(LEFT), -1)
+    trains = config.learner.enabled and not store.get(LEFT)
+    # This peer's member entry: no addresses, incarnation 1, and no part of a shared data set.
+    me = Record(peer, name, (), 1, trains, -1)
     keeper = MemberKeeper(store)
     network = NoNetwork()
     now = trio.current_time()
@@ -336,6 +344,7 @@ def _stored_state(job: LocalJob) -> State:
     if not job.posted.job.trains:
         return State.FINISHED if job.extension.is_complete else State.STOPPED
     position = job.local.progress.position
+    # A finished run of a script has a stored outcome. For other runs, look at the stored events.
     outcome = outcome_of(job.local.store, job.run)
     if outcome is not None and outcome.round == position.round:
         return State.FINISHED_ALONE if outcome.is_alone else State.FINISHED
@@ -349,8 +358,9 @@ def _stored_state(job: LocalJob) -> State:
     ]
     if ends:
         return ENDS[max(ends, key=lambda event: event["last_at"])["kind"]]
-    # A run of an earlier release, which stored no history.
-    if not record["versions"] and position.round >= position.rounds:
+    # Earlier releases stored no history, so only the number of rounds shows the end.
+    has_history = bool(record["versions"])  # each history names the versions of the software
+    if not has_history and position.round >= position.rounds:
         return State.FINISHED
     return State.STOPPED
 

@@ -55,9 +55,9 @@ log = logging.getLogger("gossipd")
 STORED = "site_tickets"  # the store's key for each site's ticket: its hash, and when it expires
 # In a notice, this stands in place of a ticket's expiry time for a site that has joined.
 JOINED = 0
-MAX_PUBLISHED = (
-    MAX_SITES  # Of tickets, and also of sites with members. Overflow rule: the newest stay.
-)
+# The most tickets, and the most joined sites, in a notice. Overflow rule: the newest tickets stay,
+# and the sites that come last in the alphabet.
+MAX_PUBLISHED = MAX_SITES
 # The time between two checks: after a full disk, and for the rosters of further jobs.
 LOOK_S = 60.0
 # The first pause before this peer asks again for its site, doubling up to LOOK_S. The founder may
@@ -90,7 +90,7 @@ class SiteTickets:
         # By site: the hash of its newest ticket, and the Unix time at which that expires.
         self._tickets: dict[str, tuple[str, int]] = json.loads(store.get(STORED, "{}"))
         # By site: when its unused ticket expires. None until that is read from the store.
-        self._open: dict[str, int] | None = None
+        self._open_tickets: dict[str, int] | None = None
         self._lock = trio.Lock()
 
     def listed(self) -> list[str]:
@@ -211,6 +211,7 @@ class SiteTickets:
             return self._sites.of(newcomer)
         credentials = self._credentials
         for peer in self._sites.members_of(site):
+            # `authority_key` is the network's key, with which the founder can revoke any member.
             if peer != newcomer and credentials.authority_key is not None:
                 signer = credentials.signer()
                 reason = f"replaced as {site} by {short(newcomer)}"
@@ -223,7 +224,7 @@ class SiteTickets:
 
     def on_changed(self) -> None:
         """Note that a ticket was made, used or cancelled."""
-        self._open = None
+        self._open_tickets = None
         self._local.touch()
 
     # What all members know.
@@ -240,7 +241,7 @@ class SiteTickets:
         while True:
             # Step 1: get this peer's own site into its certificate, if that is due. After a
             # refusal, try again with a growing delay.
-            site = self._founders_site()
+            site = self._own_site_to_take()
             if site and trio.current_time() >= retry_at:
                 try:
                     await certify_own(site)
@@ -255,18 +256,19 @@ class SiteTickets:
                     retry_s = min(2 * retry_s, LOOK_S)
             # Step 2: publish which sites this peer has invited, and read which the other issuers
             # have.
-            if self._open is None or restore_count != snapshots.count:
+            if self._open_tickets is None or restore_count != snapshots.count:
                 restore_count = snapshots.count
-                self._open = self._unused()
-            self._publish_sites(self._open)
+                self._open_tickets = self._unused()
+            self._publish_sites(self._open_tickets)
             self._read_published_sites()
             with trio.move_on_after(retry_s if site else LOOK_S):
                 await self._catalogue.news()
 
-    def _founders_site(self) -> str:
-        """Return the site that this peer should take as the founder of a study, or ''."""
+    def _own_site_to_take(self) -> str:
+        """Return the first site of this peer's own roster if it should take that now, or ''."""
         credentials = self._credentials
-        # Only an issuer can take a site, and only if it has no deputy's key and no site yet.
+        # Only an issuer (`may_enrol`) can take a site, and only if it has no site yet and is no
+        # deputy, a member that holds a copy of the founder's key.
         if (
             not credentials.may_enrol
             or credentials.deputy_key is not None
@@ -278,15 +280,16 @@ class SiteTickets:
             return site
         # An issuer that is not the founder gets the site only from a live founder that does not
         # train.
-        non_training_members = [
-            record for record in self._overlay.members.live() if not record.learner
-        ]
-        return (
-            site if any(read_chain(r.chain).role == "founder" for r in non_training_members) else ""
+        non_training = [record for record in self._overlay.members.live() if not record.learner]
+        has_such_founder = any(
+            read_chain(record.chain).role == "founder" for record in non_training
         )
+        return site if has_such_founder else ""
 
     def site_for_issuer(self, issuer: str) -> str:
-        """Return the site that an issuer without a site gets with its next certificate, or ''."""
+        """Return the site that an issuer without a site gets with its next certificate, or ''. It
+        gets one only if it trains, and this peer, which signs the certificate, does not.
+        """
         members = self._overlay.members
         record = members.get(issuer)
         if members.me.learner or record is None or not record.learner:

@@ -78,7 +78,7 @@ async def map_port(port: int, earlier: Mapping | None = None, *, external_port: 
     is_silent = False
     reason = "the router offers none of PCP, NAT-PMP and UPnP, or its owner has switched them off"
     for name, ask in protocols.items():
-        # It uses the same UDP port as PCP, so it would get no answer either.
+        # NAT-PMP uses the same UDP port as PCP. If PCP got no answer, it would get none either.
         if is_silent and name == "NAT-PMP":
             continue
         if earlier is None or earlier.protocol == name:
@@ -105,12 +105,16 @@ async def _map_by_pcp(wanted: Mapping) -> Mapping:
     nonce = wanted.nonce or secrets.token_bytes(12)
     with trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as router:
         await router.connect((_router(), PORT))
+        # The header: version 2, opcode 1 (MAP), a reserved field, the lifetime and this machine's
+        # address. Then the mapping: nonce, protocol, both ports and the wanted external address.
         request = (
-            struct.pack(">BBHI16s", 2, 1, 0, wanted.lifetime_s, _mapped(router.getsockname()[0]))
+            struct.pack(">BBHI16s", 2, 1, 0, wanted.lifetime_s, _as_ipv6(router.getsockname()[0]))
             + struct.pack(">12sB3xHH", nonce, TCP, wanted.port, wanted.external_port)
-            + _mapped(wanted.external_host)
+            + _as_ipv6(wanted.external_host)
         )
+        # Accept an answer with this nonce, or one of another version, as a NAT-PMP router sends.
         answer = await _ask(router, request, lambda data: data[:1] != b"\x02" or nonce in data)
+    # The answer has the request's layout, with the result code in byte 3.
     if len(answer) != 60 or answer[0] != 2:
         raise NotOffered("the answer is not of this protocol")
     if answer[3] != 0:
@@ -125,6 +129,8 @@ async def _map_by_natpmp(wanted: Mapping) -> Mapping:
     """Map a port by NAT-PMP (RFC 6886, sections 3.2 and 3.3)."""
     with trio.socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as router:
         await router.connect((_router(), PORT))
+        # A request begins with the version 0 and an opcode. Its answer has that opcode plus 0x80.
+        # Opcode 0 asks for the external address, and opcode 2 maps a TCP port.
         answer = await _ask(router, b"\0\0", lambda data: data[1:2] == b"\x80")
         _check_natpmp(answer, 12)
         host = str(ipaddress.IPv4Address(answer[8:12]))
@@ -137,6 +143,7 @@ async def _map_by_natpmp(wanted: Mapping) -> Mapping:
 
 
 def _check_natpmp(answer: bytes, size: int) -> None:
+    """Raise NotMapped unless an answer has the version 0, the result code 0 and `size` bytes."""
     if len(answer) < 4 or answer[0] != 0:
         raise NotOffered("the answer is not of this protocol")
     (code,) = struct.unpack(">H", answer[2:4])
@@ -178,7 +185,8 @@ def _forward(client: Any, wanted: Mapping) -> Mapping:
                 client.deleteportmapping(port, "TCP")
             return wanted
         host = client.externalipaddress()
-        # The index 4 is the remaining lease in seconds, where 0 means forever.
+        # Add the mapping, or renew it if less than half of its lifetime is left. The index 4 is the
+        # remaining lease in seconds, where 0 means forever.
         if not is_ours or 0 < existing[4] < wanted.lifetime_s / 2:
             port = _add_port(client, wanted)
     except Exception as error:  # miniupnpc raises plain exceptions
@@ -236,6 +244,6 @@ def _router() -> str:
     return router
 
 
-def _mapped(host: str) -> bytes:
+def _as_ipv6(host: str) -> bytes:
     """Encode an IPv4 address as an IPv4-mapped IPv6 address, as PCP requires."""
     return ipaddress.IPv6Address(f"::ffff:{host}").packed

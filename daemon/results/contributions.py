@@ -6,8 +6,10 @@ Terms:
   its training examples;
 - a `Record` is something else: the collection of the *statements* that sites have signed about
   their *part* in a run (`daemon.job.record.statements`);
-- a *gap* is a reason why a `Record` may not name all contributors;
-- the *tally* is this peer's own count of its rounds and examples.
+- a *gap* is a reason why a `Record` may not name all contributors. `unrecorded(gaps)` says whether
+  one of them could hide a member;
+- the *tally* is this peer's own count of its rounds and examples. It is None for a run that this
+  peer has not loaded, or that an earlier release has trained.
 
 A member is reported as left out only if no gap could hide its contribution.
 """
@@ -27,12 +29,14 @@ def is_in_model(job: LocalJob, record: Record) -> bool | None:
     not known.
     """
     tally = _tally(job, record.run)
+    # `is_left_out`: this peer has taken other members' models, which had none of its steps.
     if tally is not None and tally.rounds and not tally.is_left_out:
         return True
     if _is_named(job, job.local.overlay.my_id, record.parts):
         return True
     gaps = [*record.gaps, *(tally.gaps if tally else ())]
-    return None if unrecorded(gaps) or (tally is None and not record.signed) else False
+    is_nothing_recorded = tally is None and not record.signed
+    return None if unrecorded(gaps) or is_nothing_recorded else False
 
 
 def not_in_model(job: LocalJob, record: Record) -> list[str]:
@@ -41,7 +45,7 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
 
     The list is empty if that cannot be known.
     """
-    if record.run != job.run or not record.model_sha256 or unrecorded(record.gaps):
+    if record.run != job.run or not _has_ended(record) or unrecorded(record.gaps):
         return []
     local = job.local
     parts = record.parts
@@ -53,8 +57,11 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
     } - {local.overlay.my_id}
     missing_members = {local.name_of(peer) for peer in others if not _is_named(job, peer, parts)}
     roster = job.posted.job.study.sites if job.posted is not None else ()
-    named_sites = {part.name for part in parts if part.is_certified or not me.chain}
-    return sorted(missing_members | ({*roster} - {local.sites.name_in(me), *named_sites}))
+    # In a network with certificates, only a certified name stands for a site.
+    has_certificates = bool(me.chain)
+    named_sites = {part.name for part in parts if part.is_certified or not has_certificates}
+    missing_sites = {*roster} - {local.sites.name_in(me), *named_sites}
+    return sorted(missing_members | missing_sites)
 
 
 def contributions(job: LocalJob, record: Record) -> Contributions:
@@ -65,7 +72,9 @@ def contributions(job: LocalJob, record: Record) -> Contributions:
     progress = job.local.progress
     own = tally or Tally()
     # A run that has trained here without a tally was trained by an earlier release.
-    if is_older := tally is None and (not is_current or bool(progress.position.round)):
+    has_trained_here = not is_current or bool(progress.position.round)
+    is_older = tally is None and has_trained_here
+    if is_older:
         described["gaps"] = [GAPS[OLDER]]
     has_loaded_data = is_current and progress.is_ready and own.data_digest
     is_known = tally is not None or (bool(record.signed) and not is_older)
@@ -99,9 +108,15 @@ def has_share(job: LocalJob, record: Record, peer: str) -> bool:
     """Whether a member's data count as part of the current run. Until the run has ended, the data
     of all members do.
     """
-    if not record.model_sha256 or unrecorded(record.gaps):
+    if not _has_ended(record) or unrecorded(record.gaps):
         return True
+    # If no site has taken steps in this run, the sites of the runs that it continues count.
     return any(part.peer == peer for part in record.sites or record.inherited)
+
+
+def _has_ended(record: Record) -> bool:
+    """Whether the run has ended at this peer. Only then has the record the final model's hash."""
+    return bool(record.model_sha256)
 
 
 def _tally(job: LocalJob, run: str) -> Tally | None:

@@ -87,13 +87,13 @@ async def keep_record(job: LocalJob, application: Application) -> None:
             _note_members(record, job)
             sites, total = application.site_figures(job)
             record |= {"sites": sites, "total": total}
-            # An event about a run's end may belong to the previous run, if the next run has begun
-            # meanwhile.
+            # A run ends while its learner is ready. If none is ready now, the next run may have
+            # begun meanwhile, and the event would belong to the previous run.
             is_of_earlier_run = event.kind in ENDS and not progress.is_ready
             if event.kind in RECORDED_EVENTS and not is_of_earlier_run:
                 _note_event(record, event, job)
             # Do not write after the event disk.full: a failing write would report that event again.
-            # The next other event writes it too.
+            # The change stays in `record`, and is written with the next change.
             if (text := json.dumps(record)) != text_before and event.kind != "disk.full":
                 job.local.remember({events_key(run): text})
 
@@ -128,9 +128,12 @@ def _note_own_state(record: RunHistory, job: LocalJob) -> None:
     record.setdefault("began_at", time.time())
     if progress.is_ready:
         record["model"] = progress.model.layout_text
+        # The number of examples follows the data only while rounds are left. Data that are loaded
+        # after the end have not trained the model.
         if progress.state is State.TRAINING and progress.position.round < progress.position.rounds:
             record["records"] = progress.data.samples
         record.setdefault("records", progress.data.samples)
+        # This peer's part of a shared data set, counted from 1.
         record["part"] = None if progress.part is None else progress.part + 1
         # While rounds go on, the last model changes too often to be written down.
         last = None if progress.state is State.TRAINING else progress.results.last

@@ -99,9 +99,9 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
     differing = _differing_keys([run for run in runs if run.number is not None])
     # Maps each experiment's number to a consecutive number from 1.
     experiments: dict[int, int] = {}
-    repeats = Counter[str]()
+    repeats = Counter[str]()  # how many runs so far had the same name, config and settings
     described: list[DescribedRun] = []
-    before: dict[str, Any] | None = None
+    previous: dict[str, Any] | None = None  # the compared values of the previous run
     for run in runs:
         name = run.settings["experiment.run"]
         config = run.config
@@ -112,14 +112,14 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         repeats[run_kind] += 1
         compared = {"run": name, **{f"config.{key}": config[key] for key in config}, **settings}
         entry = _describe(job, run, is_current=posted.run in run.versions)
-        entry["changes"] = [] if before is None else _changes(before, compared)
+        entry["changes"] = [] if previous is None else _changes(previous, compared)
         entry["name"] = name
         entry["config"] = config
         entry["settings"] = settings
         entry["experiment"] = experiments.get(experiment)
         entry["repeat"] = repeats[run_kind]
         described.append(entry)
-        before = compared
+        previous = compared
     return described
 
 
@@ -151,6 +151,8 @@ def rounds_of(
         return store.rounds(run, since=since, limit=limit, before=before)
     outcome = read_outcome(store, row)
     history: list[dict[str, Any]] = []
+    # Go from this version back to the first. A version may have repeated the last rounds of the one
+    # before it, so each earlier version adds only the rounds before those that are collected.
     for version in row.versions[row.versions.index(run) :: -1]:
         end = min([before, *(stored["round"] for stored in history)])
         late_merges = _merges_after_end(store, version, outcome)
@@ -170,6 +172,7 @@ def _merges_after_end(store: JobStore, run: str, outcome: Outcome | None) -> lis
 
 
 def _read_runs(store: Readable, posted: PostedJob) -> list[_Run]:
+    """Read the table's runs. The current run is added at the end if it has no row yet."""
     rows = read_rows(store)
     runs = []
     current = row_of(rows, posted.run)
@@ -240,12 +243,19 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
         "last_complete_round": None,
         "mean_metrics": {},
     }
-    if outcome is None:
-        for trained in run.versions:
-            for stored in job.local.store.rounds(trained, since=0, limit=1):
-                entry["at"] = stored["at"]
-                entry["round"] = stored["round"]
+    if outcome is not None:
+        _add_outcome(entry, outcome, me=job.local.overlay.my_id)
         return entry
+    # The run has not finished. Show the last stored round of its newest version that has one.
+    for trained_version in run.versions:
+        for stored in job.local.store.rounds(trained_version, since=0, limit=1):
+            entry["at"] = stored["at"]
+            entry["round"] = stored["round"]
+    return entry
+
+
+def _add_outcome(entry: DescribedRun, outcome: Outcome, *, me: str) -> None:
+    """Fill in what is known of a finished run. `outcome.last` is its final model's evaluation."""
     entry["at"] = outcome.at
     entry["state"] = "finished alone" if outcome.is_alone else "finished"
     entry["round"] = outcome.round
@@ -259,13 +269,12 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
         entry["warnings"].append(NOT_SAVED)
     entry["model_sha256"] = outcome.final_sha256 or outcome.model_sha256
     entry["earlier_metrics"] = outcome.earlier_metrics
-    entry["owners"] = _describe_owners(outcome, me=job.local.overlay.my_id)
+    entry["owners"] = _describe_owners(outcome, me=me)
     entry["is_complete"] = outcome.is_complete
     entry["missing"] = outcome.absences
     if entry["has_model"]:
         entry["last_complete_round"] = outcome.last_complete_round
     entry["mean_metrics"] = _mean_metrics(entry["owners"])
-    return entry
 
 
 def _describe_owners(outcome: Outcome, *, me: str) -> list[RunOwner]:
@@ -323,6 +332,9 @@ async def adopt_earlier_runs(job: LocalJob) -> bool:
 
 
 def _first_table(job: LocalJob) -> dict[str, str]:
+    """Return the keys and values to store: the table, and each run's job and outcome. Empty if the
+    table exists, or if there are no checkpoints.
+    """
     store = job.local.store
     if store.get(TABLE) or not (runs := saved_runs(job.config.data_dir)):
         return {}
@@ -341,6 +353,7 @@ def _first_table(job: LocalJob) -> dict[str, str]:
 
 
 def _earlier_outcome(store: JobStore, run: str, last_round: int) -> Outcome | None:
+    """Rebuild a run's outcome from its stored events and rounds; None if it has not ended."""
     record = read_record(store, run)
     ends = [event for event in record["events"] if event["kind"] in ENDS]
     if not ends:

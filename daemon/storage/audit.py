@@ -62,6 +62,7 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
         file.seek(max(0, file.seek(0, os.SEEK_END) - TAIL_BYTES))
         *lines, unfinished_line = file.read().split(b"\n")
         number, previous_hash = _read_head(data_dir)
+        # Continue from HEAD, unless the log is ahead of it. A missing HEAD has the number 0.
         if lines and (last := _parse_entry(lines[-1])) and last["number"] > number:
             if not number:
                 details = {**details, NO_HEAD: True}
@@ -83,13 +84,12 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
         file.write(json.dumps(entry).encode() + b"\n")
         file.flush()
         sync_file(file.fileno())
-        with open(
-            _open_for_writing(data_dir / HEAD), "r+b"
-        ) as head:  # overwrite HEAD in place, which works even on a full disk
+        # Overwrite HEAD in place, which works even on a full disk.
+        with open(_open_for_writing(data_dir / HEAD), "r+b") as head:
             head.write(f"{number + 1:12} {entry['hash']}\n".encode())
             head.truncate()
-            # Sync only a new HEAD. After a crash, a stale HEAD does no harm, but a missing HEAD
-            # looks like tampering.
+            # Sync HEAD only for the log's first entry. After a crash, a stale HEAD does no harm,
+            # but a missing HEAD looks like tampering.
             if not number:
                 sync_file(head.fileno())
     return number + 1

@@ -108,17 +108,21 @@ def go_back(data_dir: Path) -> WentBack | None:
             return None
         files.replace(older[0].folder, chosen)
     distrusted = {}
+    # Without its database, the copy is in use already, and an interrupted call has left only files
+    # to delete.
     if (chosen / DATABASE).exists():
+        # Keep the converted data, unless an interrupted call has replaced them already.
         if data_version(chosen / DATABASE) < version:
             keep(data_dir, version)
+        # Add the copy's checkpoints, switch to its database, and only then delete the others.
         for relative_path in _checkpoint_folders(chosen):
             _link_tree(chosen / relative_path, data_dir / relative_path)
         distrusted = _replace_database(database, chosen / DATABASE)
-        # A copy that a release before 0.6.0 has made says nothing about added jobs.
-        has_added_jobs = (chosen / ADDED_JOBS).exists()
-        for relative_path in (
-            _checkpoint_folders(data_dir) if has_added_jobs else [Path(CHECKPOINTS)]
-        ):
+        # A copy that a release before 0.6.0 has made lacks the added jobs' checkpoints, so these
+        # stay as they are.
+        covers_added_jobs = (chosen / ADDED_JOBS).exists()
+        covered = _checkpoint_folders(data_dir) if covers_added_jobs else [Path(CHECKPOINTS)]
+        for relative_path in covered:
             _delete_others(data_dir / relative_path, chosen / relative_path)
         # Remove the database first, so that a copy without its other files is never used again.
         files.remove(chosen / DATABASE)
@@ -134,6 +138,9 @@ def data_version(database: Path) -> int:
 
 
 def _replace_database(database: Path, earlier: Path) -> dict[str, str]:
+    """Replace `database` by a copy of `earlier`, from which all state that may be outdated is
+    dropped. Returns a sentence for each kind of such state.
+    """
     unfinished = database.with_name(f"{database.name}.part")
     for suffix in ("", "-wal", "-shm"):
         files.remove(Path(f"{unfinished}{suffix}"))

@@ -46,7 +46,7 @@ log = logging.getLogger("gossipd")
 
 
 @dataclass(frozen=True, slots=True)
-class _Waiting:
+class _NotValidNow:
     """A stored member whose certificate is not valid now, according to this machine's clock.
 
     The certificate is valid from `begins_at` to `expires_at`, in Unix seconds.
@@ -62,13 +62,14 @@ class MemberKeeper:
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        # The attributes `_saved…` mirror what the database has, so that only changes are written.
         self._saved: dict[str, Member] = {}
         self._saved_former: dict[str, Member] = {}
-        self._waiting: dict[str, _Waiting] = {}
-        self._revoked: dict[str, Revocation] = {}
+        self._saved_revocations: dict[str, Revocation] = {}
         self._saved_values: dict[str, str] = {}
         # The table's version and the network's id at the last complete save.
-        self._version = (-1, "")
+        self._saved_version = (-1, "")
+        self._not_valid_now: dict[str, _NotValidNow] = {}
 
     def revoked(self, sign_again: Callable[[Revocation], Revocation] | None) -> list[Revocation]:
         """Return the stored revocations that still count.
@@ -78,7 +79,7 @@ class MemberKeeper:
         is None at all other members.
         """
         revocations, by_issuers = stored_revocations(self._store)
-        self._revoked = {_key(revocation): revocation for revocation in revocations}
+        self._saved_revocations = {_key(revocation): revocation for revocation in revocations}
         for revocation in by_issuers:
             if sign_again is not None:
                 revocations.append(sign_again(revocation))
@@ -100,7 +101,8 @@ class MemberKeeper:
         ended = list(ended)
         rows = [(key, CONTROL.encode(Revoked((r,)))) for key, r in by_key.items()]
         await self._store.in_thread(self._store.put_revocations, rows, ended)
-        self._revoked = {k: r for k, r in self._revoked.items() if k not in ended} | by_key
+        remaining = {key: r for key, r in self._saved_revocations.items() if key not in ended}
+        self._saved_revocations = remaining | by_key
 
     def remembered(self, signer: Signer | None) -> list[Member]:
         """Return the other members from before the restart whose records `signer` accepts now. The
@@ -131,9 +133,10 @@ class MemberKeeper:
             except (KeyError, TypeError, ValueError, BadCertificate) as error:
                 log.warning("a former member cannot be read: %s", error)
         self._saved_former = {member.record.peer_id: member for member, _ in former}
-        for waiting in self._waiting.values():
-            record = waiting.member.record
-            state = waiting.member.state
+        # These count as absent for FORGET_S, the time after which the table drops a member.
+        for entry in self._not_valid_now.values():
+            record = entry.member.record
+            state = entry.member.state
             if state is not State.REVOKED:
                 state = State.LEFT if state is State.LEFT else State.DEAD
                 former.append(Absent(Member(record, state), FORGET_S))
@@ -143,12 +146,16 @@ class MemberKeeper:
         """Return the stored members whose certificates were not valid before, and are valid now
         because the clock was set."""
         now = time.time()
-        valid = [w.member for w in self._waiting.values() if w.begins_at <= now < w.expires_at]
+        entries = self._not_valid_now.values()
+        valid = [entry.member for entry in entries if entry.begins_at <= now < entry.expires_at]
         for member in valid:
-            del self._waiting[member.record.peer_id]
+            del self._not_valid_now[member.record.peer_id]
         return [member for member in valid if self._has_valid_record(member, signer)]
 
     def _has_valid_record(self, member: Member, signer: Signer) -> bool:
+        """Whether a member's record is correctly signed, with a certificate that is valid now. If
+        only the time is wrong, the member is noted in `_not_valid_now`.
+        """
         record = member.record
         try:
             if signer.knows(record):
@@ -157,21 +164,25 @@ class MemberKeeper:
             log.warning("a remembered member is left out: %s", error)
         else:
             certified = read_chain(record.chain)
-            self._waiting[record.peer_id] = _Waiting(
+            self._not_valid_now[record.peer_id] = _NotValidNow(
                 member, certified.begins_at, certified.expires_at
             )
         return False
 
     async def save(self, table: Membership, network_id: str) -> None:
         """Write what changed since the last call; if that fails, the next call does it."""
-        if (table.version, network_id) == self._version:
+        if (table.version, network_id) == self._saved_version:
             return
         version = table.version
         current = {
             m.record.peer_id: m for m in table.members() if m.record.peer_id != table.me.peer_id
         }
-        self._waiting = {peer: w for peer, w in self._waiting.items() if peer not in current}
-        current |= {peer: waiting.member for peer, waiting in self._waiting.items()}
+        # Keep the rows of the members whose certificates are not valid now, unless the table has
+        # these members again.
+        self._not_valid_now = {
+            peer: entry for peer, entry in self._not_valid_now.items() if peer not in current
+        }
+        current |= {peer: entry.member for peer, entry in self._not_valid_now.items()}
         changed = [
             (peer, _row(member))
             for peer, member in current.items()
@@ -183,26 +194,29 @@ class MemberKeeper:
             if values != self._saved_values:
                 await self._store.in_thread(self._store.put, values)
                 self._saved_values = values
-            current_revocations = {
-                _key(revocation): revocation for revocation in table.revocations.all()
-            }
-            new = [r for key, r in current_revocations.items() if self._revoked.get(key) != r]
-            ended = self._revoked.keys() - current_revocations.keys()
-            if new or ended:
-                await self.remember_revocations(new, ended)
+            await self._save_revocations(table)
             await self._save_former(table)  # save these first, so that a crash loses no member
             if changed or gone:
                 await self._store.in_thread(self._store.put_members, changed, gone)
                 self._saved = current
-            self._version = (version, network_id)
+            self._saved_version = (version, network_id)
         except StoreFailed:
             pass  # `Store.tell` reports the failure
+
+    async def _save_revocations(self, table: Membership) -> None:
+        """Write the revocations that have changed. Raises StoreFailed."""
+        saved = self._saved_revocations
+        current = {_key(revocation): revocation for revocation in table.revocations.all()}
+        new = [revocation for key, revocation in current.items() if saved.get(key) != revocation]
+        ended = saved.keys() - current.keys()
+        if new or ended:
+            await self.remember_revocations(new, ended)
 
     async def _save_former(self, table: Membership) -> None:
         """Write the former members that have changed. Raises StoreFailed."""
         unix_offset_s = time.time() - trio.current_time()
         former = {entry.member.record.peer_id: entry for entry in table.former}
-        for peer in self._waiting:  # these stay in the table of regular members
+        for peer in self._not_valid_now:  # these stay in the table of regular members
             former.pop(peer, None)
         changed = [
             (peer, {**_row(entry.member), "absent_since": entry.since + unix_offset_s})
@@ -225,6 +239,7 @@ def stored_revocations(store: Store) -> tuple[list[Revocation], list[Revocation]
         try:
             revocations += CONTROL.decode(data).revocations
         except (WireError, AttributeError):
+            # The old format has one more field at the end, which is set only by an issuer.
             try:
                 _, [[*fields, subject]] = msgspec.msgpack.decode(data)
                 old = msgspec.convert(fields, Revocation)

@@ -59,7 +59,7 @@ FILE_HEADER_BYTES = 100  # at the beginning of page 1
 LEAF = 13  # the first byte of a leaf page of a table, which holds rows
 MAX_ROW_BYTES = 64 << 20
 HASH_LENGTH = 64  # the length of a SHA-256 in hex, as the table `redeemed` stores it
-KEY_LENGTH = 40  # keys of the table `meta` are shorter than this
+KEY_LENGTH = 40  # a row of the table `meta` is recognised only if its key is shorter than this
 # SQLite's error codes. DAMAGED has SQLITE_CORRUPT and SQLITE_NOTADB. UNREADABLE has the codes that
 # a dying disk causes: SQLITE_IOERR with the reasons READ, SHORT_READ and CORRUPTFS. FULL is
 # SQLITE_FULL.
@@ -134,7 +134,7 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
         # What these tables hold may be outdated. `distrust` drops it, or lets it wait for the
         # owner, and returns a sentence about each such item.
         distrusted = distrust(db, lost)
-        if "tickets" in distrusted:
+        if "tickets" in distrusted:  # they were cancelled, so report their table as lost too
             lost = sorted({*lost, "invitations"})
         db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (LOST, " ".join(lost)))
     kept = complete_rescue(path)

@@ -6,7 +6,9 @@ This module has the tables and their queries; `database` has transactions and th
 Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
 - a *notice* is a member's signed message to all other members, on a named *topic*;
-- a *ticket* is a secret text with which a new peer joins the network;
+- a *ticket* is a secret text with which a new peer joins the network. The code calls a stored
+  ticket an `Invitation`, and the table `redeemed` lists which peers have used it;
+- a *revocation* is a signed statement that excludes a member from the network;
 - a network has a *first* job, and can have *added* jobs that run beside it;
 - the table `meta` has simple keys and values (`get`, `put`);
 - in the table `rounds` and its methods, `job` is the name of a run;
@@ -411,14 +413,15 @@ class Store:
             return []
         width = max(1, math.ceil((last + 1 - first) / points))
         within = "SELECT at, round, data FROM rounds WHERE job = ? AND round >= ? AND round < ?"
-        accurate = (
+        with_accuracy = (
             " AND CASE WHEN json_valid(data) THEN json_extract(data, '$.accuracy_after') END"
             " IS NOT NULL"
         )
         metrics = []
+        # From each span of `width` rounds, take the last round with an accuracy, or else the last.
         for start in range(first, last + 1, width):
             bounds = (job, start, start + width)
-            for query in (within + accurate, within):
+            for query in (within + with_accuracy, within):
                 if rows := _rounds(self._db.read(f"{query} ORDER BY round DESC LIMIT 1", bounds)):
                     metrics += rows
                     break
