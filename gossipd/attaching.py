@@ -123,7 +123,7 @@ def attach(
     Raises NotRunning without a daemon, and Refused if the network trains another model.
     """
     check_run_name(run)
-    ranks = current_ranks()
+    ranks = current_ranks()  # this script's processes under torch.distributed
     trained = TrainedModel(model, ranks, shared=shared, personal=personal)
     declared = trained.declared
     if privately is not None and (declared.model is not model or declared.shared()):
@@ -135,9 +135,12 @@ def attach(
     target = locate(data_dir=data_dir)
     trained.has_stepped = has_trained or _has_trained_already(trained, optimizers)
 
-    records = samples if samples > 1 else found_samples
+    passes_samples = samples > 1  # the default 1 means that the number is not known
+    records = samples if passes_samples else found_samples
+    # The planner fills in the settings that the job leaves open, such as the run's length. The
+    # request finds the run that this script asks for, or begins it.
     planner = Planner(
-        target, steps=steps, has_samples=records > 1, passes_samples=samples > 1, fit_job=fit_job
+        target, steps=steps, has_samples=records > 1, passes_samples=passes_samples, fit_job=fit_job
     )
     request = RunRequest(target, run, planner, ranks)
     laboratory = None
@@ -160,9 +163,12 @@ def attach(
         why_turns_uncorrected=IS_FLOWER if correction is None else correction.why_uncorrected,
         privately=privately,
     )
+    # A thread has one peer at each daemon, so this peer replaces that of an earlier `attach`. If
+    # that was for another run of the same experiment, such as the previous fold, end it first.
     if request.follows_other_run:
         end_previous(target.socket_path)
     peer_key = take_place(target.socket_path)
+    # `request.welcome` is the learner's reply, once the script has connected.
     late_reports = LateReports(target, lambda: request.welcome.run if request.welcome else "")
     peer = Peer(
         trained,
@@ -263,6 +269,8 @@ class _Script:
         """
         trained = self.trained
         model = trained.declared.model
+        # SCAFFOLD adds a correction to each step's gradients. Find out why this script could not do
+        # that; '' if it can. All of its processes must be able to.
         why_uncorrected = why_not_corrected(
             self.optimizers, trained.exchanged_parameters(), processes=self.ranks.count
         )
@@ -270,6 +278,7 @@ class _Script:
             why_uncorrected = why_uncorrected or "another of its processes has too little memory"
         if self.whole_turns:
             why_uncorrected = self.why_turns_uncorrected
+        # The peers compare their frozen weights, except the `shared` and `personal` tensors.
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
         return Hello(

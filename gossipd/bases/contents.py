@@ -128,9 +128,8 @@ def _weights(folder: Path, names: Collection[str]) -> tuple[str, ...]:
         places = settings(folder, INDEX).get("weight_map")
         shards = sorted({str(file) for file in places.values()}) if isinstance(places, dict) else []
         for shard in shards or ["weights"]:
-            if shard not in names or not (
-                shard.startswith("model-") and FILE_NAME.fullmatch(shard)
-            ):
+            has_allowed_name = shard.startswith("model-") and FILE_NAME.fullmatch(shard)
+            if shard not in names or not has_allowed_name:
                 raise BaseError(f"it lacks {shard!r:.80}, which {INDEX} lists; copy the base again")
         return tuple(shards)
     # There are no usable weights. Find the most helpful message.
@@ -168,7 +167,7 @@ def _all_settings(table: dict[str, Any]) -> Iterator[tuple[str, Any]]:
     while waiting:
         if isinstance(node := waiting.pop(), dict):
             for key, value in node.items():
-                # The keys in these are class names, not settings.
+                # The keys in these are the names of a classifier's labels, not settings.
                 if key not in ("label2id", "id2label"):
                     yield key, value
                     waiting.append(value)

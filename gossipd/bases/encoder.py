@@ -80,6 +80,7 @@ class Encoder:
         self.body = body.eval()
         self._prepare = prepare
         self.is_whole = False
+        # Run one example, to check the weights and to learn the sizes of the input and the output.
         example = Image.new("RGB", (64, 48), "grey") if kind == PICTURES else "an example"
         with torch.no_grad():
             features = self.body(prepared := self.prepare([example]))
@@ -129,15 +130,14 @@ class Encoder:
         """Measure how much of these texts `features` cuts off. With a `length`, measure how much
         `prepare` cuts off at that length.
         """
-        limit = min(length or TEXT_TOKENS, self._tokenizer.limit)
-        limit = TEXT_TOKENS if self.is_whole and not length else limit
+        if self.is_whole and not length:
+            limit = TEXT_TOKENS  # several windows together read more than the base's own limit
+        else:
+            limit = min(length or TEXT_TOKENS, self._tokenizer.limit)
         lengths = [*map(self._tokenizer.length, texts)]
         excess_tokens = [count - limit for count in lengths if count > limit]
-        return Cut(
-            limit,
-            len(excess_tokens),
-            sum(excess_tokens) / max(1, sum(excess_tokens) + limit * len(excess_tokens)),
-        )
+        tokens_of_cut_texts = sum(excess_tokens) + limit * len(excess_tokens)
+        return Cut(limit, len(excess_tokens), sum(excess_tokens) / max(1, tokens_of_cut_texts))
 
     def prepare(self, records: Sequence[Any], *, length: int | None = None) -> Tensor:
         """Convert at least one record to the input of `body`.
@@ -175,6 +175,7 @@ class Encoder:
 
     def _picture(self, picture: Any) -> Tensor:
         assert isinstance(self._prepare, picture_bodies.Views)
+        # `published` is the crop that the base's authors have published with it.
         return (self._prepare.whole if self.is_whole else self._prepare.published)(picture)
 
     def _window_features(self, texts: Sequence[str]) -> Tensor:

@@ -224,10 +224,10 @@ def name_of(written: str) -> str:
         return written
     path = PurePath(written)
     # The cache keeps the model `owner/model` in a folder named `models--owner--model`.
-    if (cached := SNAPSHOT.fullmatch(path.as_posix())) and is_hub_name(
-        cached[1].replace("--", "/")
-    ):
-        return cached[1].replace("--", "/")
+    if snapshot := SNAPSHOT.fullmatch(path.as_posix()):
+        hub_name = snapshot[1].replace("--", "/")
+        if is_hub_name(hub_name):
+            return hub_name
     return path.name
 
 

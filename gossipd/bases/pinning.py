@@ -61,6 +61,7 @@ def pin(written: str, *, bases_dir: Path | None = None, say: Say | None = None) 
         base = replace(base, width=Encoder.of(folder, prefix=base.prefix).width)
     except BaseError as error:
         raise type(error)(f"the base {printable(written)} cannot be used: {error}") from error
+    # Both calls store a copy of the base: `find` in the user's cache, and `take` in `bases_dir`.
     if bases_dir is None:
         find(base, [folder])
     else:
@@ -75,7 +76,10 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
     contents = contents_of(folder)
     path = Path(os.path.abspath(folder)).as_posix()
     name = name_of(path)
-    cached = SNAPSHOT.fullmatch(path)
+    # A folder in Hugging Face's cache is named by its revision. `name_of` returns that folder's own
+    # name only if the path has no valid name on the hub. The base then counts as a plain folder.
+    snapshot = SNAPSHOT.fullmatch(path)
+    revision = snapshot[2] if snapshot and name != snapshot[2] else ""
     card = folder / "README.md"
     card_text = card.read_text("utf-8", "replace") if card.is_file() else ""
     prefix = _prefix(folder, name, card_text) if contents.kind == TEXTS else ""
@@ -97,7 +101,7 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
         ),
         width=width,
         licence=printable(licence)[:MAX_TEXT],
-        revision=cached[2] if cached and name != cached[2] else "",
+        revision=revision,
         prefix=prefix,
         gated=gated,
     )
@@ -135,6 +139,8 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
         file for file in settings_files if file not in ("tokenizer.json", "vocab.json")
     ]
     paths = [hub.download(name, listed.revision, file, say=say) for file in settings_files]
+    # Some files are in sub-folders, so the smallest path is the model's folder. Without any file,
+    # take a folder that does not exist; `contents_of` then says what the model lacks.
     folder = min((path.parent for path in paths), default=hub.cache() / "nothing")
     contents = contents_of(folder, listed.files)
     if not is_installed(contents.library):
@@ -143,7 +149,8 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
     if say is not None and lacking:
         size = megabytes(sum(hub.size(name, listed.revision, file, say=say) for file in lacking))
         say(f"downloading the base {name} ({size}) from {hub.address()}")
-    for file in (*contents.files, *{"README.md"}.intersection(listed.files)):
+    model_card = ["README.md"] if "README.md" in listed.files else []
+    for file in (*contents.files, *model_card):
         hub.download(name, listed.revision, file, say=say)
     return folder, listed
 

@@ -50,8 +50,8 @@ def folder_of(bases_dir: Path, base: Base) -> Path:
 
 
 def partial_of(bases_dir: Path, base: Base) -> Path:
-    """Return the folder in which a base's files are collected until `finish` is called. This does
-    not create the folder.
+    """Return the folder in which a daemon collects the files that it gets from other peers, until
+    it calls `finish`. This does not create the folder.
     """
     return bases_dir / f"{base.digest}.partial"
 
@@ -144,13 +144,12 @@ def take(
         return folder
     sources = [*sources]
     places = [folder, *_places(base, sources)]
-    local_paths = {
-        file: next(
-            (place / file.name for place in places if is_file(place / file.name, file)), None
-        )
-        for file in base.files
-    }
-    paths = {file: path for file, path in local_paths.items() if path is not None}
+    paths: dict[File, Path] = {}
+    for file in base.files:
+        for place in places:
+            if is_file(place / file.name, file):
+                paths[file] = place / file.name
+                break
     if lacking := [file for file in base.files if file not in paths]:
         paths |= _downloaded(base, lacking, sources, may_download, say)
     # Check the sizes before copying. Copying a download that is too large could get this process
@@ -181,9 +180,10 @@ def _downloaded(
     sources: list[Path],
     may_download: bool,
     say: Say | None,
-    # Download the `lacking` files, and return their paths. Raises NotFound, with advice, if that is
-    # impossible.
 ) -> dict[File, Path]:
+    """Download the `lacking` files, and return their paths. Raises NotFound, with advice, if that
+    is impossible. Only a base with a `revision` is on the hub.
+    """
     reason = "may not be downloaded" if base.revision else f"is from {base.origin}"
     cause = None
     if may_download and base.revision:
@@ -197,7 +197,8 @@ def _downloaded(
         except BaseError as error:
             reason = f"cannot be downloaded ({error})"
             cause = error
-    others = [
+    # If a source has a file of the right name but with other contents, name the first such file.
+    mismatches = [
         f"{source / file.name} is not the pinned file. "
         for source in sources
         for file in lacking
@@ -210,7 +211,7 @@ def _downloaded(
         " that folder here"
     )
     raise NotFound(
-        f"the base {base} is not on this machine, and {reason}. {''.join(others[:1])}{advice}"
+        f"the base {base} is not on this machine, and {reason}. {''.join(mismatches[:1])}{advice}"
     ) from cause
 
 
