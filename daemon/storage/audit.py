@@ -62,9 +62,10 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
         file.seek(max(0, file.seek(0, os.SEEK_END) - TAIL_BYTES))
         *lines, unfinished_line = file.read().split(b"\n")
         number, previous_hash = _read_head(data_dir)
-        # Continue from HEAD, unless the log is ahead of it. A missing HEAD has the number 0.
+        lacks_head = not number
+        # Continue from HEAD, unless the log is ahead of it.
         if lines and (last := _parse_entry(lines[-1])) and last["number"] > number:
-            if not number:
+            if lacks_head:
                 details = {**details, NO_HEAD: True}
             number = last["number"]
             previous_hash = last["hash"]
@@ -88,9 +89,9 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
         with open(_open_for_writing(data_dir / HEAD), "r+b") as head:
             head.write(f"{number + 1:12} {entry['hash']}\n".encode())
             head.truncate()
-            # Sync HEAD only for the log's first entry. After a crash, a stale HEAD does no harm,
+            # Sync HEAD only if it is new. After a crash, a stale HEAD does no harm,
             # but a missing HEAD looks like tampering.
-            if not number:
+            if lacks_head:
                 sync_file(head.fileno())
     return number + 1
 

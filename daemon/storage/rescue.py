@@ -59,7 +59,8 @@ FILE_HEADER_BYTES = 100  # at the beginning of page 1
 LEAF = 13  # the first byte of a leaf page of a table, which holds rows
 MAX_ROW_BYTES = 64 << 20
 HASH_LENGTH = 64  # the length of a SHA-256 in hex, as the table `redeemed` stores it
-KEY_LENGTH = 40  # a row of the table `meta` is recognised only if its key is shorter than this
+# A key of the table `meta` begins with a word that is shorter than this, unlike ids and hashes.
+KEY_WORD_LENGTH = 40
 # SQLite's error codes. DAMAGED has SQLITE_CORRUPT and SQLITE_NOTADB. UNREADABLE has the codes that
 # a dying disk causes: SQLITE_IOERR with the reasons READ, SHORT_READ and CORRUPTFS. FULL is
 # SQLITE_FULL.
@@ -276,7 +277,8 @@ def _is_row_of(name: str, kinds: list[str], row: list[Value]) -> bool:
         case "redeemed":
             return len(first) == HASH_LENGTH and is_id(second)
         case "meta":
-            return len(first) < KEY_LENGTH and first.isidentifier()
+            word = first.partition(" ")[0]
+            return len(word) < KEY_WORD_LENGTH and word.isidentifier()
         case _:
             return True
 

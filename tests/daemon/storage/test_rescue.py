@@ -107,6 +107,18 @@ def test_one_damaged_page_costs_no_other_page(tmp_path, written, kind, every, mo
             assert len(kept.read_bytes()) == len(written)
 
 
+def test_keys_of_several_words_survive_a_damaged_first_page(tmp_path):
+    values = {"script runs": "[]", f"record outcome 1-{'f' * 40}": "{}", "job 3f stopped": "yes"}
+    path = tmp_path / "state.db"
+    store = Store(path)
+    store.put(values)
+    store.close()
+    path.write_bytes(bytes(PAGE) + path.read_bytes()[PAGE:])
+    after = Store(path)
+    assert {key: after.get(key) for key in values} == values
+    after.close()
+
+
 def test_rows_in_the_write_ahead_log_are_rescued(tmp_path, written):
     running = tmp_path / "running.db"
     running.write_bytes(written)
