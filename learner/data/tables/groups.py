@@ -5,6 +5,10 @@ Ages, postcodes and scores repeat too, so repeated values are not enough. A colu
 if its name says so ("patient", "customer_id", "MRN"). If its name only suggests some id
 ("pnr_key"), or if its values look like codes, rows with the same value must also resemble each
 other. `unnamed_ids` finds group columns without any such hint.
+
+`Cells` is one column. It has either `numbers`, with NaN for an empty cell, or its distinct `texts`
+and, in `places`, the index of each row's text. Its `written` form has the texts as they are in the
+file. Below EXACT (2**53), a float holds every integer exactly.
 """
 
 from __future__ import annotations
@@ -29,6 +33,7 @@ _WHO = (
 _ID = "id|ids|identifier|nr|nbr|no|num|number|nummer|code|key|uuid|guid|ref|hash|name"
 # These are matched with names in lower case and without separators.
 WHO = re.compile(f"({_ID})?({_WHO})({_ID})?|id|uuid|recordid|medicalrecord({_ID})")
+# Places, diagnoses and items have codes that repeat too, but are no groups.
 PLACE = re.compile("zip|post|plz|city|town|county|region|district|icd|diag|concept|itemid")
 # Names of columns that number records: patient_id, Case No.
 RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")
@@ -95,10 +100,10 @@ def are_enough(rows: Mask, group: tuple[Digests, Mask] | None, least: int) -> bo
     if group is None:
         return int(rows.sum()) >= least
     ids, has_id = group
-    missing = least - int((rows & ~has_id).sum())
+    ids_needed = least - int((rows & ~has_id).sum())
     known = ids[rows & has_id]
     # Try the first rows first: they are usually enough.
-    return any(len(numpy.unique(some)) >= missing for some in (known[: 100 * least], known))
+    return any(len(numpy.unique(some)) >= ids_needed for some in (known[: 100 * least], known))
 
 
 def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> list[Repeating]:
@@ -112,13 +117,15 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
         if not is_named and (by_name or not _may_be_id(name, cells)):
             continue
         if cells.numbers is not None and (cells.numbers > numpy.floor(cells.numbers)).any():
-            continue
+            continue  # numbers with fractions are measurements
         candidate = Repeating(name, *_counted(cells))
-        if not (MIN_NAMED if is_named else MIN_OTHERS) <= candidate.ids < candidate.rows:
+        min_ids = MIN_NAMED if is_named else MIN_OTHERS
+        has_repeats = candidate.ids < candidate.rows
+        if candidate.ids < min_ids or not has_repeats:
             continue
         if is_named or _are_alike(table, name, *ids_in(cells)):
-            # The column with the fewest ids comes first, because it contains the others: a patient
-            # has several stays.
+            # Columns whose names say so come first. Among equals, the one with the fewest ids wins,
+            # because it contains the others: a patient has several stays.
             ranked.append((not is_named, candidate.ids, name, candidate))
     return [candidate for *_, candidate in sorted(ranked)]
 
@@ -128,8 +135,11 @@ def _counted(cells: Cells) -> tuple[int, int]:
     if (numbers := cells.numbers) is not None:
         low = numpy.fmin.reduce(numbers)
         high = numpy.fmax.reduce(numbers)
-        if -EXACT < low <= high < min(EXACT, low + DENSE * len(numbers)):  # sorting takes longer
-            known = numbers[is_known] if not (is_known := ~numpy.isnan(numbers)).all() else numbers
+        # If the range of the numbers is small, flag each number that occurs. That is faster than
+        # sorting their hashes.
+        if -EXACT < low <= high < min(EXACT, low + DENSE * len(numbers)):
+            is_known = ~numpy.isnan(numbers)
+            known = numbers if is_known.all() else numbers[is_known]
             is_used = numpy.zeros(int(high - low) + 1, numpy.bool_)
             for begin in range(0, len(known), digests.BLOCK):
                 is_used[(known[begin : begin + digests.BLOCK] - low).astype(numpy.int64)] = True
@@ -139,6 +149,7 @@ def _counted(cells: Cells) -> tuple[int, int]:
 
 
 def _may_be_id(name: str, cells: Cells) -> bool:
+    """Whether a column's name suggests some id, or its first texts are codes such as P0042."""
     if PLACE.search(plain(name)):
         return False
     if RECORD.search(name.strip()) or RECORD.search(name.lower()):
@@ -149,6 +160,7 @@ def _may_be_id(name: str, cells: Cells) -> bool:
 
 def _are_alike(table: Table, name: str, ids: Digests, has_id: Mask) -> bool:
     """Whether rows with the same id resemble each other in at least half of the other columns."""
+    # Sort the rows by id. `pairs` has the positions at which the next row has the same id.
     rows = numpy.flatnonzero(has_id)
     rows = rows[numpy.argsort(ids[rows], kind="stable")]
     pairs = numpy.flatnonzero(ids[rows[1:]] == ids[rows[:-1]])
@@ -157,27 +169,30 @@ def _are_alike(table: Table, name: str, ids: Digests, has_id: Mask) -> bool:
         return False
     first = rows[pairs]
     second = rows[pairs + 1]
-    anyone = numpy.random.default_rng(0).permutation(second)
+    shuffled = numpy.random.default_rng(0).permutation(second)
     others = [cells for other, cells in table.columns.items() if other != name]
-    alike = list(_closer(others[:COMPARED_COLUMNS], first, second, anyone))
+    alike = list(_are_closer(others[:COMPARED_COLUMNS], first, second, shuffled))
     return sum(alike) >= max(2, len(alike) / 2)
 
 
-def _closer(
+def _are_closer(
     columns: Iterable[Cells],
     first: digests.Numbers,
     second: digests.Numbers,
-    anyone: digests.Numbers,
+    shuffled: digests.Numbers,
 ) -> Iterator[bool]:
     """Yield for each column whether the rows `first` are much closer to `second`, which have the
-    same ids, than to the random rows `anyone`. Constant columns are skipped.
+    same ids, than to the random rows `shuffled`. Constant columns are skipped.
     """
     for cells in columns:
         if cells.numbers is not None:
-            values = numpy.nan_to_num(cells.numbers[numpy.stack([first, second, anyone])])
+            values = numpy.nan_to_num(cells.numbers[numpy.stack([first, second, shuffled])])
+            # The values are halved so that the difference of huge numbers does not overflow.
             near, far = (abs(values[0] / 2 - other / 2).mean() for other in values[1:])
         else:
             assert cells.places is not None
-            near, far = ((cells.places[first] != cells.places[b]).mean() for b in (second, anyone))
+            near, far = (
+                (cells.places[first] != cells.places[b]).mean() for b in (second, shuffled)
+            )
         if far:
             yield bool(near < CLOSER * far)

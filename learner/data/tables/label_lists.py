@@ -6,8 +6,8 @@ a list without labels. But if the job has a label for that case, such as "No Fin
 is a missing value.
 
 `labels_of` serves `gossipd init`, which drafts a job from a table. `split_for_job` reads a table
-for an existing job. The *account* lists what is left out or changed. A message's `page=` wording is
-for the browser page.
+for an existing job. The *account* tells the owner which data are left out or changed, and `Lost`
+has the kinds of its entries. A message's `page=` wording is for the browser page.
 
 The *owner* is the person who runs the peer, and `own` has the owner's settings for the table.
 `name` is a column's name, and in `split_for_job`, `here` is its heading in the owner's table.
@@ -56,8 +56,8 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
     labels = {label.casefold(): label for label, _ in reversed(counts.most_common())}
     # In a real list, some label occurs in different cells. In a class such as "ill; sent home", no
     # part does.
-    do_combine = sum(len(_labels(text)) for text in cells.counts) > len(labels)
-    if not do_combine or not 2 <= len(labels) <= len(cells) / ROWS_A_LABEL:
+    do_labels_recur = sum(len(_labels(text)) for text in cells.counts) > len(labels)
+    if not do_labels_recur or not 2 <= len(labels) <= len(cells) / ROWS_A_LABEL:
         return []
     names = sorted((labels | {label.casefold(): label for label in others}).values())
     # Each label becomes a column, so it must not have the name of another column.
@@ -125,6 +125,7 @@ def split_for_job(
         # Drafting a job leaves out labels that only one row has. So such labels are no problem, as
         # long as some other labels are known.
         are_remarks = len(others) < len(counts) and all(counts[label] == 1 for label in others)
+        # Any entry for this column in [data.values], even an empty one, accepts the other labels.
         if others and not are_remarks and name not in own.values:
             remedy = OwnSetting(
                 f"ask its author to add them, or write under [data.values]: {toml_value(name)} ="

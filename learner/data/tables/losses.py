@@ -7,9 +7,13 @@ table; a *partner* is any other owner, who must fit a table to that job. A messa
 is for the browser page.
 
 `cells` are a column as the table has it, and `values` are the converted numbers, with NaN for no
-value. A category's value is the index of its class. MOSTLY is the fraction that counts as nearly
-all rows. In survival analysis, the outcome is a time and a status; a row is *censored* if its
-status says that no event has happened by that time.
+value. A category's value is the index of its class. MOSTLY (0.9) is the fraction that counts as
+nearly all rows. In survival analysis, the outcome is a time and a status; a row is *censored* if
+its status says that no event has happened by that time.
+
+A `Column` is the job's description of a column. Its `typical` and `spread` are the *scale* by which
+numbers are standardized; a spread of 0 means that the job has no scale for it. Its `events` are the
+values of a status that mean that the event has happened.
 
 Rules kept here:
 - losses are found by comparing the cells with the values that were made from them, so a new rule of
@@ -111,20 +115,20 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
 
 
 def _count_merged(
-    account: Account, name: str, column: Column, cells: Cells, places: Numbers
+    account: Account, name: str, column: Column, cells: Cells, indices: Numbers
 ) -> None:
-    """Add the values of a category that the model cannot tell apart. `places` has each row's index
+    """Add the values of a category that the model cannot tell apart. `indices` has each row's index
     among the job's values.
     """
     # 1. The values that the job does not list.
-    if unlisted_count := int(((places < 0) | (places >= len(column.values))).sum()):
+    if unlisted_count := int(((indices < 0) | (indices >= len(column.values))).sum()):
         account.add(Lost.MERGED, UNLISTED, name=name, count=unlisted_count)
     # 2. Different spellings that became one listed value. Numbers may hide such spellings, as in 01
     # and 1, or 1.10 and 1.1. In that case, use the file's original texts.
     may_hide_zeros = cells.numbers is not None and (cells.are_codes or has_fractions(cells.numbers))
     texts_as_written = cells.written if may_hide_zeros else cells.as_texts
     index_of_text = numpy.full(len(texts_as_written.texts), numpy.nan)
-    index_of_text[texts_as_written.places] = places
+    index_of_text[texts_as_written.places] = indices
     spellings: dict[float, list[str]] = {}
     for text, place in zip(texts_as_written.texts, index_of_text.tolist(), strict=True):
         if 0 <= place < len(column.values):
@@ -175,12 +179,9 @@ def _count_limited(
     # Inputs are clipped on the scale that the model sees, which is logarithmic for a skewed amount.
     model_values = logarithms(values, column.log_around)
     max_distance = rules.LIMIT * column.spread
-    if count := int(
-        (
-            (model_values < column.typical - max_distance)
-            | (model_values > column.typical + max_distance)
-        ).sum()
-    ):
+    is_too_low = model_values < column.typical - max_distance
+    is_too_high = model_values > column.typical + max_distance
+    if count := int((is_too_low | is_too_high).sum()):
         why = Message(
             f"clipped to {rules.LIMIT:g} spreads from the typical number, for the model",
             page=f"the model limits extreme values to {rules.LIMIT:g} standard deviations",
@@ -243,9 +244,9 @@ def count_rows(
     for name in targets:
         listed_in = columns[name].listed_in
         reason = Message(f"an empty cell in {listed_in}") if listed_in else no_value_in(name)
-        rows_by_empty_target[reason] = rows_by_empty_target.get(reason, False) | numpy.isnan(
-            values[name]
-        )
+        # All labels from one column of lists (`listed_in`) share one reason, so join their rows.
+        is_empty = numpy.isnan(values[name])
+        rows_by_empty_target[reason] = rows_by_empty_target.get(reason, False) | is_empty
     dropped = numpy.logical_or.reduce([*rows_by_empty_target.values()])
     if not dropped.any():
         return []
@@ -274,6 +275,8 @@ def _by_class(column: Column, values: Numbers) -> dict[str, int]:
     """How many of the values are each class that occurs."""
     if not column.classes:
         return {}
+    # In a yes/no column, a positive value is "yes", the class 1. In a category, the comparison
+    # leaves out NaN and negative values, which are no class.
     places = values[~numpy.isnan(values)] > 0 if column.kind == "yes/no" else values[values >= 0]
     counts = numpy.bincount(places.astype(numpy.int64)).tolist()
     return {column.classes[place]: count for place, count in enumerate(counts) if count}
@@ -298,7 +301,8 @@ def _lost_classes(
         lost_rows = sum(counts.get(value, 0) for counts in lost_by_reason.values())
         # True if the other classes together lose less than half of their rows.
         do_others_stay = 2 * (all_lost - lost_rows) < sum(rows_by_class.values()) - rows
-        if lost_rows < rows and not (lost_rows >= MOSTLY * rows and do_others_stay):
+        is_class_lost = lost_rows >= rows or (lost_rows >= MOSTLY * rows and do_others_stay)
+        if not is_class_lost:
             continue
         if column.events:
             # A rare status, such as "moved away", may be lost if most rows of its side (event or
@@ -327,40 +331,42 @@ def either(reasons: Sequence[Message]) -> Message:
 
 def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], finding: Message) -> Stop:
     """Add the remedies to the finding that the class `value` of an outcome is lost."""
-    # `flag` is the remedy for the founder, and `setting` the one for a partner. `pair` names the
-    # columns of the time and the status, or is None without survival analysis.
     column = columns[name]
-    pair = time_and_event(columns)
+    # The names of the columns of the time and the status; None without survival analysis.
+    time_and_status = time_and_event(columns)
     fill = "fill these cells"
-    flag = Remedy(fill, page=fill)
-    setting = flag
-    if pair is None:
-        flag = Remedy(f"{fill}, or give one --predict", page=fill)
+    founder_remedy = Remedy(fill, page=fill)
+    partner_remedy = founder_remedy
+    if time_and_status is None:
+        founder_remedy = Remedy(f"{fill}, or give one --predict", page=fill)
     elif value not in column.events:
         # The lost rows are censored rows. Their times may be in a separate column.
         finding = suffixed(finding, ". Without censored rows, all risks are too high")
-        if other := columns[pair[0]].censored_at:
-            setting = OwnSetting(
+        if other := columns[time_and_status[0]].censored_at:
+            partner_remedy = OwnSetting(
                 f'{fill}, or write under [data.names]: {toml_value(other)} = "…"',
                 page=f"{fill}, or choose your column for {other}",
             )
         else:
             name_it = "name the column with their times"
-            flag = Remedy(f"{name_it}: --censored-at COLUMN", page=name_it, field="censored_at")
-    elif not columns[pair[0]].censored_at:
+            founder_remedy = Remedy(
+                f"{name_it}: --censored-at COLUMN", page=name_it, field="censored_at"
+            )
+    elif not columns[time_and_status[0]].censored_at:
         # The lost rows have an event. So the job's time column may hold only the censoring times.
-        flag = Remedy(
-            f"give their column as --time, and add --censored-at {shell.quote(pair[0])}",
-            page=f"give their column as the time; rows without the event have theirs in {pair[0]}",
+        time = time_and_status[0]
+        founder_remedy = Remedy(
+            f"give their column as --time, and add --censored-at {shell.quote(time)}",
+            page=f"give their column as the time; rows without the event have theirs in {time}",
             field="time",
         )
-    for_founder = finding.with_remedies(flag)
-    for_partner = finding.with_remedies(setting)
+    for_founder = finding.with_remedies(founder_remedy)
+    for_partner = finding.with_remedies(partner_remedy)
     # With more than two classes, the job can also do without this class.
     if len(column.classes) > 2:
-        flag, setting = _as_missing("to do without them", name, [value])
-        for_founder = for_founder.with_remedies(flag)
-        for_partner = for_partner.with_remedies(setting)
+        founder_remedy, partner_remedy = _as_missing("to do without them", name, [value])
+        for_founder = for_founder.with_remedies(founder_remedy)
+        for_partner = for_partner.with_remedies(partner_remedy)
     return Stop(name, for_founder, for_partner)
 
 

@@ -67,6 +67,7 @@ def read_column(
     empty = missing(cells)
     fitted.values[name] = values = conversion.values(cells, empty)
     losses.count_cells(fitted.account, name, column, original, values)
+    # Check the outcome for dropped rows. In a survival job, that is the event and not the time.
     if column.predict and (column.events or not events.time_and_event(fitted.columns)):
         fitted.stops += losses.unread_class(name, column, original, values)
     # Ask the owner about cells of a numeric column that seem to be amounts, but were not read.
@@ -82,32 +83,44 @@ def read_column(
             fitted.unlisted[name] = in_jobs_words(cells, conversion.further_values())
         empty = numpy.isnan(values)
     # Step 4: report missing values, and values that the job forbids.
+    _report_missing(fitted, name, column, empty)
+    if column.never_negative and (values < 0).any():
+        fitted.problems.append(_negative_problem(name, table.places(values < 0)))
+    fitted.problems += conversion.problems
+    fitted.notes += conversion.notes
+
+
+def _report_missing(fitted: Fit, name: str, column: Column, empty: Mask) -> None:
+    """Count a column's `empty` cells, and report if the model gets few or none of its values."""
     if count := int(empty.sum()):
         fitted.missing[name] = count
     if empty.all() and column.predict:
         fitted.problems.append(Problem(name, Message("has no values here"), reasons.EMPTY))
     elif empty.all():
         fitted.note(name, f"has no values here; {WITHOUT}")
-    elif not column.spread:
+    elif not column.spread:  # 0 means that the job has no scale for the column
         fitted.note(name, NO_SCALE)
     elif count > len(empty) / 2:
         fitted.note(name, f"{count} of {len(empty)} values are missing")
-    if column.never_negative and (values < 0).any():
-        message = Message(
-            f"has negative numbers ({table.places(values < 0)})",
-            OwnSetting(
-                f"if they mean unknown, write under [data.missing]: {toml_value(name)} = […]",
-                page=f"if they mean unknown, {AS_MISSING}",
-                field="missing",
-            ),
-            Remedy(
-                "else ask the job's author to remove never_negative",
-                page="else tell the study's contact, who expects none",
-            ),
-        )
-        fitted.problems.append(Problem(name, message, reasons.KIND, names_lines=True))
-    fitted.problems += conversion.problems
-    fitted.notes += conversion.notes
+
+
+def _negative_problem(name: str, places: str) -> Problem:
+    """The problem of negative numbers in a column that must have none. `places` names their lines
+    in the file.
+    """
+    message = Message(
+        f"has negative numbers ({places})",
+        OwnSetting(
+            f"if they mean unknown, write under [data.missing]: {toml_value(name)} = […]",
+            page=f"if they mean unknown, {AS_MISSING}",
+            field="missing",
+        ),
+        Remedy(
+            "else ask the job's author to remove never_negative",
+            page="else tell the study's contact, who expects none",
+        ),
+    )
+    return Problem(name, message, reasons.KIND, names_lines=True)
 
 
 def read_time(
@@ -127,7 +140,9 @@ def read_time(
             )
             return {}
         # The column `censored_at` may be absent, because an owner may have all times in one column.
-        if other not in cells and (other == column.since or other in own.names):
+        # It is required only if the owner has given a heading for it.
+        is_required = other == column.since or other in own.names
+        if other not in cells and is_required:
             problem = absence_problem(other, own.names.get(other, ""), table, pairs)
             fitted.problems.append(
                 Problem(name, problem.with_column().prefixed("needs "), problem.code)

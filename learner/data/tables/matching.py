@@ -7,8 +7,9 @@ has the owner's settings for reading the table. A message's `page=` wording is f
 
 A *question* is a doubt about a column that only the owner can settle. A *stop* is a loss of data so
 serious that the peer should not train. A *group* is the rows of one person. A survival job predicts
-two columns: an *event*, and the *time* until it. In `fit`, `name` is a column's name in the job,
-and `here` is its heading in the table.
+two columns: an *event*, and the *time* until it. `name` is a column's name in the job, and `here`
+is its heading in the table; `pairs` maps the first to the second. An owner sets such a heading in
+`own.names`, and lists in `own.unmeasured` the job's columns that were never measured.
 
 Rules kept here:
 - columns and values match by name, whatever their order and case; an owner's own words for them
@@ -86,66 +87,37 @@ def fit(
     """
     own = own or OwnTable()
     fitted = Fit(columns)
-    # Step 1: find each of the job's columns in the table. `names` has the table's headings. It
-    # stays complete, while `table.columns` loses each column that has been read.
+    # Step 1: find each of the job's columns in the table. `headings` stays complete, while
+    # `table.columns` loses each column that has been read.
     own = with_job_names(_with_matching(fitted, table, own), columns, table.columns)
     fitted.problems += label_lists.split_for_job(table, columns, own, fitted.account)
-    names = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
+    headings = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
+    # The columns that the model reads or predicts: not the group, and not those that are left out.
     wanted = {name: column for name, column in columns.items() if column.kind not in rules.UNSEEN}
-    # For each of the job's columns, its heading in the table.
     pairs = rules.matched([name for name in columns if name not in own.names], table.columns)
     pairs |= {name: own.names[name] for name in columns if name in own.names}
     if is_split:
         read_group(fitted, table, pairs, own)
-    for message in unknown_columns(table.columns, own):
-        fitted.note("", suffixed(message, " here"))
-    # Step 2: prepare the cells. The owner may declare a column as never measured if it is an input,
-    # or an event column that a table may lack (`uncensored`).
-    optional = {n for n, column in wanted.items() if column.uncensored or not column.predict}
-    if unknown := [n for n in own.unmeasured if n not in optional]:
-        message = Message(
-            f"data.unmeasured has {named(unknown)}, which the job has not as input",
-            page=f"{named(unknown)} is marked as not measured, but is no input of the study",
-        )
-        fitted.note("", message)
+    _note_unused_settings(fitted, table, wanted, own)
+    # Step 2: prepare the cells.
     for name, message in fill_checkboxes(table, columns, pairs).items():
         fitted.note(name, message)
     table.columns = as_meant(table.columns, own)
     losses.count_reading(fitted.account, table)
     # `time` names the column with the time to an event, or is ''. That time may be computed from up
-    # to three columns, whose cells `times` keeps. `lacking` gets the rows without a time.
+    # to three columns, whose cells `times` keeps.
     time = (events.time_and_event(columns) or ("",))[0]
     sources = (time, columns[time].censored_at, columns[time].since) if time else ()
-    times = {name: table.columns[pairs[name]] for name in sources if pairs.get(name) in names}
-    lacking: dict[Message, Mask] = {}
+    times = {name: table.columns[pairs[name]] for name in sources if pairs.get(name) in headings}
+    rows_without_time: dict[Message, Mask] = {}  # by reason
     # Step 3: read each column that the model uses, or report why it cannot be read. The time comes
     # last, because the event decides from which column each row's time is taken.
     for name, column in sorted(wanted.items(), key=lambda item: item[0] == time):
         here = pairs.get(name, "")
         if name in own.unmeasured and not column.predict:
             treat_as_missing(fitted, table, name, UNMEASURED)
-        elif here not in names and not column.spread and name not in own.names:
-            # With a spread of 0, the model does not see the values, so the column may be absent.
-            treat_as_missing(fitted, table, name, ABSENT)
-        elif here not in names and column.uncensored and name not in own.names:
-            # In a table without this event column, every row has the event.
-            fitted.values[name] = numpy.full(
-                len(table), column.classes.index(column.events[0]), float
-            )
-            if is_split and name not in own.unmeasured:
-                check_absent_event(fitted, table, name, pairs)
-        elif here not in names and len(fitted.problems) >= MAX_HINTS:
-            fitted.problems.append(Problem(name, ABSENT, reasons.NO_COLUMN))
-        elif here not in names:
-            problem = absence_problem(name, own.names.get(name, ""), table, pairs)
-            if is_split and not column.predict:
-                setting = f"unmeasured = {toml_value([*own.unmeasured, name])}"
-                remedy = OwnSetting(
-                    f"if you never measured it, write under [data]: {setting}",
-                    page="if you never measured it, mark it as not measured",
-                )
-                problem = replace(problem, message=problem.message.with_remedies(remedy))
-            fitted.problems.append(problem)
+        elif here not in headings:
+            _handle_absent_column(fitted, table, name, pairs, own, is_split=is_split)
         elif here not in table.columns:
             # Another of the job's columns has taken these cells already.
             fitted.problems.append(
@@ -154,7 +126,7 @@ def fit(
         elif here in table.unclear:
             fitted.problems.append(Problem(name, table.unclear[here], reasons.UNCLEAR))
         elif name == time:
-            lacking = read_time(fitted, table, times, pairs, own)
+            rows_without_time = read_time(fitted, table, times, pairs, own)
         else:
             read_column(fitted, table, name, column, here, own)
     # Step 4: check the table as a whole, and complete the account.
@@ -163,8 +135,9 @@ def fit(
         text = Message("has no values here, nor has any other input")
         fitted.problems.append(Problem(inputs[0], text, reasons.EMPTY))
     used = set(pairs.values())
-    fitted.unused = [name for name in names if name not in used]
-    _count_losses(fitted, [n for n in columns if pairs.get(n) in names and n not in times], lacking)
+    fitted.unused = [heading for heading in headings if heading not in used]
+    present = [name for name in columns if pairs.get(name) in headings and name not in times]
+    _count_losses(fitted, present, rows_without_time)
     if can_ask:
         fitted.problems += fitted.questions
     elif is_split:
@@ -173,6 +146,54 @@ def fit(
     if is_split:
         _report_losses(fitted, len(table), is_strict=is_strict)
     return fitted
+
+
+def _note_unused_settings(
+    fitted: Fit, table: Table, wanted: Mapping[str, Column], own: OwnTable
+) -> None:
+    """Note the owner's settings that have no effect, because they name the wrong columns."""
+    for message in unknown_columns(table.columns, own):
+        fitted.note("", suffixed(message, " here"))
+    # The owner may declare a column as never measured if it is an input, or an event column that a
+    # table may lack (`uncensored`).
+    optional = {n for n, column in wanted.items() if column.uncensored or not column.predict}
+    if unknown := [n for n in own.unmeasured if n not in optional]:
+        message = Message(
+            f"data.unmeasured has {named(unknown)}, which the job has not as input",
+            page=f"{named(unknown)} is marked as not measured, but is no input of the study",
+        )
+        fitted.note("", message)
+
+
+def _handle_absent_column(
+    fitted: Fit, table: Table, name: str, pairs: Mapping[str, str], own: OwnTable, *, is_split: bool
+) -> None:
+    """Fill in the values of a column that the table lacks, if the job allows that. Otherwise report
+    a problem.
+    """
+    column = fitted.columns[name]
+    # If the owner has set a heading for the column, its absence is always a mistake.
+    has_own_heading = name in own.names
+    if not column.spread and not has_own_heading:
+        # With a spread of 0, the model does not see the values, so the column may be absent.
+        treat_as_missing(fitted, table, name, ABSENT)
+    elif column.uncensored and not has_own_heading:
+        # In a table without this event column, every row has the event.
+        fitted.values[name] = numpy.full(len(table), column.classes.index(column.events[0]), float)
+        if is_split and name not in own.unmeasured:
+            check_absent_event(fitted, table, name, pairs)
+    elif len(fitted.problems) >= MAX_HINTS:
+        fitted.problems.append(Problem(name, ABSENT, reasons.NO_COLUMN))
+    else:
+        problem = absence_problem(name, own.names.get(name, ""), table, pairs)
+        if is_split and not column.predict:
+            setting = f"unmeasured = {toml_value([*own.unmeasured, name])}"
+            remedy = OwnSetting(
+                f"if you never measured it, write under [data]: {setting}",
+                page="if you never measured it, mark it as not measured",
+            )
+            problem = replace(problem, message=problem.message.with_remedies(remedy))
+        fitted.problems.append(problem)
 
 
 def _with_matching(fitted: Fit, table: Table, own: OwnTable) -> OwnTable:
@@ -223,7 +244,7 @@ def _report_losses(fitted: Fit, rows: int, *, is_strict: bool) -> None:
 
 def _count_losses(fitted: Fit, present: list[str], lacking: Mapping[Message, Mask]) -> None:
     """Add whole columns and rows to the account. `present` names the job's columns that the table
-    has.
+    has. `lacking` has the rows without a time to an event, by reason.
     """
     for name in present:
         if fitted.columns[name].kind == "left out":

@@ -1,8 +1,14 @@
 """Applies a data owner's settings to the columns of a table, before they are compared with the job.
 
 The settings (`own`) can declare codes for missing values, such as 999; the owner's own *words* for
-the job's values, such as "F" for "female"; and dates that are stored as a number of days. `Cells`
-is one column of the table.
+the job's values, such as "F" for "female"; and dates that are stored as a number of days.
+`own.names` maps the job's name of a column to its heading in the table.
+
+`Cells` is one column of the table. It has either `numbers`, or its distinct `texts` and, in
+`places`, the index of each row's text. Its `written` form has the texts as they are in the file. In
+a file of a statistics program, numbers may have labels, such as 1 = "male"; `labelled` or `coded`
+is then the same column in the other form. `folded` normalizes a text, so that "Home" equals "home",
+and "1.0" equals "1".
 """
 
 from __future__ import annotations
@@ -68,12 +74,13 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
     """
     rewritten = dict(columns)
     codes = by_column(own.missing, columns, own)
-    for name, cells in columns.items() if own.missing else ():
-        chosen = {folded(str(c)) for c in (*own.missing.get(ALL_COLUMNS, ()), *codes.get(name, ()))}
+    common_codes = own.missing.get(ALL_COLUMNS, ())
+    for name, cells in columns.items():
+        chosen = {folded(str(code)) for code in (*common_codes, *codes.get(name, ()))}
         if chosen and (rows := rows_with_codes(cells, chosen)).any():
             rewritten[name] = _emptied(cells, rows)
-    for name, count in by_column(own.date_numbers, columns, own).items():
-        rewritten[name] = _dated(rewritten[name], count)
+    for name, convention in by_column(own.date_numbers, columns, own).items():
+        rewritten[name] = _dated(rewritten[name], convention)
     return rewritten
 
 
@@ -81,16 +88,19 @@ def rows_with_codes(cells: Cells, codes: set[str]) -> Mask:
     """Which rows have one of the codes, as a number, a date or a label."""
     if cells.numbers is None:
         rows = cells.rows_with(text for text in cells.texts if folded(text) in codes)
-        for code in codes:  # the cells' dates are in standard form by now, and the code may not be
+        # The cells' dates are in standard form by now, but a code may be a date in any form.
+        for code in codes:
             if not (dates := possible_dates(code)).isdisjoint(cells.texts):
-                same = cells if len(dates) == 1 else cells.written
-                rows |= same.rows_with(t for t in same.texts if t in dates or t.startswith(code))
+                # A code such as 01/02/1900 can mean two dates. Then compare the file's own texts.
+                form = cells if len(dates) == 1 else cells.written
+                rows |= form.rows_with(t for t in form.texts if t in dates or t.startswith(code))
     else:
         rows = numpy.isin(cells.numbers, [n for code in codes if (n := number(code)) is not None])
+        # Among numbers, a word such as "none" was read as NaN. Only the file's texts still have it.
         if codes & NO_FINDING and numpy.isnan(cells.numbers).any():
             rows |= rows_with_codes(cells.written, codes & NO_FINDING)
-    other = cells.coded if cells.labelled is None else cells.labelled
-    return rows if other is None else rows | rows_with_codes(other, codes)
+    other_form = cells.coded if cells.labelled is None else cells.labelled
+    return rows if other_form is None else rows | rows_with_codes(other_form, codes)
 
 
 def _emptied(cells: Cells, rows: Mask) -> Cells:
@@ -119,6 +129,8 @@ def without_words(cells: Cells, column: Column, own_words: Iterable[str]) -> Cel
         return cells
     kept = {folded(word, exact=column.exact) for word in (*column.values, *own_words)}
     words = [text for text in cells.texts if is_missing_word(text, column.kind)]
+    # Among numbers or dates, every text without a digit counts as such a word. If the column has
+    # nothing else, empty only the words that mean "missing" in any kind of column.
     if len(words) == len(cells.texts):
         words = [text for text in words if is_missing_word(text)]
     words = [text for text in words if folded(text, exact=column.exact) not in kept]
@@ -138,10 +150,11 @@ def date_text(days: float) -> str:
     return str(ORIGIN + datetime.timedelta(days)) if FIRST_DAY <= days <= LAST_DAY else ""
 
 
-def _dated(cells: Cells, count: str) -> Cells:
+def _dated(cells: Cells, convention: str) -> Cells:
+    """Turn a column's numbers into dates, by a `convention` in DATE_NUMBERS. Other cells stay."""
     same = cells.as_texts
     numbers = numpy.array([number(text) for text in same.texts], numpy.float64)
-    days = counted_days(numbers, count).tolist()
+    days = counted_days(numbers, convention).tolist()
     return of_places(
         (date_text(day) or text for day, text in zip(days, same.texts, strict=True)), same.places
     )

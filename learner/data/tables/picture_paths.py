@@ -144,20 +144,20 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
         return None
     # Most cells may name files of a type that only a user's own script can read (FOR_SCRIPTS). Such
     # a column is left out. E-mail addresses only look like file names.
-    why, count = Counter(by_suffix(Path(text)) for text in sampled_texts).most_common(1)[0]
+    # `by_suffix` gives a message that says what type of file an extension stands for.
+    file_type, count = Counter(by_suffix(Path(text)) for text in sampled_texts).most_common(1)[0]
     if (
-        why in FOR_SCRIPTS
+        file_type in FOR_SCRIPTS
         and 2 * count > len(sampled_texts)
         and not any("@" in text for text in sampled_texts)
     ):
-        return Column("left out"), why
+        return Column("left out"), file_type
     # The cells may name pictures if most of them have a picture's extension. They may also if the
     # heading suggests files or ids, and the cells are mostly distinct.
-    have_endings = 2 * sum(text.lower().endswith(SUFFIXES) for text in sampled_texts) > len(
-        sampled_texts
-    )
+    with_extension = sum(text.lower().endswith(SUFFIXES) for text in sampled_texts)
+    have_extensions = 2 * with_extension > len(sampled_texts)
     may_be_names = (heading_suggests_files or OF_IDS.search(name)) and 2 * len(texts) > len(cells)
-    if not have_endings and (is_predicted or not may_be_names):
+    if not have_extensions and (is_predicted or not may_be_names):
         return None
     # Pictures that are to be predicted are probably masks.
     if is_predicted:
@@ -167,14 +167,13 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     paths, _, are_many_lost = located(table, cells)
     files = files_in(paths)
     if are_many_lost or not any(map(is_picture, files[:SAMPLED])):
-        return (Column("left out"), NOT_FOUND) if have_endings or len(files) > SAMPLED else None
+        return (Column("left out"), NOT_FOUND) if have_extensions or len(files) > SAMPLED else None
     # The pictures are masks if both their names and their pixels suggest it.
     if masks.NAME.search(f"{name} {sampled_texts[0]}") and masks.are_flat(files):
         return Column("left out"), masks.MASKS
     # `flag` adds an input that says that the picture is missing, if some rows have none.
-    return Column("picture", flag="" in paths.counts), Message(
-        "files, found from the table's folder"
-    )
+    column = Column("picture", flag="" in paths.counts)
+    return column, Message("files, found from the table's folder")
 
 
 def _is_inside(path: Path, folder: Path) -> bool:

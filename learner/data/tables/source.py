@@ -76,7 +76,9 @@ def by_columns(
     """
     wanted = job_columns.read(columns)
     table = opened(source, own, preparation=data.preparation if data else NEWEST)
-    fitted = fit(table, wanted, own, is_strict=data is not None and data.preparation >= WHOLE)
+    # From version WHOLE (4) of the preparation on, a serious loss of data prevents training.
+    is_strict = data is not None and data.preparation >= WHOLE
+    fitted = fit(table, wanted, own, is_strict=is_strict)
     if fitted.problems:
         raise does_not_fit(source, fitted.problems, own)
     # `of_cells` turns the cells of texts and pictures into features. Pictures are encoded first.
@@ -108,10 +110,10 @@ def does_not_fit(source: str, problems: Sequence[Problem], own: OwnTable) -> Lea
     )
     # Other peers get only a code and the column's name, and nothing from the cells.
     for_members = joined(reason(problem.code, problem.column) for problem in problems)
-    return LearnerError("data", _with_place(message, own), for_members)
+    return LearnerError("data", _with_settings_file(message, own), for_members)
 
 
-def _with_place(message: Message, own: OwnTable) -> Message:
+def _with_settings_file(message: Message, own: OwnTable) -> Message:
     """If a message asks for settings, add the name of the file in which to write them."""
     if not asks_for_setting(message):
         return message
@@ -167,7 +169,7 @@ def _errors_of(source: str, own: OwnTable) -> Iterator[None]:
                 "data", what.prefixed(f"{source}: such files are "), UNREADABLE
             ) from error
         raise LearnerError(
-            "data", _with_place(Message.of(error).prefixed(f"{source}: "), own), UNREADABLE
+            "data", _with_settings_file(Message.of(error).prefixed(f"{source}: "), own), UNREADABLE
         ) from error
 
 
@@ -191,7 +193,7 @@ def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
     # If classes are given only by their numbers, check that these numbers look like classes.
     if not data.task.has_classes or data.classes or table.classes or is_version_1:
         return table
-    return replace(table, notes=table.notes + _on_class_numbers(source, names[0], table.y))
+    return replace(table, notes=table.notes + _check_class_numbers(source, names[0], table.y))
 
 
 def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
@@ -202,7 +204,7 @@ def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
         return None
     y = numbers.y[:, 0] if len(names) == 1 else numbers.y
     inputs = [name.removeprefix("#").strip() for name in numbers.inputs]
-    return TableSamples(numbers.x, y, (), _compared(inputs))
+    return TableSamples(numbers.x, y, (), _normalized(inputs))
 
 
 def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -> TableSamples:
@@ -213,9 +215,10 @@ def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -
     # The targets must be a proper subset of the columns, so that an input remains.
     if not names or not set(names) < table.columns.keys():
         wrong = next((name for name in names if name and name not in table.columns), "")
-        hint = f"{wrong!r} is no column ({suggestion(wrong, table.columns)})" if wrong else (
-            f"it has {named([*table.columns], 30)}"
-        )  # fmt: skip
+        if wrong:
+            hint = f"{wrong!r} is no column ({suggestion(wrong, table.columns)})"
+        else:
+            hint = f"it has {named([*table.columns], 30)}"
         raise LearnerError(
             "data",
             Message(
@@ -241,14 +244,14 @@ def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -
             raise _empty_cells_error(source, table, names[0])
         classes = tuple(sorted(y.counts))
         labels = y.converted({text: float(place) for place, text in enumerate(classes)}.get)
-        return TableSamples(x, labels.astype(numpy.int64), classes, _compared(inputs), notes)
+        return TableSamples(x, labels.astype(numpy.int64), classes, _normalized(inputs), notes)
     values = numpy.stack([_numbers(source, table, name) for name in names], 1)
     return TableSamples(
-        x, values[:, 0] if len(names) == 1 else values, (), _compared(inputs), notes
+        x, values[:, 0] if len(names) == 1 else values, (), _normalized(inputs), notes
     )
 
 
-def _compared(inputs: Sequence[str]) -> tuple[str, ...]:
+def _normalized(inputs: Sequence[str]) -> tuple[str, ...]:
     """Normalize the names as peers compare them: without regard to case and units."""
     return tuple(map(plain, inputs))
 
@@ -276,7 +279,7 @@ def _empty_cells_error(source: str, table: Table, name: str) -> LearnerError:
     )
 
 
-def _on_class_numbers(source: str, name: str, values: Any) -> tuple[Message, ...]:
+def _check_class_numbers(source: str, name: str, values: Any) -> tuple[Message, ...]:
     """Return a note if most class numbers up to the largest do not occur. Raises LearnerError
     (data) if hardly any value occurs twice: such values, like prices, are not classes.
     """

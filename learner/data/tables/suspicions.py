@@ -6,7 +6,7 @@ The owner's numbers are compared with what the job says about the column: its `t
 is a skewed amount. `known` is always the numbers that are not missing. A *heap* is a repeated value
 far from the others (`heaps`). A *missing code* is a number such as 999 or -9 that stands for a
 missing value. An *answer code* is a small integer for an answer on a form, such as 1 = male. A
-*site* is one owner's peer.
+*site* is one owner's peer. A spread of 0 means that the job does not know the column's scale.
 
 Rules kept here:
 - a site may simply have other patients, so a shifted mean alone raises no suspicion;
@@ -101,7 +101,7 @@ def other_unit(known: Numbers, column: Column) -> str:
     """
     if not len(known) or not column.spread:
         return ""
-    (median, typical) = middle(known, column)
+    median, typical = middle(known, column)
     spread = column.spread
     ratio = median / typical if typical else math.inf
     if column.log_around:
@@ -146,9 +146,9 @@ def fitting_end(known: Numbers, column: Column) -> str:
     # than FACTOR between two successive numbers, somewhere between the ends.
     if (differences := numpy.diff(known)).min() >= 0 or differences.max() <= 0:
         middle_magnitudes = numpy.sort(abs(known))[end_rows - 1 : 1 - end_rows]
-        if not (
-            (middle_magnitudes[:-1] > 0) & (middle_magnitudes[1:] > FACTOR * middle_magnitudes[:-1])
-        ).any():
+        lower = middle_magnitudes[:-1]
+        upper = middle_magnitudes[1:]
+        if not ((lower > 0) & (upper > FACTOR * lower)).any():
             return ""
     ends = {"first": known[:end_rows], "last": known[-end_rows:]}
     fitting = [end for end, some in ends.items() if not other_unit(some, column)]
@@ -193,8 +193,8 @@ def likely_count(numbers: Numbers, column: Column) -> str:
     the key of DATE_NUMBERS that brings the dates near the job's dates, or '' if none does.
     """
     median = numpy.median(numbers, keepdims=True)
-    days = {count: float(counted_days(median, count)[0]) for count in DATE_NUMBERS}
-    best = min(days, key=lambda count: abs(days[count] - column.typical))
+    days = {convention: float(counted_days(median, convention)[0]) for convention in DATE_NUMBERS}
+    best = min(days, key=lambda convention: abs(days[convention] - column.typical))
     is_day = FIRST_DAY <= days[best] <= LAST_DAY
     return best if is_day and not are_far(days[best], column) else ""
 
@@ -211,7 +211,7 @@ def missing_codes(known: Numbers, column: Column | None = None) -> dict[float, i
     These are heaps of any value, and the usual CODES, for which less evidence is enough.
     """
     codes = heaps(known) | usual_codes(known, column)
-    # A number that the job lists as an answer is no code.
+    # A number that the job lists as an answer is no code, unless it is one of the usual CODES.
     for level in column.levels if column else ():
         if level not in CODES:
             codes.pop(level, None)
@@ -343,6 +343,7 @@ def _are_zeros_codes(count: int, rest: Numbers, counts: Places) -> bool:
         return False
     mean = numpy.average(rest, weights=counts)
     spread = math.sqrt(numpy.average((rest - mean) ** 2, weights=counts))
+    # The smallest other number is not near 0, and 0 is more than 3.5 spreads below the mean.
     return bool(rest[0] > mean / 4 and mean > 3.5 * spread)
 
 

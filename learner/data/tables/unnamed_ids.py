@@ -15,7 +15,7 @@ Other columns also repeat, and are told apart from ids as follows:
 
 A heading is no evidence for an id here, but a heading such as "age" or "weight (kg)" is evidence
 against. Columns are compared by their *ranks*: the index of each value among the sorted distinct
-values.
+values, or -1 for an empty cell. A column (`Cells`) has either `numbers`, or its distinct `texts`.
 """
 
 from __future__ import annotations
@@ -142,54 +142,42 @@ class _Comparison:
             ranks[ranks < 0] = numpy.nan
 
     def judge(self, name: str, ranks: Places, rows: Places) -> UnnamedId | None:
-        """Test whether the column `name` is an id, using only these `rows`. Return the evidence, or
-        None.
+        """Test whether the column `name`, which has these `ranks`, is an id. Only the given `rows`
+        are used. Return the evidence, or None.
         """
-        random = numpy.random.default_rng(0)
-        # 1. Sort the rows by id, in random order within an id. Without the shuffle, a sorted table
-        # would put the rows of one patient next to each other, and two patients of one age would
-        # hardly ever be compared.
-        rows = random.permutation(rows[ranks[rows] >= 0])
-        # Use only values that repeat. A measurement's rare values may belong to other kinds of
-        # patients.
-        repeats = numpy.bincount(ranks[rows]) > 1
-        if repeats.sum() < MIN_IDS:
+        # 1. Choose pairs of rows.
+        if (pairs := _pairs_of_rows(ranks, rows)) is None:
             return None
-        rows = rows[repeats[ranks[rows]]]
-        rows = rows[numpy.argsort(ranks[rows], kind="stable")]
-        is_same = ranks[rows[1:]] == ranks[rows[:-1]]
-        pairs = numpy.stack([rows[:-1], rows[1:]])
-        # 2. Make three sets of pairs of rows, each [2, pairs]: successive rows with the same id,
-        # successive rows with neighbouring ids, and random pairs.
-        same_id_pairs = _sample_pairs(pairs[:, is_same])
-        neighbour_pairs = _sample_pairs(pairs[:, ~is_same])
-        random_pairs = numpy.stack([neighbour_pairs[0], random.permutation(neighbour_pairs[1])])
+        same_id_pairs, neighbour_pairs, random_pairs = pairs
 
-        # 3. Test each other column; the masks below have one entry for each column. A column
+        # 2. Test each other column; the masks below have one entry for each column. A column
         # *agrees* with the id if it varies enough to be judged, is nearly constant within an id,
         # and differs between neighbouring ids about as much as between random rows.
         same_id_differences = self._differences(same_id_pairs)
-        near_differences = self._differences(neighbour_pairs)
-        mean_near = _mean(near_differences)
-        far_differences = self._differences(random_pairs)
-        mean_far = _mean(far_differences)
-        chance_of_differing = _mean(numpy.sign(far_differences))
+        neighbour_differences = self._differences(neighbour_pairs)
+        neighbour_mean = _mean(neighbour_differences)
+        random_differences = self._differences(random_pairs)
+        random_mean = _mean(random_differences)
+        chance_of_differing = _mean(numpy.sign(random_differences))
         expected_differences = chance_of_differing * numpy.isfinite(same_id_differences).sum(axis=1)
         is_judged = (expected_differences >= MIN_DIFFERENCES) & (numpy.array(self._names) != name)
         is_constant = _mean(numpy.sign(same_id_differences)) < AGREEMENT * chance_of_differing
-        is_in_blocks = (near_differences > 0).sum(axis=1) < MIN_CHANGES
-        are_strangers = ~is_in_blocks & (abs(mean_near - mean_far) < STRANGERS * mean_far)
+        is_in_blocks = (neighbour_differences > 0).sum(axis=1) < MIN_CHANGES
+        are_strangers = ~is_in_blocks & (
+            abs(neighbour_mean - random_mean) < STRANGERS * random_mean
+        )
         group_sizes = numpy.bincount(ranks[ranks >= 0])
         # One exception: a trial may number its patients arm by arm, so that the column changes only
         # a few times along the ids. Accept that if nearly all ids have the same number of rows,
         # which no measurement has.
-        is_balanced = numpy.bincount(group_sizes)[2:].max() >= MOSTLY * len(group_sizes)
+        ids_of_commonest_size = numpy.bincount(group_sizes)[2:].max()  # of two or more rows
+        is_balanced = ids_of_commonest_size >= MOSTLY * len(group_sizes)
         agrees = is_judged & is_constant & (are_strangers | (is_in_blocks & is_balanced))
         if not agrees.any():
             return None
 
-        # 4. Weigh the evidence. Either many columns agree, or the values themselves look like ids.
-        # With both, the result is plain.
+        # 3. Weigh the evidence. Either many columns agree, or the values themselves look like ids.
+        # With both, the evidence is strong (`is_plain`).
         cells = self._table.columns[name]
         column = Repeating(name, int(ranks.max()) + 1, int((ranks >= 0).sum()))
         agreeing = tuple(self._names[place] for place in numpy.flatnonzero(agrees))
@@ -208,6 +196,34 @@ class _Comparison:
         first, second = pairs
         distances = abs(numpy.array([ranks[first] - ranks[second] for ranks in self._ranks], float))
         return numpy.where(self._is_number[:, None], distances, numpy.sign(distances))
+
+
+def _pairs_of_rows(
+    ranks: Places, rows: Places
+) -> tuple[numpy.ndarray, numpy.ndarray, numpy.ndarray] | None:
+    """Make three sets of pairs from `rows`, each [2, pairs]: rows with the same id, rows with
+    neighbouring ids, and random pairs. `ranks` are those of the suspected ids. Return None if too
+    few ids repeat.
+    """
+    random = numpy.random.default_rng(0)
+    # Sort the rows by id, in random order within an id. Without the shuffle, a sorted table would
+    # put the rows of one patient next to each other, and two patients of one age would hardly ever
+    # be compared.
+    rows = random.permutation(rows[ranks[rows] >= 0])
+    # Use only values that repeat. A measurement's rare values may belong to other kinds of
+    # patients.
+    repeats = numpy.bincount(ranks[rows]) > 1
+    if repeats.sum() < MIN_IDS:
+        return None
+    rows = rows[repeats[ranks[rows]]]
+    rows = rows[numpy.argsort(ranks[rows], kind="stable")]
+    # Two successive rows now have either the same id or neighbouring ids.
+    is_same = ranks[rows[1:]] == ranks[rows[:-1]]
+    pairs = numpy.stack([rows[:-1], rows[1:]])
+    same_id_pairs = _sample_pairs(pairs[:, is_same])
+    neighbour_pairs = _sample_pairs(pairs[:, ~is_same])
+    random_pairs = numpy.stack([neighbour_pairs[0], random.permutation(neighbour_pairs[1])])
+    return same_id_pairs, neighbour_pairs, random_pairs
 
 
 def _sample_pairs(pairs: numpy.ndarray) -> numpy.ndarray:

@@ -5,10 +5,12 @@ columns are numbers. `text_files` then reads the whole file in that form.
 A *preamble* is the lines above the column names (`preambles`). The *preparation* is the version of
 the preprocessing that the job uses. Older versions must keep finding the same column names, because
 stored jobs refer to them. `Packed` is the file, which may be compressed. `Unclear` is the error for
-a file that cannot be read, with a message for its owner.
+a file that cannot be read, with a message for its owner. A `LossNote` tells the owner that a part
+of the file is left out.
 
-The *header* is the row of column names, and a `place` is an index into the list of rows. A row's
-*width* is its number of cells. For example:
+The *header* is the row of column names, and a `place` is an index into the list of rows. A `Row`
+has its `cells`, and the numbers (from 1) of its first and last line, `begin` and `end`. Its *width*
+is its number of cells. For example:
 
     Export of ward 3        a title, which is a preamble
     age;weight;sex          the header; the separator is ";", and the width is 3
@@ -59,7 +61,7 @@ SAMPLE_LINES = 20
 MAX_BYTES = 1 << 26
 MAX_LINE_BYTES = 32 << 20  # a million numbers as numpy.savetxt writes them
 # This many cells of the sample decide the columns' types.
-TELLING_CELLS = 400_000
+CELLS_FOR_TYPES = 400_000
 LINE_END = re.compile(rb"\r\n|\r|\n")
 csv.field_size_limit(MAX_BYTES)  # with a wrong separator, a long line is one cell
 # The separators that are tried, in order of preference. The last one is the space.
@@ -106,9 +108,10 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     # 1. The encoding.
     raw, is_whole, longest_line = _sample(packed)
     text, encoding = _decoded(raw)
-    notes = [] if encoding != WINDOWS else [
-        f"line {_line_of_other_text(raw)} is not UTF-8: read as Windows text; check its accents"
-    ]  # fmt: skip
+    notes = []
+    if encoding == WINDOWS:
+        line = _line_of_other_text(raw)
+        notes.append(f"line {line} is not UTF-8: read as Windows text; check its accents")
     # 2. The separator. Excel may write a first line that names it, such as "sep=;".
     sep_line = re.match(r'"?sep=(.)"?\s*\n', text)
     separator = sep_line[1] if sep_line else _table_separator(text, is_whole)
@@ -129,16 +132,16 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     expected_rows = 0 if packed.codec else len(data_rows) * packed.size_bytes // len(raw)
     sizes.check_cells(expected_rows * len(names))
     # 5. The decimal mark and the types of the columns, from the first rows.
-    data_rows = data_rows[: max(SAMPLE_LINES, TELLING_CELLS // len(names))]
+    data_rows = data_rows[: max(SAMPLE_LINES, CELLS_FOR_TYPES // len(names))]
     cells = [tidy(cell) for row in data_rows for cell in row]
     try:
-        decimal_sign = decimal or decimal_mark(cells, separator)
-        is_decimal_sure = bool(decimal) or _is_sure(cells)
+        mark = decimal or decimal_mark(cells, separator)
+        is_decimal_sure = bool(decimal) or _shows_decimal_mark(cells)
     except Unclear:  # the rest of the file may decide it
-        decimal_sign = ""
+        mark = ""
         is_decimal_sure = False
     types = tuple(
-        _type([tidy(row[n]) for row in data_rows], decimal_sign, is_sure=is_decimal_sure)
+        _type([tidy(row[n]) for row in data_rows], mark, is_sure=is_decimal_sure)
         for n in range(len(names))
     )
     block_bytes = min(max(BLOCK_BYTES, LINES_IN_BLOCK * longest_line), MAX_BLOCK_BYTES)
@@ -147,18 +150,17 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
         for n, kind in enumerate(types)
         if kind != "text" and _has_codes(row[n] for row in data_rows)
     )
-    begin = rows[place].end
     return Form(
-        encoding,
-        separator,
-        names,
-        begin,
-        decimal_sign,
-        types,
-        block_bytes,
-        tuple(notes),
-        codes,
-        expected_rows,
+        encoding=encoding,
+        separator=separator,
+        names=names,
+        begin=rows[place].end,
+        decimal=mark,
+        types=types,
+        block_bytes=block_bytes,
+        notes=tuple(notes),
+        codes=codes,
+        expected_rows=expected_rows,
     )
 
 
@@ -184,7 +186,8 @@ def _sample(packed: Packed) -> tuple[bytes, bool, int]:
         line_length = 0
         separator_counts = Counter[int]()
         # Read piece by piece, so that a line which is too long or has too many columns is refused
-        # before all of it is in memory.
+        # before all of it is in memory. SAMPLE_BYTES also limits the number of lines, in case very
+        # short lines follow long ones.
         while len(pieces) < wanted_pieces and lines < SAMPLE_BYTES:
             pieces.append(file.read(SAMPLE_BYTES))
             # `line_rest` continues the last line of the previous piece.
@@ -304,18 +307,21 @@ def _rows(text: str, separator: str, is_whole: bool) -> list[Row]:
 def _header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
     """The place of the row with the column names, and a name for each column. Raises Unclear."""
     first = _preamble_length(rows, preparation)
-    return _header_from(rows, first) if first else _first_header(rows, preparation)
+    return _header_from(rows, first) if first else _header_below_titles(rows, preparation)
 
 
 def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
-    """Return the number of rows in the preamble. Return 0 if there is none, or if the simpler
-    search `_first_header`, which skips only titles and comments, should decide.
+    """Return the number of rows in the preamble, or 0 if there is none.
+
+    There are two searches for the header. `find_header` takes the header of the largest table in
+    the rows. The simpler `_header_below_titles` skips only titles and comments. This function also
+    returns 0 if the simpler search should decide.
     """
     header = find_header(rows)
     if header is None or not header.place:
         return 0
     with contextlib.suppress(Unclear):
-        place, _ = _first_header(rows, preparation)
+        place, _ = _header_below_titles(rows, preparation)
         # `place` is the result of the simpler search. It stands if it is not above the other
         # header. It also stands if its line begins with #, because stored jobs may have their names
         # from such a line.
@@ -327,7 +333,7 @@ def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
     return header.place
 
 
-def _first_header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
+def _header_below_titles(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
     """Return the place of the header and the column names, for a table that has only titles and
     comments above it. Raises Unclear.
     """
@@ -336,7 +342,7 @@ def _first_header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str
     if preparation < WHOLE:
         with contextlib.suppress(Unclear):
             return _header_from(rows, 0)
-    return _header_from(rows, _comments(rows))
+    return _header_from(rows, _comment_count(rows))
 
 
 def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]:
@@ -355,17 +361,7 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
         )
         if len(names) == width and 2 * sum(map(bool, names)) <= width:
             continue  # a title with empty cells beside it
-        # Repair a header that is one cell too long or too short. It is too long if a separator
-        # follows the last name.
-        if len(names) == width + 1 and not names[-1]:
-            names.pop()
-        elif len(names) == width - 1 and full_rows and looks_like_header:
-            # It is too short if a separator follows the last cell of each data row, or if the first
-            # column has row names, which R writes without a column name.
-            if not any(cells[-1].strip() for cells in full_rows):
-                names.append("")
-            elif _are_row_names([cells[0] for cells in full_rows]):
-                names.insert(0, "")
+        names = _repaired(names, width, full_rows, looks_like_header=looks_like_header)
         # A row of another width is skipped as a title. But if it looks like the header of most rows
         # below it, the widths are the problem, and the owner must know.
         if len(names) != width:
@@ -380,29 +376,51 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
             continue
         names[0] = names[0].removeprefix("#").strip()
         _check_names(names, row.begin)
-        # Refuse a second line of names, such as a line of units. The sign is that neither this row
-        # nor the next has numbers, while all later rows have some. A next row with a number such as
-        # 1 234 is data.
-        if full_rows and len(full_rows) > 2 and not has_numbers(full_rows[0]):
-            # Count the numbers in each later row. `zip` wraps each cell into a tuple of its own.
-            number_counts = [
-                sum(map(has_numbers, zip(cells, strict=True))) for cells in full_rows[1:]
-            ]
-            next_is_data = any(has_spaced_number(tidy(cell)) for cell in full_rows[0])
-            if min(number_counts) and not has_numbers(names) and not next_is_data:
-                raise Unclear(
-                    Message(
-                        f"lines {row.begin} and {rows_below[0].begin} both look like column names",
-                        "delete one",
-                    )
+        if _has_second_header(names, full_rows):
+            raise Unclear(
+                Message(
+                    f"lines {row.begin} and {rows_below[0].begin} both look like column names",
+                    "delete one",
                 )
+            )
         return place, tuple(names)
     raise Unclear(
         Message("there is no line with a name for each column", "write one above the rows")
     )
 
 
-def _comments(rows: Sequence[Row]) -> int:
+def _repaired(
+    names: list[str], width: int, full_rows: Sequence[Sequence[str]], *, looks_like_header: bool
+) -> list[str]:
+    """Repair a header that is one cell too long or too short; return any other row unchanged.
+    `full_rows` are the rows below it that have the table's `width`.
+    """
+    # It is too long if a separator follows the last name.
+    if len(names) == width + 1 and not names[-1]:
+        return names[:-1]
+    if len(names) == width - 1 and full_rows and looks_like_header:
+        # It is too short if a separator follows the last cell of each data row, or if the first
+        # column has row names, which R writes without a column name.
+        if not any(cells[-1].strip() for cells in full_rows):
+            return [*names, ""]
+        if _are_row_names([cells[0] for cells in full_rows]):
+            return ["", *names]
+    return names
+
+
+def _has_second_header(names: Sequence[str], full_rows: Sequence[Sequence[str]]) -> bool:
+    """Whether the first of the rows below the header `names` is a second line of names, such as a
+    line of units. The sign is that neither line has numbers, while all later rows have some.
+    """
+    if len(full_rows) <= 2 or has_numbers(full_rows[0]):
+        return False
+    number_counts = [sum(has_numbers((cell,)) for cell in cells) for cells in full_rows[1:]]
+    # A number with a space, such as 1 234, also shows that the row is data.
+    next_is_data = any(has_spaced_number(tidy(cell)) for cell in full_rows[0])
+    return all(number_counts) and not has_numbers(names) and not next_is_data
+
+
+def _comment_count(rows: Sequence[Row]) -> int:
     """Return how many rows to skip as comments, which begin with #.
 
     The difficulty is that the header may begin with # too, as numpy and VCF write it. But a header
@@ -453,7 +471,7 @@ def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> 
     if len(rows) < 2:
         raise Unclear("there is no row below the column names")
     first = _preamble_length(rows, preparation)
-    place, names = _header_from(rows, first) if first else _first_header(rows, preparation)
+    place, names = _header_from(rows, first) if first else _header_below_titles(rows, preparation)
     below = [row.begin for row in rows[place + 1 :]]
     notes = []
     if place:
@@ -505,7 +523,7 @@ def _has_codes(cells: Iterable[str]) -> bool:
     return any(cell[:1] == "0" and cell[1:].isdecimal() for cell in cells)
 
 
-def _is_sure(cells: Sequence[str]) -> bool:
+def _shows_decimal_mark(cells: Sequence[str]) -> bool:
     """Whether the cells themselves tell the decimal mark."""
     try:
         return bool(decimal_mark(cells, ""))
@@ -524,6 +542,6 @@ def _type(cells: Sequence[str], mark: str, *, is_sure: bool) -> str:
     plain = [cell.replace(",", ".") if mark == "," else cell for cell in known]
     is_number = is_sure and known and all(map(NUMBER.fullmatch, plain))
     # With a decimal comma, a point may separate thousands, so such a column is read as text.
-    return "double" if is_number and not any(mark == "," and "." in cell for cell in known) else (
-        "text"
-    )  # fmt: skip
+    if not is_number or (mark == "," and any("." in cell for cell in known)):
+        return "text"
+    return "double"

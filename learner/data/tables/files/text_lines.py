@@ -3,8 +3,14 @@ quotation marks are stray.
 
 pyarrow reads the cells, but does not report line numbers, which messages to the owner need. This
 module is much slower than pyarrow, so it runs only if there is something to report or repair.
-`Form` says how the file is written. `Packed` is the file, which may be compressed. `Unclear` is the
-error for a file that cannot be read, with a message for its owner.
+
+A quotation mark is *stray* if it is plain text and not meant to quote a cell, for example if no
+other mark closes it. A `Row` has its `cells`, and the numbers of its first and last line, `begin`
+and `end`. `Form` says how the file is written; its `begin` is the number of lines above the first
+data row.
+
+`Packed` is the file, which may be compressed. `Unclear` is the error for a file that cannot be
+read, with a message for its owner.
 """
 
 from __future__ import annotations
@@ -104,11 +110,12 @@ def of_rows(
     lines.
     """
     first_lines: list[int] = []
-    count = 0
+    rows_before = 0  # the rows in all earlier chunks
     for lines in of_all_rows(packed, form, rejected):
-        wanted = rows[len(first_lines) : bisect_left(rows, count + len(lines))]
-        first_lines += (lines[row - count] for row in wanted)
-        count += len(lines)
+        # The wanted rows in this chunk: from the first that is not found yet, to the chunk's end.
+        wanted = rows[len(first_lines) : bisect_left(rows, rows_before + len(lines))]
+        first_lines += (lines[row - rows_before] for row in wanted)
+        rows_before += len(lines)
         if len(first_lines) == len(rows):
             break
     return first_lines
@@ -118,14 +125,16 @@ def of_all_rows(
     packed: Packed, form: Form, rejected: Sequence[str] | None
 ) -> Iterator[Sequence[int]]:
     """Like `of_rows`, for all rows, in chunks."""
-    if rejected is None:
+    if rejected is None:  # rows may span several lines, so the file must be parsed
         yield from ([row.begin] for row in _rows(packed, form) if len(row.cells) == len(form.names))
         return
-    others = {"", *rejected}
+    # Each line is one row, unless it is empty or rejected. Most chunks have no such line, and need
+    # not be split.
+    not_rows = {"", *rejected}
     for first, chunk in _chunks(packed, form):
-        if any(f"\n{text}\n" in chunk for text in others):
+        if any(f"\n{text}\n" in chunk for text in not_rows):
             texts = chunk.split("\n")[1:-1]
-            yield [line for line, text in enumerate(texts, first) if text not in others]
+            yield [line for line, text in enumerate(texts, first) if text not in not_rows]
         else:
             yield range(first, first + chunk.count("\n") - 1)
 

@@ -78,6 +78,8 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
 
     def written(begin: int, end: int, place: int) -> Cells:
         """Read the column with the index `place` again as texts, for the rows of one part."""
+        # `Met` collects what a reading meets, such as rejected lines. The first reading has
+        # reported all that, so here and below it is a new one that is not looked at.
         column = Texts(end - begin, str.strip, Met())
         for block, rows in as_written.between(begin, end):
             column.add(block.column(place).dictionary_encode(), rows)
@@ -124,7 +126,7 @@ class _Blocks:
 
     def __init__(self, file: TextFile, types: Sequence[str]) -> None:
         self._file = file
-        self._coming = _blocks(file, types)
+        self._unread = _blocks(file, types)
         self._held: list[tuple[int, Any]] = []  # each block with the number of its first row
         self._rows = 0  # the number of rows that were read so far
 
@@ -132,7 +134,7 @@ class _Blocks:
         """The blocks with these rows, and where the rows are in each. Raises LearnerError."""
         while self._rows < end:
             try:
-                self._held.append((self._rows, block := next(self._coming)))
+                self._held.append((self._rows, block := next(self._unread)))
             # The first reading had these rows, so the file has changed since then.
             except (StopIteration, ValueError):
                 raise self._file.changed() from None
@@ -146,26 +148,27 @@ class _Blocks:
 
     def close(self) -> None:
         """Close the file."""
-        self._coming.close()
+        self._unread.close()
         self._held.clear()
 
 
 def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
     """Yield the file's blocks. pyarrow reads 32 blocks ahead, so start with small ones, and change
     to the full size when a row does not fit."""
-    done = 0
+    rows_to_skip = 0
     kinds = dict(enumerate(types))
     small = replace(file.form, block_bytes=file.form.block_bytes // SMALLER_BLOCKS)
+    # A ValueError ends this first attempt: pyarrow raises it if a row is longer than a block.
     with suppress(ValueError), text_files.open_blocks(file.packed, small, kinds, Met()) as blocks:
         for block in blocks:
-            done += len(block)
+            rows_to_skip += len(block)
             yield block
-    # Read from the start with full-size blocks, and skip the `done` rows that were yielded above.
+    # Read from the start with full-size blocks, and skip the rows that were yielded above.
     with text_files.open_blocks(file.packed, file.form, kinds, Met()) as blocks:
         for block in blocks:
-            if done < len(block):
-                yield block.slice(max(0, done))
-            done -= len(block)
+            if rows_to_skip < len(block):
+                yield block.slice(max(0, rows_to_skip))
+            rows_to_skip -= len(block)
 
 
 def release_memory() -> None:

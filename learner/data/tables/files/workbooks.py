@@ -35,6 +35,7 @@ def filled_rows(packed: Packed) -> list[SheetRow]:
     only sheet that has rows. Raises Refused, Unclear, OSError.
     """
     try:
+        # This starts the child, which calls `_read` with the file and the other arguments.
         rows = limited.answer_of(
             __name__, packed.whole(), packed.allowed_bytes, packed.name, packed.sheet
         )
@@ -57,12 +58,15 @@ def _unreadable(reason: object) -> str:
 
 
 def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[SheetRow]:
-    """Read the sheet `wanted`, or the only one that has rows. Raises Refused, MemoryError."""
+    """In the child: read the sheet `wanted` or, if that is '', the only one that has rows. `name`
+    is the file's name, for messages. Raises Refused, MemoryError.
+    """
     from python_calamine import CalamineError, CalamineWorkbook
 
-    filled: list[str] = []
+    filled: list[str] = []  # the names of the sheets that have rows
     rows: list[SheetRow] = []
     try:
+        # Most formats are zip archives. Opening one checks that it is not too large when unpacked.
         if file.read(2) == b"PK":
             open_zip(file, allowed_bytes).close()
         file.seek(0)
@@ -72,8 +76,10 @@ def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[S
             raise Refused(Message(f"has no sheet {wanted!r:.80}", choose, field="sheet"))
         for sheet_name in [wanted] if wanted else book.sheet_names:
             sheet = book.get_sheet_by_name(sheet_name)
+            # `end` is the (row, column) of the last cell, from 0. A single row is no table.
             if sheet.end is not None and sheet.end[0] > 0:
                 filled.append(sheet_name)
+                # A second sheet with rows is an error (see below), so then no rows are needed.
                 rows = _rows(sheet, allowed_bytes) if len(filled) == 1 else []
             del sheet  # free it before the next sheet takes memory
     except ZipRefused as error:
@@ -98,16 +104,17 @@ def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
     """Return the sheet's filled rows, each padded to begin at column A. Raises MemoryError if they
     are too large, even where the system cannot limit the process.
     """
-    (first, left) = sheet.start
-    (last, right) = sheet.end
-    if (last + 1) * (right + 1 - left) * CELL_BYTES > allowed_bytes:
+    first_row, first_column = sheet.start  # these four indices count from 0
+    last_row, last_column = sheet.end
+    width = last_column + 1
+    if (last_row + 1) * (width - first_column) * CELL_BYTES > allowed_bytes:
         raise MemoryError
     rows: list[SheetRow] = []
     for number, cells in enumerate(sheet.iter_rows(), 1):  # also the empty rows above
-        if number > first and cells.count("") < len(cells):
+        if number > first_row and cells.count("") < len(cells):
             plain = [cell if type(cell) in (float, int, str) else _other(cell) for cell in cells]
-            rows.append((number, [""] * (right + 1 - len(plain)) + plain))
-            if len(rows) * (right + 1) * CELL_BYTES > allowed_bytes:
+            rows.append((number, [""] * (width - len(plain)) + plain))
+            if len(rows) * width * CELL_BYTES > allowed_bytes:
                 raise MemoryError
     return rows
 
