@@ -146,7 +146,7 @@ class Influence:
         self._verdicts = Verdicts()
         # What `keep` has stored for `judge`: the neighbour's name, a copy of its model, and its
         # weight.
-        self._next: tuple[str, Tensor, float] | None = None
+        self._kept: tuple[str, Tensor, float] | None = None
 
     def keep(self, peer: str, share: Share | None) -> None:
         """Remember a neighbour's share in the average that has just become the model, for `judge`.
@@ -156,22 +156,23 @@ class Influence:
         can_evaluate = self._job.trains_script or len(self._rows) > 0
         # The formula needs a message that begins with the model. That holds if the first vector is
         # the model, and either it is the only vector or the message is sent whole. The formula does
-        # not hold for push-sum, whose weights do not sum to 1.
+        # not hold for push-sum, whose weights do not sum to 1. `exchanged` names the vectors of a
+        # message, and `part(1)` says which of their values a round sends.
         is_single_or_whole = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
         has_model = (
             algorithm.exchanged[0] == "model" and is_single_or_whole and not self._job.traits.pushes
         )
         # With the weight 0 the share has no effect, and with 1 nothing remains without it.
         has_partial_weight = share is not None and 0 < share.weight < 1
-        self._next = None
+        self._kept = None
         if share and has_partial_weight and has_model and can_evaluate:
             neighbour_model = stacked([share.message], algorithm.fragments.values)
-            self._next = peer, neighbour_model, share.weight
+            self._kept = peer, neighbour_model, share.weight
 
     def judge(self) -> Judged:
         """Compare the model with and without the share that was kept."""
-        kept = self._next
-        self._next = None
+        kept = self._kept
+        self._kept = None
         began = time.perf_counter()
         if kept is None:
             return Judged()
@@ -256,8 +257,8 @@ def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
     """Decide between HELPS, UNSURE, OTHER_CLASSES and HARMS. `tail` is the probability with which a
     verdict against the neighbour may be wrong.
     """
-    # `groups` is None if only mean losses are known.
-    min_gain = MIN_OF_MEAN_LOSS if records.groups is None else 0.0
+    has_only_mean_losses = records.groups is None
+    min_gain = MIN_OF_MEAN_LOSS if has_only_mean_losses else 0.0
     if mean.value > min_gain + mean.bound(TAIL):
         return HELPS
     # The mean gain is not clearly negative.

@@ -50,8 +50,9 @@ class JointModel:
         self.code = MessageCode(self.round)  # encodes and decodes messages
         self._algorithm = algorithm
         self._count = self.round.weight_count  # the number of exchanged weights
-        # The cached digest, with the joint weights for which it was computed.
-        self._digest: tuple[Tensor | None, str] = None, ""
+        # The cached digest, and the joint weights for which it was computed.
+        self._digest = ""
+        self._digested: Tensor | None = None
 
     def keep_start(self) -> None:
         """Before a round's steps: if there is no joint model, make this peer's model the joint one.
@@ -66,12 +67,12 @@ class JointModel:
         """Drop the joint model, because the model has changed outside the joint rounds."""
         memory = self._algorithm.memory
         self._algorithm.memory = {name: memory[name] for name in memory if name != START}
-        self._digest = None, ""
+        self._digested = None
 
     def take_in(self, mean: GroupMean, round: int) -> None:
         """Complete a round: update the joint model and this peer's model from the group's mean."""
         self.round.apply_joint(mean, round)
-        self._digest = None, ""
+        self._digested = None
 
     @property
     def digest(self) -> str:
@@ -82,12 +83,13 @@ class JointModel:
             return ""
         # The cache is valid while the memory has the same tensor. `take_in` changes that tensor in
         # place, and so clears the cache itself.
-        if start is not self._digest[0]:
+        if start is not self._digested:
             checksum = 0
             for part in pieces(0, self._count):
                 checksum = zlib.crc32(self.round.base(part).numpy().data, checksum)
-            self._digest = start, f"{checksum:08x}"
-        return self._digest[1]
+            self._digest = f"{checksum:08x}"
+            self._digested = start
+        return self._digest
 
     def encode(self, message: Vector, bits: float, *, is_last: bool = False) -> bytes:
         """Encode the changes of one peer's message, with about `bits` bits for each weight."""
@@ -114,8 +116,7 @@ class JointModel:
         models = [self._model_of(message) for message in messages if message is not None]
         distance = consensus_distance(models, self._count)
         self.take_in(mean, round)
-        # Only the run's last message has bounds. After it, no joint model is needed.
-        if mean.own.bounds is not None:
+        if mean.is_last:  # no joint model is needed any more
             self.drop_start()
         share = None
         if judged is not None and (message := messages[judged]) is not None:
@@ -140,12 +141,18 @@ class JointModel:
         for part in pieces(0, self._count):
             changes = ((share, term.weights[part]) for share, term in mean.terms)
             model[part] += message.weights[part] - weighted_sum(changes)
+        # The buffers, such as BatchNorm statistics, follow the weights. They are the sender's own.
         model[self._count :] = message.exact[: algorithm.fragments.exact]
         return model
 
 
 class _JointMean(Mean):
-    """The `GroupMean` of messages that are all whole, or all changes of one base."""
+    """The `GroupMean` of messages that are all whole, or all changes of one base.
+
+    From `Mean`, it has this peer's message `own`, each message's normalised mixing weight in
+    `shares`, and the pairs (share, message) that count in `terms`. A message's `weights` are a
+    `Decoded` if they are changes.
+    """
 
     def __init__(
         self,
@@ -157,6 +164,8 @@ class _JointMean(Mean):
     ) -> None:
         super().__init__(messages, weights, own=own)
         self.is_of_changes = isinstance(self.own.weights, Decoded)
+        # Only the run's last changes have *bounds*: each tensor's smallest and largest value.
+        self.is_last = self.own.bounds is not None
         self._code = code
         all_bounds = [term.bounds for _, term in self.terms if term.bounds is not None]
         # If all counted messages have bounds, keep for each tensor the smallest minimum and the
@@ -175,7 +184,8 @@ class _JointMean(Mean):
 
         changes = [(share, message.change(part, base)) for share, message in self.terms]
         joint = weighted_sum(changes).add_(base)
-        # Where all members have a zero, make it exactly zero: the sum may have rounding errors.
+        # A message *marks* the weights that have become zero. Where all members have a zero, make
+        # the joint weight exactly zero: the sum may have rounding errors.
         if any(message.has_marks for _, message in self.terms):
             is_nonzero = torch.stack([base + change for _, change in changes]).any(0)
             joint.mul_(is_nonzero)
@@ -183,7 +193,7 @@ class _JointMean(Mean):
             joint.clamp_(*(self._code.spread(bound, part) for bound in self._bounds))
         # After the last message, or if this peer's message does not count, the peer takes the joint
         # weights as they are.
-        if self.own.bounds is not None or not self.is_own_counted:
+        if self.is_last or not self.is_own_counted:
             return joint, torch.zeros_like(own)
         # The unsent part is this peer's true change, own − base, minus its change as it was sent.
         pairs = zip(changes, self.terms, strict=True)

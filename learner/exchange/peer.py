@@ -14,7 +14,8 @@ and sends the result.
 
 A round copies its message only once: it is encoded into the shared memory from which the daemon
 sends it. The neighbours' messages are read where the daemon has received them, and are mixed piece
-by piece as `apply` reads them.
+by piece as `apply` reads them. For that, a `Vector` is a tensor, or an object that computes a slice
+of its values when it is indexed; `dense` turns it into a tensor.
 """
 
 from __future__ import annotations
@@ -122,7 +123,7 @@ class GossipExchange:
             )
             wire = "fp32"  # `copies` does the compressing
         self._wire = WireFormat(wire, message_layout, seed=job.seed)
-        self._round = round_of(algorithm)
+        self._round = round_of(algorithm)  # takes the steps, and applies the average to the model
         self._mixer = Mixer(algorithm, self._size)
         self._sent: Sent | None = None  # set from `hand_over` until the round is mixed
         # If the encoded bytes have the exact message, and are written right after the steps, they
@@ -243,7 +244,12 @@ class GossipExchange:
         return True
 
     def _mix(self, sent: Sent, command: Mix, payload: Received) -> Outcome:
-        """Check the messages, and choose their weights. This does not change the model."""
+        """Check the messages, and choose their weights. This does not change the model.
+
+        The daemon's command `Mix` has a weight for each of its `senders`, and this peer's
+        `own_weight`. A *row* is the index of a sender. A robust rule may change these weights, so
+        the final ones are those of the `Mixture`.
+        """
         # 1. Decode. The first `averaged_count` senders take part in the weighted average. The
         # remaining senders are idle.
         averaged_count = len(command.weights) - self._idle_sender_count(command)
@@ -283,27 +289,34 @@ class GossipExchange:
                 "round %d: %d of %d vectors hold NaN or infinity and are left out",
                 command.round, len(mixture.rejected), len(received),
             )  # fmt: skip
-
-        # 3. Collect what the caller reports. An attacker also remembers what it has received.
         if self.attacker is not None:
             senders = zip(command.senders, received, strict=True)
             self.attacker.observe({peer: dense(message, self._size) for peer, message in senders})
+        return self._outcome(sent, command, received, mixture)
+
+    def _outcome(
+        self, sent: Sent, command: Mix, received: Sequence[Vector], mixture: Mixture
+    ) -> Outcome:
+        """Add to a round's average what the caller reports: the distance between the models, and
+        the share of the judged sender.
+        """
         # A robust rule that works coordinate by coordinate gives no weights.
         weights = mixture.weights or command.weights
-        judged = None
         accepted_rows = [row for row in range(len(received)) if row not in mixture.rejected]
         # The daemon may have named one sender, whose effect on the model is measured later
         # (`influence`). That needs a message which is in the average and was not rejected.
-        if (
-            command.judged in command.senders[:averaged_count]
-            and (row := command.senders.index(command.judged)) in accepted_rows
-        ):
-            judged = Share(received[row], weights[row])
+        averaged_count = len(command.weights) - self._idle_sender_count(command)
+        judged = None
+        if command.judged in command.senders[:averaged_count]:
+            judged_row = command.senders.index(command.judged)
+            if judged_row in accepted_rows:
+                judged = Share(received[judged_row], weights[judged_row])
         # A model to which the robust rule gave no weight may be forged. So it must not count in the
         # distance between the models.
         if self._job.robust.active:
             accepted_rows = [row for row in accepted_rows if weights[row] > 0]
-        compared = [own if seen is None else seen, *(received[row] for row in accepted_rows)]
+        own = sent.message if sent.seen is None else sent.seen
+        compared = [own, *(received[row] for row in accepted_rows)]
         return Outcome(mixture, self._distance(compared), judged)
 
     def _idle_sender_count(self, command: Mix) -> int:
@@ -321,7 +334,8 @@ class GossipExchange:
         """Split the payload into three lists (see `Mix`):
         - the neighbours' messages;
         - this peer's earlier messages, with which the idle senders' messages are compared;
-        - the vectors that are added to the model without a weight.
+        - the vectors that are added to the model without a weight. They come from exchanges with
+          peers of older releases.
         """
         if self.copies is not None:
             return self.copies.receive(command, payload), (), ()
@@ -348,8 +362,10 @@ class GossipExchange:
         their mean, relative to its norm.
         """
         algorithm = self._algorithm
-        part = self._algorithm.part(1)
-        if algorithm.only_averages or not part.is_whole:  # these messages begin with the model
-            return consensus_distance(messages, part.lead)
-        models = [algorithm.models(message[slice(0, part.size)][None])[0] for message in messages]
+        layout = algorithm.part(1)
+        # These messages begin with the model, or with the part of it that is sent: `lead` values.
+        if algorithm.only_averages or not layout.is_whole:
+            return consensus_distance(messages, layout.lead)
+        # From any other message, the algorithm must compute the model.
+        models = [algorithm.models(message[slice(0, layout.size)][None])[0] for message in messages]
         return consensus_distance(models, len(models[0]))

@@ -37,13 +37,19 @@ class PlannedExchange(GossipExchange):
     describes the methods.
     """
 
-    _span = 1  # the number of rounds that the current steps cover
-    _message: Vector | None = None  # from the round's steps until `encode`
-    _payload = NO_PAYLOAD  # from `encode` until the mixing
-    _sent_base = ""  # the base of the changes in the payload
-    _is_last = False  # whether it is the run's last message
-    _is_model_new = True  # a new model may be the same at all members
-    _may_be_joint = False  # if False, the base's digest is not computed
+    _span = 1  # the number of rounds whose steps are taken before the next exchange
+    # A planned round's message goes through two stages. It is in `_message` from the steps until
+    # `encode`, and then as bytes in `_payload` until it is mixed.
+    _message: Vector | None = None
+    _payload = NO_PAYLOAD
+    _sent_base = ""  # the name of the base of the changes in the payload; '' if it is uncompressed
+    _is_last = False  # whether the payload is the run's last message
+    # True until a model's first round. Such a model, like the initial one, may be the same at all
+    # members, and can then serve as their joint model.
+    _is_model_new = True
+    # Whether the members may have a joint model: this peer has offered a new model as one, or the
+    # last round was a joint one. Their digests (`base`) show whether they really do.
+    _may_be_joint = False
 
     @cached_property
     def _joint(self) -> JointModel:
@@ -77,6 +83,7 @@ class PlannedExchange(GossipExchange):
         not mixed yet. A joining peer must get these, or the group would count the newer steps
         twice."""
         is_unmixed = self._message is not None or bool(self._payload)
+        # The entry START of the algorithm's memory has the weights at which the round began.
         return self._algorithm.memory.get(START) if is_unmixed else None
 
     def forget(self) -> None:
@@ -90,7 +97,9 @@ class PlannedExchange(GossipExchange):
         self._may_be_joint = False
 
     def serving(self, command: Message) -> AbstractContextManager[None]:
-        """A merge frees the copies, because scripts may end a run before its last round."""
+        """Free the copies when the final averaging (the *merge*) begins. The run's last message
+        frees them too, but a script may end a run before that message.
+        """
         if isinstance(command, OfferMerge):
             self._copies.clear()
         return super().serving(command)
@@ -107,6 +116,10 @@ class PlannedExchange(GossipExchange):
     def encode(self, command: Encode) -> tuple[str, memoryview]:
         """Encode the round's message. Return the name of its base ('' if it is not compressed), and
         the payload.
+
+        `command.bits` is the number of bits for each weight, or 0 for no compression.
+        `command.copy` names this peer's copy that is the base, or is '' for the joint model. If
+        this peer does not have that base, it sends the message uncompressed.
         """
         message = self._message
         if message is None:
@@ -130,27 +143,23 @@ class PlannedExchange(GossipExchange):
         return self._sent_base, self._payload
 
     def apply(self, command: Mix, payload: Received) -> Completed:
-        """Average the round's messages: with the joint model if the command has `own_place`, with
-        the neighbours' copies if it has `bases`, and otherwise as plain gossip.
+        """Average the round's messages. The command says how:
+        - with `own_place`, into the joint model. That is the index at which this peer's message is
+          inserted among the senders' messages, so that all members add them in the same order;
+        - with `bases`, by the neighbours' copies. It names the base of each sender's message;
+        - with neither, as plain gossip.
         """
         if command.own_place is None and command.bases is None:
-            completed = super().apply(command, payload)
-            if self._may_be_joint or self.copy_names:
-                self._joint.drop_start()
-                self._copies.clear()
-            self._may_be_joint = False
-            return completed
+            return self._apply_plain(command, payload)
         if not self._payload:
             raise LearnerError("job", f"round {command.round} cannot be mixed: it has no message")
         payloads = split(payload, command.sizes)
         if len(payloads) != len(command.senders):
             raise LearnerError("job", f"round {command.round} needs one message for each sender")
+        # `own` and `judged` are indices among all messages, including this peer's. With copies,
+        # this peer's message comes first.
         own = command.own_place or 0
-        judged = None
-        if command.judged in command.senders:
-            judged = command.senders.index(command.judged)
-            if judged >= own:  # the own message is inserted before it
-                judged += 1
+        judged = _judged_index(command, own)
         if command.bases is None:
             self._copies.clear()
             completed = self._joint.apply(
@@ -161,6 +170,7 @@ class PlannedExchange(GossipExchange):
                 are_changes=bool(self._sent_base),
                 judged=judged,
             )
+            self._may_be_joint = True
         else:
             sent = [
                 Sent(OWN_COPY, self._payload, self._sent_base, command.own_weight),
@@ -171,7 +181,7 @@ class PlannedExchange(GossipExchange):
             )
             if self._is_last:
                 self._copies.clear()
-        self._may_be_joint = command.bases is None
+            self._may_be_joint = False
         self.forget()
         self._algorithm.trainer.check()
         # The daemon expects indices among the received messages, so remove this peer's own entry.
@@ -181,3 +191,22 @@ class PlannedExchange(GossipExchange):
             weights=completed.weights[:own] + completed.weights[own + 1 :],
             rejected=tuple(index if index < own else index - 1 for index in completed.rejected),
         )
+
+    def _apply_plain(self, command: Mix, payload: Received) -> Completed:
+        """Mix as plain gossip. That outdates the joint model and the copies, so drop them."""
+        completed = super().apply(command, payload)
+        if self._may_be_joint or self.copy_names:
+            self._joint.drop_start()
+            self._copies.clear()
+        self._may_be_joint = False
+        return completed
+
+
+def _judged_index(command: Mix, own: int) -> int | None:
+    """Return the index of the message whose effect on the model will be measured (`influence`), or
+    None. This peer's message is inserted at the index `own`, which shifts the later ones.
+    """
+    if command.judged not in command.senders:
+        return None
+    index = command.senders.index(command.judged)
+    return index + 1 if index >= own else index

@@ -40,6 +40,7 @@ from learner.exchange.wire_format import WireFormat
 from learner.job.fields import MEAN_GRADIENT
 from learner.protocol.channel import Buffer
 
+HAS_TRACKER = -2  # the index of the scalar "has a tracker" among the exact values
 TRACKER_SHARE = 1 / 3  # the fraction of a message's bits that the tracker gets
 
 
@@ -111,9 +112,8 @@ class MessageCode:
 
         exact = self._exact_of(message)
         tracker = None
-        # `exact[-2]` is the scalar "has a tracker". A run's last message needs no tracker, because
-        # no steps follow it.
-        if isinstance(self._round, JointScaffoldRound) and exact[-2] and not is_last:
+        # A run's last message needs no tracker, because no steps follow it.
+        if isinstance(self._round, JointScaffoldRound) and exact[HAS_TRACKER] and not is_last:
             tracker = self.sparse.encode(Computed(self._round.tracker), TRACKER_SHARE * bits)
             bits *= 1 - TRACKER_SHARE
         change = Computed(lambda part: message[part] - base(part))
@@ -133,7 +133,7 @@ class MessageCode:
         if not is_finite(message, self._round.algorithm.message_values):
             return None
         exact = self._exact_of(message)
-        if not (self._has_trackers and exact[-2]):  # the scalar "has a tracker"
+        if not (self._has_trackers and exact[HAS_TRACKER]):
             return Message(message, exact, None)
         tracker = Computed(lambda part: message[shifted(part, self._exact.stop)])
         return Message(message, exact, tracker)
@@ -161,7 +161,8 @@ class MessageCode:
 
 
 class Mean:
-    """The part of a `GroupMean` that does not concern the model's weights: buffers and trackers.
+    """The weighted mean of the buffers, scalars and trackers in a round's messages. Subclasses add
+    the mean of the model's weights, and are then a `GroupMean`, which the algorithm applies.
 
     `shares` has the normalised mixing weight of each message, `terms` the pairs (share, message)
     that count, and `rejected` the indices of invalid messages.

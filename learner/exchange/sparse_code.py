@@ -110,7 +110,7 @@ class SparseCode:
     ) -> Coded:
         """Encode a finite vector. `marked(part, values)` returns the places in a piece that get a
         mark in place of their level."""
-        inverse_steps = (1 / self._steps(vector, bits)).astype(numpy.float32)
+        inverse_steps = (1 / self._choose_steps(vector, bits)).astype(numpy.float32)
         # For each tensor, Σ level·value and Σ level², from which its unit is fitted at the end.
         level_value_sums = numpy.zeros(len(self._sizes))
         level_square_sums = numpy.zeros(len(self._sizes))
@@ -129,9 +129,8 @@ class SparseCode:
             places = numpy.flatnonzero(is_sent)
             sent = values[places]
             # 2. Round them to levels: upwards from the threshold ROUND_UP on, and with their sign.
-            levels = numpy.floor(magnitudes_in_steps[places] - ROUND_UP[places] + 1).clip(
-                max=MAX_LEVEL
-            )
+            levels = numpy.floor(magnitudes_in_steps[places] - ROUND_UP[places] + 1)
+            levels = levels.clip(max=MAX_LEVEL)
             numpy.copysign(levels, sent, out=levels)
             # 3. Add to the sums of each tensor in this piece.
             tensor_starts = [*places.searchsorted(piece.starts), len(places)]
@@ -170,10 +169,8 @@ class SparseCode:
         levels = numpy.frombuffer(_inflate(coded.levels, ends[-1]), numpy.int8)
         for piece, piece_gaps in zip(self._pieces, gaps, strict=True):
             # Each written level takes its gap plus one place. All that must fit into the piece.
-            if (
-                int(piece_gaps.sum(dtype=numpy.uint32)) + len(piece_gaps)
-                > piece.part.stop - piece.part.start
-            ):
+            places_taken = int(piece_gaps.sum(dtype=numpy.uint32)) + len(piece_gaps)
+            if places_taken > piece.part.stop - piece.part.start:
                 raise ValueError("a place is out of range")
         has_marks = bool(levels.min(initial=0) == MARK)
         return Decoded(self._pieces, units, gaps, numpy.split(levels, ends[:-1]), has_marks)
@@ -194,7 +191,7 @@ class SparseCode:
         ends = numpy.cumsum(self._sizes).clip(part.start, part.stop)
         return torch.from_numpy(by_tensor.repeat(numpy.diff(ends, prepend=part.start)))
 
-    def _steps(self, vector: Vector, bits: float) -> NDArray[numpy.float64]:
+    def _choose_steps(self, vector: Vector, bits: float) -> NDArray[numpy.float64]:
         """Choose each tensor's step, by bisection, so that the sample needs `bits` bits for each
         value.
         """
@@ -329,6 +326,9 @@ def _deflate(arrays: Sequence[NDArray[numpy.generic]]) -> bytes:
 
 
 def _inflate(data: bytes, size: int) -> bytes:
+    """Decompress a stream of `size` bytes. Raises ValueError if it is damaged or has another size.
+    At most one byte more is decompressed, so a hostile stream cannot exhaust the memory.
+    """
     try:
         inflated = zlib.decompressobj(wbits=-15).decompress(data, int(size) + 1)
     except zlib.error as error:
