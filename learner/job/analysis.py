@@ -162,7 +162,9 @@ class Analysis:
             return ("linear", "poisson")
         # A time to an event needs Cox, and two classes need logistic regression. There is no
         # regression for more classes.
-        return ("cox",) if self.time else ("logistic",) if len(outcome.classes) == 2 else ()
+        if self.time:
+            return ("cox",)
+        return ("logistic",) if len(outcome.classes) == 2 else ()
 
 
 def check_analysis(job: Job, source: str) -> list[Problem]:
@@ -175,7 +177,8 @@ def check_analysis(job: Job, source: str) -> list[Problem]:
         except (SchemaError, ValueError):  # `check_columns` reports them
             pass
         else:
-            mistakes += [(f"statistics.{key}", a, b) for key, a, b in _column_mistakes(analysis)]
+            for key, wrong, hint in _column_mistakes(analysis):
+                mistakes.append((f"statistics.{key}", wrong, hint))
     return [Problem(source, *mistake) for mistake in mistakes]
 
 

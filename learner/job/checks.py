@@ -88,14 +88,14 @@ def check_figures(job: Job, source: str) -> list[Problem]:
     if job.trains_script:  # a script's evaluation may return any metric
         return problems
     # A leading minus, as in "-name", says that smaller values of the metric are better.
-    by = job.training.best_by
-    name = job.training.best_by.removeprefix("-")
+    best_by = job.training.best_by
+    name = best_by.removeprefix("-")
     known = dict.fromkeys(["loss", task.main_metric, *metrics_of(task, len(classes))])
     if name not in known:
         message = f"this job has no figure {name!r:.80}"
         problems.append(Problem(source, "training.best_by", message, suggestion(name, known)))
-    elif by != name and is_larger_better(name):
-        message = f"{by} would keep the worst model"
+    elif best_by.startswith("-") and is_larger_better(name):
+        message = f"{best_by} would keep the worst model"
         problems.append(Problem(source, "training.best_by", message, f'write "{name}"'))
     return problems
 

@@ -211,6 +211,7 @@ class OwnTable:
         with the job's `matching`. A matching that is meant for another table is ignored.
         """
         matching = self.matching if self.has_matching_for(headings) else {}
+        # PARTS names the settings that a matching has too, such as `names` and `values`.
         general = {part: getattr(self, part) for part in (*PARTS, "date_numbers")}
         settings: dict[str, Any] = merged(general, matching, parts=general)
         # For missing values, the matching's codes are added to the general codes.
@@ -297,13 +298,14 @@ def _column_mistake(name: str, column: Column) -> str:
         return "texts must be printable: no line breaks or control characters"
     if column.kind == "text" and not column.buckets:
         return "a text needs buckets for its words, such as buckets = 1024"
-    # A category is wrong if it has neither values nor buckets. Any other kind is wrong if it has
-    # values.
-    if column.values if column.kind != "category" else not (column.values or column.buckets):
+    is_category = column.kind == "category"
+    is_empty_category = is_category and not (column.values or column.buckets)
+    if is_empty_category or (column.values and not is_category):
         return "a category needs its values, and only a category has them"
     # Look for duplicates. Unless `exact` is set, values are compared in a normalized form
     # (`folded`), which ignores capital letters.
-    if len(set(column.values if column.exact else map(folded, column.values))) < len(column.values):
+    distinct_values = set(column.values if column.exact else map(folded, column.values))
+    if len(distinct_values) < len(column.values):
         return "two of its values are the same, apart from capital letters; or set exact = true"
     if column.exact and column.kind not in ("category", *UNSEEN):
         return "only a category has exact: leave it out"
@@ -346,7 +348,8 @@ def _input_mistake(column: Column) -> str:
             return f"only a column of kind {' or '.join(kinds)} has {key}: leave it out"
     # The values are divided by the spread, so it must not be tiny. The exception is exactly 0 for a
     # number or date that is an input, which means that the spread is not known yet.
-    if column.spread < 1e-300 and (column.spread or column.predict or column.kind not in SCALED):
+    is_spread_unknown = column.spread == 0 and not column.predict and column.kind in SCALED
+    if column.spread < 1e-300 and not is_spread_unknown:
         return "spread must be above 0"
     if 0 < column.log_around < 1e-300 or not all(map(math.isfinite, column.levels)):
         return "log_around and levels must be numbers of a usual size"

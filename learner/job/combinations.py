@@ -116,6 +116,7 @@ def check_wire(job: Job, source: str) -> list[Problem]:
     if wire in ("fp32", "auto"):
         return []
     # With the trait `over_rounds`, a user's own algorithm states that it tolerates inexact models.
+    # `only_averages` requires that trait, and no robust rule or weighting by quality.
     is_tolerant = is_code_reference(algorithm.name) and job.only_averages
     # `pairs` marks an algorithm in which two peers average with each other, as in AD-PSGD.
     if job.traits.pairs and not is_tolerant:
@@ -126,10 +127,9 @@ def check_wire(job: Job, source: str) -> list[Problem]:
     # must arrive in every round.
     if job.gossip.sends_changes and not conflicts:
         is_own_topk = is_tolerant and wire == "topk"
-        if (
-            not (is_one_model(job.message_fields) or is_own_topk)
-            or algorithm.weighting == "quality"
-        ):
+        sends_one_model = is_one_model(job.message_fields) or is_own_topk
+        # Weighting by quality adds a scalar to the message.
+        if not sends_one_model or algorithm.weighting == "quality":
             reason = f"{wire} sends changes of one model, and {algorithm.name} sends more than that"
             fitting = ", ".join(algorithms_with(is_one_model))
             conflicts.append((reason, f'take one of {fitting}, or gossip.wire = "int8"'))
@@ -161,9 +161,9 @@ def check_fragments(job: Job, source: str) -> list[Problem]:
     if MEAN_GRADIENT in job.message_fields:
         reason = f"{job.algorithm.name} renews the correction of every weight in every round"
         conflicts.append((reason, f'take "dpsgd", {or_unfragmented}'))
-    if reason := why_whole(job.message_fields):
-        conflicts.append((f"{job.algorithm.name} needs whole messages: {reason}",
-                      f"take another algorithm, {or_unfragmented}"))  # fmt: skip
+    if why := why_whole(job.message_fields):
+        reason = f"{job.algorithm.name} needs whole messages: {why}"
+        conflicts.append((reason, f"take another algorithm, {or_unfragmented}"))
     if job.accelerates:
         reason = "algorithm.contraction needs every round's whole message"
         conflicts.append((reason, f"leave it out, {or_unfragmented}"))
@@ -183,20 +183,20 @@ def check_personal(job: Job, source: str) -> list[Problem]:
     conflicts = []
     without = "or leave model.personal out"
     if job.trains_script:
-        conflicts.append(("a training script says itself what it sends",
-                      "leave it out, and write gossipd.attach(model[:-1])"))  # fmt: skip
+        reason = "a training script says itself what it sends"
+        conflicts.append((reason, "leave it out, and write gossipd.attach(model[:-1])"))
     # The model "values" is only a vector of numbers, for experiments with averaging.
     if job.model.name == "values":
         conflicts.append(("the model values has no layers", "leave it out"))
-    if reason := why_whole(job.message_fields):
-        conflicts.append((f"{job.algorithm.name} needs whole messages: {reason}",
-                      f"take another algorithm, {without}"))  # fmt: skip
+    if why := why_whole(job.message_fields):
+        reason = f"{job.algorithm.name} needs whole messages: {why}"
+        conflicts.append((reason, f"take another algorithm, {without}"))
     if job.accelerates:
         reason = "algorithm.contraction needs every round's whole message"
         conflicts.append((reason, f"leave it out, {without}"))
     if job.gossip.fragments > 1:
-        conflicts.append(("does not go with gossip.fragments",
-                      f"set gossip.fragments = 1, {without}"))  # fmt: skip
+        reason = "does not go with gossip.fragments"
+        conflicts.append((reason, f"set gossip.fragments = 1, {without}"))
     return [Problem(source, "model.personal", *problem) for problem in conflicts]
 
 
@@ -303,17 +303,9 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
     `learner.training.private_gradients` checks the rest.
     """
     privacy = job.privacy
-    problems = []
     if not privacy.active:
-        # Without privacy, the only mistake is a privacy setting that differs from its default.
-        default = type(privacy)()
-        for key in ("epsilon", "delta", "clip", "settle"):
-            if getattr(privacy, key) != getattr(default, key):
-                hint = 'set privacy.mechanism = "records", or leave it out'
-                message = "has no effect: this job has no privacy"
-                problems.append(Problem(source, f"privacy.{key}", message, hint))
-        return problems
-    name = job.algorithm.name
+        return _unused_privacy_settings(job, source)
+    problems = []
     # First, clipping must bound the effect of one record. That needs a loss for each record by
     # itself (`has_own_losses`), which the Cox loss of a survival model does not have.
     if (task := TASKS.get(job.data.target)) is not None and not task.has_own_losses:
@@ -332,25 +324,7 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
         message += " not hold for that record"
         hint = "leave it out, with fractions that add up to at most 1; or leave [privacy] out"
         problems.append(Problem(source, "partition.overlap", message, hint))
-    # The algorithm must train on records, and must not accumulate the noise.
-    if name == "consensus":
-        message = "trains on no records"
-        problems.append(Problem(source, "privacy.mechanism", message, "leave [privacy] out"))
-    elif is_code_reference(name):
-        message = "an algorithm from outside could send what it likes of the records"
-        problems.append(
-            Problem(source, "algorithm.name", message, f"take one of {_private_algorithms()}")
-        )
-    elif name == SCAFFOLD:
-        message = f"{name} would add the noise of one round to every step of the next"
-        problems.append(
-            Problem(source, "algorithm.name", message, f"take one of {_private_algorithms()}")
-        )
-    elif _is_gradient_tracking(job.traits):
-        message = f"{name} adds up the noise of all rounds, and learns little"
-        problems.append(
-            Problem(source, "algorithm.name", message, f"take one of {_private_algorithms()}")
-        )
+    problems += _check_private_algorithm(job, source)
     if job.robust.active and job.robust.rule != PRIVATE_RULE:
         hint = f'take robust.rule = "{PRIVATE_RULE}"'
         message = "does not find liars among models with noise"
@@ -368,6 +342,36 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
         message = "leaves no round to train"
         problems.append(Problem(source, "privacy.settle", message, hint))
     return problems
+
+
+def _unused_privacy_settings(job: Job, source: str) -> list[Problem]:
+    """For a job without privacy, report each privacy setting that differs from its default."""
+    default = type(job.privacy)()
+    message = "has no effect: this job has no privacy"
+    hint = 'set privacy.mechanism = "records", or leave it out'
+    return [
+        Problem(source, f"privacy.{key}", message, hint)
+        for key in ("epsilon", "delta", "clip", "settle")
+        if getattr(job.privacy, key) != getattr(default, key)
+    ]
+
+
+def _check_private_algorithm(job: Job, source: str) -> list[Problem]:
+    """Check that the algorithm of a private job trains on records, is built in, and does not
+    accumulate the noise.
+    """
+    name = job.algorithm.name
+    if name == "consensus":
+        return [Problem(source, "privacy.mechanism", "trains on no records", "leave [privacy] out")]
+    if is_code_reference(name):
+        message = "an algorithm from outside could send what it likes of the records"
+    elif name == SCAFFOLD:
+        message = f"{name} would add the noise of one round to every step of the next"
+    elif _is_gradient_tracking(job.traits):
+        message = f"{name} adds up the noise of all rounds, and learns little"
+    else:
+        return []
+    return [Problem(source, "algorithm.name", message, f"take one of {_private_algorithms()}")]
 
 
 def weakness(job: Job) -> str:
@@ -403,14 +407,12 @@ def added_in_13(job: Job) -> list[str]:
     algorithm_fits = averages_steps(job.message_fields) or (
         is_from_outside and job.traits.over_rounds
     )
-    fits_with_equal_weights = algorithm_fits and job.algorithm.weighting == "equal"
+    may_compress = algorithm_fits and job.algorithm.weighting == "equal" and not job.robust.active
     if weighs_records(job):
         return [f"algorithm.weighting=samples with {name}"]
     if job.trains_script and job.traits.own_steps:
         return [f"algorithm {job.algorithm.name} with training scripts"]
-    if (is_compressed or gossip.fragments > 1) and not (
-        fits_with_equal_weights and not job.robust.active
-    ):
+    if (is_compressed or gossip.fragments > 1) and not may_compress:
         other = "[robust]" if job.robust.active else f"algorithm {job.algorithm.name}"
         return [f"{'gossip.wire' if is_compressed else 'gossip.fragments'} with {other}"]
     return []

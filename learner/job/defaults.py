@@ -4,7 +4,8 @@ The choice is between `dpsgd`, which plainly averages models, and `scaffold`, wh
 the gradients against client drift. The *leader* is the peer that submits the job. A *run* is one
 training of a job; a new job may continue the run of an earlier job. No torch.
 
-The *open keys* are those of [algorithm] that the job's file leaves out.
+The *open keys* are those of [algorithm] that the job's file leaves out. `job.algorithm_keys` has
+the keys that the file does write there, or is None if gossipd has nothing to choose.
 
 When such a job is read, it gets dpsgd with equal weights, as in 0.4.0. The leader's daemon then
 chooses (`daemon.job.training.defaults`), and the first row that fits counts:
@@ -70,13 +71,15 @@ def as_submitted(job: Job) -> dict[str, Any]:
     table = table_without(
         job, lambda setting, value: setting.since >= EXPERIMENTS_SINCE and value == setting.default
     )
+    # The table has all other settings, so remove again what the job's file has left open: the
+    # length of the run, keys of [algorithm], and the plan for compression.
     table = leaving_length_open(table, job)
     if job.algorithm_keys is not None:
         algorithm = table.pop("algorithm")
         if job.algorithm_keys:
             table["algorithm"] = {key: algorithm[key] for key in job.algorithm_keys}
     if job.leaves_plan:
-        table["plan"] = {}
+        table["plan"] = {}  # an empty section leaves the plan to gossipd
     plain: dict[str, Any] = json.loads(json.dumps(table))  # with lists in place of tuples
     return plain
 
@@ -95,6 +98,7 @@ def choose(
     `earlier` is the job of the last run that has trained. `older_member` is the name of a member
     that cannot read a job with scaffold.
     """
+    # Build the three candidates, and then go through the rows of the table at the top of this file.
     plain = without_correction(job, keys)
     corrected = _with_algorithm(plain, name=SCAFFOLD)
     continued = _continuing(plain, keys, earlier)
@@ -124,9 +128,10 @@ def without_correction(job: Job, keys: Collection[str]) -> Job:
 
 def possible_defaults(job: Job) -> tuple[str, ...]:
     """Return the algorithms that this release or an earlier one gives a job that names none."""
-    if job.algorithm_keys == ():
+    if job.algorithm_keys == ():  # the file has no key in [algorithm]
         return SCAFFOLD, PLAIN
-    return SCAFFOLD, PLAIN, QUASI_GLOBAL  # up to 0.4.0, for an [algorithm] without a name
+    # Up to 0.4.0, a section [algorithm] without a name got qg-dsgdm (QUASI_GLOBAL).
+    return SCAFFOLD, PLAIN, QUASI_GLOBAL
 
 
 def as_chosen_for(job: Job, keys: Collection[str], earlier: Job) -> Job:
@@ -146,7 +151,9 @@ def is_fallback(job: Job, earlier: Job) -> bool:
 
 
 def continues(job: Job, earlier: Job) -> bool:
-    """Whether `job` goes on with a run of `earlier` at that run's round."""
+    """Whether `job` goes on with a run of `earlier` at that run's round. It does if it is the same
+    training as `earlier`, or as `earlier` with dpsgd in place of scaffold.
+    """
     return any(map(job.is_same_training, (earlier, *_fallbacks(earlier))))
 
 
@@ -160,6 +167,9 @@ def _obstacle(job: Job, key: str) -> str:
 
 
 def _fallbacks(job: Job) -> tuple[Job, ...]:
+    """Return a script's job with dpsgd in place of scaffold, once with its own weighting and once
+    with equal weights. Return () for any other job.
+    """
     if not job.trains_script or job.algorithm.name != SCAFFOLD:
         return ()
     return without_correction(job, (NAME,)), without_correction(job, (NAME, WEIGHTING))

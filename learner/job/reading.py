@@ -92,9 +92,9 @@ def job_from_table(
 ) -> Job:
     """Build a checked job from a plain table. Raises SchemaError with every problem.
 
-    If `is_posted` is true, the job may name a metric that it does not have, because earlier
-    releases allowed that. Otherwise the job's base is pinned here; see `base_for` for that and for
-    `bases_dir`. `shelf` is the name that `bases_dir` had in 0.2.0.
+    A posted job (`is_posted`) must have its base pinned already. It may name a metric that it does
+    not have, because earlier releases allowed that. The base of any other job is pinned here; see
+    `base_for` for that and for `bases_dir`. `shelf` is the name that `bases_dir` had in 0.2.0.
     """
     job = _parsed(table, source, is_posted)
     # The job is complete if it has no base, or if the base is pinned already and is not a local
@@ -128,16 +128,9 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     # `algorithm = "NAME"` is short for a section with only that name.
     if isinstance(name := table.get("algorithm"), str):
         table = {**table, "algorithm": {"name": name}}
-    # For a script's job, note which keys of [algorithm] the user wrote, because gossipd may choose
-    # the others later. None means that nothing is left to choose.
     algorithm_keys = None
     if isinstance(model := table.get("model"), dict) and model.get("name") == "script":
-        algorithm = table.get("algorithm", {})
-        table = {**SCRIPT_DEFAULTS, **table}
-        # `mu` belongs to qg-dsgdm, which 0.4.0 gave to every [algorithm] without a name.
-        if isinstance(algorithm, dict) and "mu" not in algorithm:
-            table["algorithm"] = {**SCRIPT_DEFAULTS["algorithm"], **algorithm}
-            algorithm_keys = None if _is_complete(algorithm) else tuple(algorithm)
+        table, algorithm_keys = _with_script_defaults(table)
     # A job with columns trains on each owner's own table, and its task follows from the columns.
     if isinstance(data := table.get("data"), dict) and data.get("columns"):
         table = {**table, "data": {"source": OWN, **target_given_by(data["columns"]), **data}}
@@ -159,10 +152,24 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     )
 
 
+def _with_script_defaults(table: dict[str, Any]) -> tuple[dict[str, Any], tuple[str, ...] | None]:
+    """Return the table of a script's job with its defaults, and the keys that the user wrote in
+    [algorithm]. gossipd may choose the other keys later; None means that it has nothing to choose.
+    """
+    algorithm = table.get("algorithm", {})
+    table = {**SCRIPT_DEFAULTS, **table}
+    # Release 0.4.0 gave qg-dsgdm to every [algorithm] without a name. A section that sets that
+    # algorithm's parameter `mu` still means it, and so gets no other default.
+    if not isinstance(algorithm, dict) or "mu" in algorithm:
+        return table, None
+    table["algorithm"] = {**SCRIPT_DEFAULTS["algorithm"], **algorithm}
+    return table, None if _is_complete(algorithm) else tuple(algorithm)
+
+
 def _leaves_plan(table: dict[str, Any]) -> bool:
     """Whether a valid table leaves the plan (compression and overlap) to gossipd. It does if it
-    says nothing about the exchange, or has an empty [plan]. `learner.job.defaults.as_submitted`
-    needs the second form for a table with all keys.
+    says nothing about the exchange, or has an empty [plan]. The table that is sent to a daemon has
+    all keys about the exchange, so it needs the second form (`learner.job.defaults.as_submitted`).
     """
     if "plan" in table:
         return not table["plan"]
@@ -327,19 +334,7 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
             f"known: {', '.join(SOURCES)}, folder:PATH, npz:PATH, csv:PATH, package.module:factory"
         )
         problems.append(Problem(source, "data.source", wrong, hint))
-    # The optimizer and the mode must suit the algorithm.
-    if job.optimizer.nesterov and job.optimizer.momentum == 0:
-        problems.append(Problem(source, "optimizer.nesterov", "needs optimizer.momentum > 0"))
-    if job.optimizer.name != "sgd" and job.traits.own_steps:
-        hint = f"{job.algorithm.name} has its own update rule; write sgd"
-        problems.append(Problem(source, "optimizer.name", "is not used here", hint))
-    if job.training.mode == "async" and not job.traits.asynchronous:
-        others = those(lambda traits: not traits.asynchronous)
-        hint = f'set training.mode = "sync"; all algorithms except {others} support async'
-        problems.append(Problem(source, "training.mode", "must be sync here", hint))
-    if job.training.mode == "sync" and not job.traits.sync:
-        hint = 'set training.mode = "async"'
-        problems.append(Problem(source, "training.mode", "must be async here", hint))
+    problems += _check_optimizer_and_mode(job, source)
     problems += check_weighting(job, source)
     # The model "values" is a vector that is only averaged. It and a script are the only models for
     # which gossipd reads no data.
@@ -370,18 +365,41 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     problems += check_outside(job, source)
     problems += _check_gossip(job.gossip, source)
     problems += _check_robust(job, source)
-    # Last, the size. The columns and the model's code do not count towards MAX_JOB_BYTES, because
-    # they can be sent separately.
+    return problems + _check_size(job, source)
+
+
+def _check_optimizer_and_mode(job: Job, source: str) -> list[Problem]:
+    """Check that the optimizer and the mode (sync or async) suit the algorithm."""
+    problems = []
+    if job.optimizer.nesterov and job.optimizer.momentum == 0:
+        problems.append(Problem(source, "optimizer.nesterov", "needs optimizer.momentum > 0"))
+    if job.optimizer.name != "sgd" and job.traits.own_steps:
+        hint = f"{job.algorithm.name} has its own update rule; write sgd"
+        problems.append(Problem(source, "optimizer.name", "is not used here", hint))
+    if job.training.mode == "async" and not job.traits.asynchronous:
+        others = those(lambda traits: not traits.asynchronous)
+        hint = f'set training.mode = "sync"; all algorithms except {others} support async'
+        problems.append(Problem(source, "training.mode", "must be sync here", hint))
+    if job.training.mode == "sync" and not job.traits.sync:
+        hint = 'set training.mode = "async"'
+        problems.append(Problem(source, "training.mode", "must be async here", hint))
+    return problems
+
+
+def _check_size(job: Job, source: str) -> list[Problem]:
+    """Check that the job can be sent as JSON. The columns and the model's code do not count towards
+    MAX_JOB_BYTES, because they can be sent separately.
+    """
     try:
         data = replace(job.data, columns={})
         model = replace(job.model, code="")
         size = len(replace(job, data=data, model=model).to_json().encode())
     except (TypeError, ValueError, RecursionError):  # a TOML date, or too deep nesting
         hint = "use numbers, strings, true or false, lists and tables"
-        problems.append(Problem(source, "model.options", "cannot be written as JSON", hint))
-    else:
-        if size > MAX_JOB_BYTES:
-            problems.append(Problem(source, "", f"is larger than {MAX_JOB_BYTES} bytes"))
-        if len(json.dumps(job.data.columns)) > MAX_WHOLE_JOB_BYTES // 2:
-            problems.append(Problem(source, "data.columns", "has more than 4 MB"))
+        return [Problem(source, "model.options", "cannot be written as JSON", hint)]
+    problems = []
+    if size > MAX_JOB_BYTES:
+        problems.append(Problem(source, "", f"is larger than {MAX_JOB_BYTES} bytes"))
+    if len(json.dumps(job.data.columns)) > MAX_WHOLE_JOB_BYTES // 2:
+        problems.append(Problem(source, "data.columns", "has more than 4 MB"))
     return problems

@@ -7,6 +7,15 @@ import torch.
 All peers of a network have the same job. A joining peer receives it as canonical JSON, and checks
 it as strictly as a file. The settings of a single peer, such as the path of its data or its part of
 a shared data set, are not in the job but in that peer's configuration.
+
+`setting(default, help, …)` declares a key of the file (`learner.schema`). Its `since` is the first
+protocol version that knows the key, and `continues` says that changing it does not start the
+training anew. A `found` field is filled in by the program, and not by the user.
+
+To *mix* is to average a model with those of the neighbours, by the weights of the mixing matrix W.
+*Liars* are Byzantine peers. A *script* is a user's own training program, and code *from outside* is
+a user's own class or function. A *base* is a pretrained encoder, and a *head* is trained on top of
+it. A *posted* job is one that has been submitted to the network.
 """
 
 from __future__ import annotations
@@ -74,7 +83,8 @@ RULES = (
 FEW_A_ROUND = ("one-peer-exponential", "base-k", "random-matching")
 # The part of a model's values that `gossip.wire = "sparse"` sends per round.
 SPARSE_FRACTION = 0.1
-# A new head needs steps that would ruin pretrained weights. Guesses, tried in short runs.
+# The default learning rate of a base as a fraction of the head's, by what is trained of the base. A
+# new head needs steps that would ruin pretrained weights. These are guesses, tried in short runs.
 BASE_SHARES = {"adapters": 0.1, "all": 0.01}
 
 
@@ -344,7 +354,9 @@ class Job:
 
     @property
     def has_statistics(self) -> bool:
-        """Whether it asks for built-in statistics; a script's own totals are none."""
+        """Whether the job asks for built-in statistics. Those that a script computes do not
+        count.
+        """
         asked = self.statistics
         return asked.table_one or asked.curves or asked.regression != "none"
 
@@ -354,7 +366,9 @@ class Job:
         return not self.statistics.only
 
     def rests(self, round: int) -> bool:
-        """Whether round `round` only mixes."""
+        """Whether round `round` only mixes, without training. A private job ends with
+        `privacy.settle` such rounds.
+        """
         return self.privacy.active and round > self.training.rounds - self.privacy.settle
 
     def runs_ahead(self, round: int) -> bool:
@@ -369,14 +383,16 @@ class Job:
 
     @property
     def can_merge(self) -> bool:
-        """Whether the peers can end with one model (`learner.job.merging`): not over one-way edges,
-        which cannot carry the result back. Fast async peers wait for it only if the job asks."""
+        """Whether the peers can *merge*: average their models after the last round, so that all
+        have the same one (`learner.job.merging`). One-way edges cannot carry the result back. Async
+        peers end at different times, and wait for each other only if the job asks for a merge.
+        """
         has_common_end = self.training.mode == "sync" or self.training.merge == "end"
         return has_common_end and not any("->" in edge for edge in self.gossip.edges)
 
     @property
     def merges(self) -> bool:
-        """Whether the job says that they do."""
+        """Whether the job asks for a merge at its end, and can have one."""
         return self.training.merge == "end" and self.can_merge
 
     @property
@@ -386,9 +402,12 @@ class Job:
 
     @property
     def peers_needed(self) -> int:
-        """Peers below which training pauses. With fewer than b others and one more nobody could
-        believe anybody, and who trains alone meanwhile is lost to the others. With secure
-        aggregation, this is the smallest group."""
+        """The number of peers below which training pauses.
+
+        With a robust rule against b liars, a peer needs b + 1 others, so that at least one of them
+        is honest. A peer that trained alone meanwhile would move too far from the others. With
+        secure aggregation, this is the fewest peers whose updates may be in one sum.
+        """
         least = self.robust.liars + 2 if self.robust.liars and self.robust.active else 1
         if self.privacy.secure_aggregation:
             least = MIN_MEMBERS
@@ -396,19 +415,23 @@ class Job:
 
     @property
     def traits(self) -> Traits:
-        """What there is to know of its algorithm without running it."""
+        """The properties of the job's algorithm that are known without running it."""
         return traits_of(self.algorithm.name, self.algorithm.traits)
 
     @property
     def message_fields(self) -> Fields:
-        """The fields of its algorithm's message. None are known of a class from outside."""
+        """The vectors and scalars that the algorithm sends in a round; () for a class from outside,
+        whose message is unknown.
+        """
         return FIELDS.get(self.algorithm.name, ())
 
     @property
     def only_averages(self) -> bool:
-        """Whether a round averages the models by W and tolerates small changes of them."""
-        by_graph = self.algorithm.weighting != "quality"
-        return self.traits.over_rounds and by_graph and not self.robust.active
+        """Whether a round averages the models by W, and the algorithm tolerates small changes of
+        the models (the trait `over_rounds`).
+        """
+        has_graph_weights = self.algorithm.weighting != "quality"
+        return self.traits.over_rounds and has_graph_weights and not self.robust.active
 
     @property
     def accelerates(self) -> bool:
@@ -421,38 +444,50 @@ class Job:
     @property
     def sends_trained_part(self) -> bool:
         """Whether messages leave out the weights that `model.trained` freezes."""
-        by_parts = averages_steps(self.message_fields) and self.algorithm.weighting != "quality"
-        return by_parts and self.model.freezes
+        can_send_part = (
+            averages_steps(self.message_fields) and self.algorithm.weighting != "quality"
+        )
+        return can_send_part and self.model.freezes
 
     @property
     def exchanges_over_rounds(self) -> bool:
-        """Whether neighbours exchange models over several rounds if a transfer takes longer than
-        one. If not, they do not mix: a robust rule has to compare models of the same round, and
-        fragments of different rounds are different parts of the model. A script that computes its
-        momentum from the change of its weights would take such an exchange for a part of it."""
+        """Whether two neighbours still exchange models if a transfer takes longer than a round.
+
+        If not, they do not mix at all. That is so in these cases, among others:
+        - a robust rule has to compare models of the same round;
+        - fragments of different rounds are different parts of the model;
+        - a script that computes its momentum from the change of its weights would take such an
+          exchange for a part of that change.
+        """
         has_script_momentum = self.trains_script and self.traits.own_steps
-        # A class from outside may have its own `meet`, which gives both peers the same share.
-        is_own = is_code_reference(self.algorithm.name)
-        needs_shares = is_own and self.algorithm.weighting == "samples"
-        is_plain = self.only_averages and not self.accelerates and not needs_shares
+        # Weighting by samples needs different weights at the two peers. But a class from outside
+        # may apply such an exchange with its own method `meet`, which gives both the same weight.
+        is_from_outside = is_code_reference(self.algorithm.name)
+        needs_unequal_weights = is_from_outside and self.algorithm.weighting == "samples"
+        is_plain = self.only_averages and not self.accelerates and not needs_unequal_weights
         return is_plain and self.gossip.fragments == 1 and not has_script_momentum
 
     def to_json(self) -> str:
         """Canonical JSON: equal jobs give equal text. A setting that came after the first release
         is left out while it has its default, so that all releases give a job the same digest."""
         table = table_without(self, lambda entry, value: entry.since > 0 and value == entry.default)
-        if self.model.base:  # which has another default
+        # With a base, `model.trained` has another default, so its value must always be written.
+        if self.model.base:
             table["model"]["trained"] = self.model.trained
         return json.dumps(table, sort_keys=True, separators=(",", ":"))
 
     @property
     def depends_on_freezing(self) -> bool:
-        """Whether the version of `model.freezing` can make a difference."""
+        """Whether `model.freezing` can make a difference. That setting is the version of the rule
+        that chooses which layers are frozen.
+        """
         model = self.model
         return not model.base and (model.freezes or bool(model.personal) or self.trains_script)
 
     def frozen_by(self, version: int) -> Job:
-        """The job with this version of `model.freezing`; the newest needs no name."""
+        """Return the job with this version of `model.freezing`. Only the old version, AS_RELEASED,
+        is written into the job, because the newest is the default.
+        """
         if version != AS_RELEASED or not self.depends_on_freezing:
             return self
         return replace(self, model=replace(self.model, freezing=version))
@@ -491,6 +526,8 @@ class Job:
         source = self.data.source
         may_be_code = self.model.name, self.algorithm.name, self.gossip.topology, self.robust.rule
         names = [name for name in may_be_code if is_code_reference(name) and not is_brought(name)]
-        names += [source] if is_local(source) and not own_data else []
-        fetches = source == "mnist" and self.data.download and not own_data
-        return tuple([*names, DOWNLOAD] if fetches else names)
+        if is_local(source) and not own_data:
+            names.append(source)
+        if source == "mnist" and self.data.download and not own_data:
+            names.append(DOWNLOAD)
+        return tuple(names)

@@ -34,8 +34,9 @@ MAX_MEDIANS = 4
 
 
 def weighs_records(job: Job) -> bool:
-    """Whether the mixing weights follow the peers' numbers of records. Push-sum has them in its
-    masses instead."""
+    """Whether the mixing weights follow the peers' numbers of records. A push-sum algorithm (the
+    trait `pushes`) keeps its weights, and puts these numbers into its masses instead.
+    """
     return job.algorithm.weighting == "samples" and not job.traits.pushes
 
 
@@ -43,6 +44,8 @@ def are_announced(job: Job) -> bool:
     """Whether each site tells all members how many training records it has. That also tells how
     many sites train."""
     optimizer = job.optimizer
+    # These three settings depend on the number of all records or of all sites. A user's own
+    # training script does not use them. A private job keeps its sizes secret in any case.
     is_needed = bool(optimizer.penalty or job.training.passes) or optimizer.scaling != "none"
     follows_total = is_needed and not job.trains_script
     return (weighs_records(job) or follows_total) and not job.privacy.active
@@ -89,8 +92,10 @@ def records_around(own: int, sizes: Mapping[Peer, int], row: Mapping[Peer, float
     """
     if (graph_weights := _explicit_weights(sizes, row)) is None:
         return float(own + sum(sizes.values()))
-    kept = max(0.0, 1 - math.fsum(graph_weights.values()))
-    return max(1.0, kept * own + math.fsum(graph_weights[peer] * sizes[peer] for peer in sizes))
+    own_weight = max(0.0, 1 - math.fsum(graph_weights.values()))
+    return max(
+        1.0, own_weight * own + math.fsum(graph_weights[peer] * sizes[peer] for peer in sizes)
+    )
 
 
 def weights_by_records(

@@ -21,10 +21,11 @@ from gossipd.inputs.limits import amount
 from learner.schema import Problem, SchemaError
 
 FENCE = re.compile(r"^```.*$", re.MULTILINE)  # a Markdown code fence that was copied along
-SECTION = re.compile(r"\s*+\[++([^\]]+)\]")
-ENTRY = re.compile(r"\s*+([^=#]+)=\s*+(.*)")
-DECIMAL_COMMA = re.compile(r"([+-]?\d+),(\d+)\s*(#.*)?")
-LINE = re.compile(r"at line (\d+)")
+# `*+` and `++` do not backtrack, so a hostile text cannot make these patterns slow.
+SECTION = re.compile(r"\s*+\[++([^\]]+)\]")  # [name] or [[name]]
+ENTRY = re.compile(r"\s*+([^=#]+)=\s*+(.*)")  # key = value
+DECIMAL_COMMA = re.compile(r"([+-]?\d+),(\d+)\s*(#.*)?")  # 0,5
+LINE = re.compile(r"at line (\d+)")  # in tomllib's errors
 # tomllib's errors for backslashes in Windows paths.
 BAD_ESCAPE = re.compile("Unescaped|Invalid hex value")
 TYPOGRAPHIC = "“”„‟«»‘’"
@@ -44,7 +45,9 @@ QUOTED = re.compile(
     r'|"(?:[^"\\\n]++|\\.)*+"?'
     r"|'[^'\n]*+'?"
 )
+# A dot in a key such as a.b.c: a word follows, and then a dot, = or ].
 KEY_DOT = re.compile(r"\.(?=[\w \t-]*+[.=\]])")
+# A key with MAX_LEVELS dots.
 DEEP_KEY = re.compile(rf"\.(?:[\w \t-]*+\.){{{MAX_LEVELS - 1}}}")
 LONG_WORD = re.compile(rf"(?<!\w)\w{{{MAX_WORD + 1}}}")
 BRACKET = re.compile(r"[][{}]")
@@ -61,13 +64,13 @@ def read_text(path: Path) -> str:
     """The text of a file. Raises SchemaError, OSError."""
     with path.open("rb") as file:
         raw = file.read(MAX_FILE_BYTES + 1)
-        source = str(path)
+    source = str(path)
     if len(raw) > MAX_FILE_BYTES:
         message = f"is larger than {amount(MAX_FILE_BYTES)}, which is the limit"
         raise SchemaError([Problem(source, "", message, CHECK_FILE)])
-    is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    is_utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        return raw.decode("utf-16" if is_wide else "utf-8-sig")
+        return raw.decode("utf-16" if is_utf16 else "utf-8-sig")
     except UnicodeDecodeError as error:
         line = raw.count(b"\n", 0, error.start) + 1
         raise SchemaError(
@@ -85,8 +88,9 @@ def parse_toml(text: str, *, source: str) -> dict[str, Any]:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise SchemaError([_problem(text, str(error), source)]) from None
+    # `_excess` has limited brackets and dotted keys separately. Now check the true depth, to which
+    # headers, dotted keys and brackets all add. `level` has the tables and lists of one depth.
     level: list[Any] = [table]
-    # Check the true depth, to which headers, dotted keys and brackets all add.
     for _ in range(MAX_LEVELS):
         inner = (
             container.values() if isinstance(container, dict) else container for container in level
@@ -99,14 +103,18 @@ def parse_toml(text: str, *, source: str) -> dict[str, Any]:
 
 def _excess(text: str) -> tuple[str, str] | None:
     """If a text exceeds a limit, return the message and the remedy; otherwise None."""
-    bare, quoted = QUOTED.subn("_", text, count=2 * MAX_VALUES)
-    if quoted == 2 * MAX_VALUES or sum(map(bare.count, "=,")) > MAX_VALUES:
+    # Replace each string and comment by "_", so that only the characters of the syntax are counted.
+    # Then count the values by their = or comma.
+    bare, replaced_count = QUOTED.subn("_", text, count=2 * MAX_VALUES)
+    if replaced_count == 2 * MAX_VALUES or sum(map(bare.count, "=,")) > MAX_VALUES:
         return f"has more than {MAX_VALUES:,} values, which is the limit", CHECK_FILE
     dots = KEY_DOT.subn("", bare, count=MAX_TABLES + 1)[1]  # each dot in a key opens a table
-    if dots + max(sum(map(bare.count, marks)) for marks in ("[{", "]}")) > MAX_TABLES:
+    opening = bare.count("[") + bare.count("{")
+    closing = bare.count("]") + bare.count("}")
+    if dots + max(opening, closing) > MAX_TABLES:
         return f"has more than {MAX_TABLES:,} tables and lists, which is the limit", CHECK_FILE
-    steps = (1 if bracket in "[{" else -1 for bracket in BRACKET.findall(bare))
-    if max(itertools.accumulate(steps), default=0) > MAX_LEVELS or DEEP_KEY.search(bare):
+    depth_changes = (1 if bracket in "[{" else -1 for bracket in BRACKET.findall(bare))
+    if max(itertools.accumulate(depth_changes), default=0) > MAX_LEVELS or DEEP_KEY.search(bare):
         return TOO_DEEP, "use fewer brackets and dots in keys"
     if LONG_WORD.search(bare):
         message = f"has a number or key of more than {MAX_WORD} characters, which is the limit"
@@ -118,11 +126,13 @@ def _problem(text: str, error: str, source: str) -> Problem:
     """Turn tomllib's error into a Problem. For a known kind of mistake, say what to write
     instead.
     """
+    # Find the line that the error names. `number` counts from 1, and is 0 if it names none.
     match = LINE.search(error)
     lines = text.split("\n", int(match[1])) if match else []
     number = min(int(match[1]), len(lines)) if match else 0
     line = lines[number - 1] if number else ""
     if entry := ENTRY.fullmatch(line):
+        # The full key begins with the nearest section header above that line, if there is one.
         sections = filter(None, map(SECTION.match, filter(None, reversed(lines[:number]))))
         section = [header[1].strip() for header in itertools.islice(sections, 1)]
         key = ".".join([*section, entry[1].strip()])
