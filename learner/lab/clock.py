@@ -1,15 +1,16 @@
 """Simulates asynchronous peers, which do not wait for each other, in simulated time.
 
 This is part of the *laboratory*, which runs all peers of a job in one process. A *message* is the
-vector that a peer offers to its neighbours, usually its model. A *step* here is not an optimizer
-step, but the pending result of one exchange.
+vector that a peer offers to its neighbours, usually its model. An exchange does not change a
+model at once. It leaves a pending *correction*, which the peer adds after its next local work.
 
 Rules kept here, as in an asynchronous job on the network:
-- after its local work, a peer adds the steps that have arrived, and offers the result as its next
-  message. Then it exchanges messages with its neighbours. A pair exchanges again only after both
-  peers have added the steps of their last exchange;
-- an exchange gives each of the two peers a step w · (theirs − mine). So the sum of all models, or
-  their sum weighted by records, stays the same. Over a one-way edge, only the receiver gets a step;
+- after its local work, a peer adds the corrections that have arrived, and offers the result as its
+  next message. Then it exchanges messages with its neighbours. A pair exchanges again only after
+  both peers have added the corrections of their last exchange;
+- an exchange gives each of the two peers a correction w · (theirs − mine). So the sum of all
+  models, or their sum weighted by records, stays the same. Over a one-way edge, only the receiver
+  gets one;
 - values that are new in each round, such as gradients, are averaged as they were sent.
 
 Local work takes `work` units of time, and an exchange takes none. Peers that finish at the same
@@ -42,17 +43,19 @@ from learner.training.evaluation import Evaluation
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Step:
+class Correction:
     """An exchange that a peer has not yet added to its model."""
 
     own_message: Tensor  # what the peer has sent, float32 [m]
     other_message: Tensor  # what it has received, float32 [m]
     weight: float  # the mixing weight w
-    sent: int  # the round in which the peer sent its own message
+    sent_round: int  # the round in which the peer sent its own message
 
 
 class Asynchronous:
-    """Simulates n asynchronous peers. The method `step` advances the time by one unit."""
+    """Simulates n asynchronous peers. It implements `learner.lab.run.Peers`; its method `step`
+    advances the time by one unit.
+    """
 
     def __init__(
         self,
@@ -79,16 +82,16 @@ class Asynchronous:
         self._not_additive = part.not_additive
         self._wire = WireFormat(job.gossip.wire, part, seed=job.seed)
         self._offered: dict[int, Tensor] = {}  # each peer's newest message, as the others see it
-        # Each peer's pending steps, by neighbour.
-        self._steps: list[dict[int, Step]] = [{} for _ in parts]
+        # Each peer's pending corrections, by neighbour.
+        self._pending: list[dict[int, Correction]] = [{} for _ in parts]
         self.completed = [0] * len(parts)  # the rounds that each peer has completed
         self.losses: list[float | None] = [None] * len(parts)
         # If the caller sets `keeps_local`, `local` has a copy of the models after each unit of
         # time.
         self.keeps_local = False
         self.local: Tensor | None = None
-        # For each peer, the mean age of the steps that it has last added, in its own rounds. It is
-        # 0 for a step from the round just before.
+        # For each peer, the mean age of the corrections that it has last added, in its own rounds.
+        # It is 0 for one from the round just before.
         self.staleness: list[float] = [0.0] * len(parts)
         self.round = 0  # the simulated time, which is not any peer's number of rounds
         # A heap of (the time at which a peer finishes its current work, that peer).
@@ -102,12 +105,12 @@ class Asynchronous:
 
     @property
     def present(self) -> list[int]:
-        """All peers."""
+        """The peers that take part: all, because none joins or leaves in this simulation."""
         return list(range(self.count))
 
     @property
     def measured(self) -> list[int]:
-        """All peers."""
+        """The peers whose models are measured: all."""
         return self.present
 
     @property
@@ -153,6 +156,7 @@ class Asynchronous:
         number = self.completed[peer] + 1
         self._sites.tell(algorithm.trainer)
         algorithm.trainer.begin(number, rests=algorithm.settings.rests(number))
+        # `snapshot` takes the local optimizer steps, and returns the message.
         own = dense(round_of(algorithm).snapshot(number), algorithm.message_values)
         mixed = self._mixed(peer, number, own)
         # The neighbours see the new message as it is after encoding and decoding.
@@ -167,51 +171,52 @@ class Asynchronous:
             self.losses[peer] = float(progress.losses[0])
 
     def _exchange(self, peer: int, number: int) -> None:
-        """Exchange a peer's new message with each neighbour that has no step pending with this
-        peer.
+        """Exchange a peer's new message with each neighbour, unless a correction from their last
+        exchange is still pending. `number` is the peer's round.
         """
-        rows = self._weights.at(number).rows
+        rows = self._weights.at(number).rows  # rows[receiver][sender] is a mixing weight
         for other, weight in rows[peer].items():
-            # Skip a neighbour that has no message yet, or whose last step this peer has not added.
-            if other not in self._offered or other in self._steps[peer]:
+            # Skip a neighbour that has no message yet, or whose correction this peer has not added.
+            if other not in self._offered or other in self._pending[peer]:
                 continue
             reverse_weight = rows[other].get(peer)
             if reverse_weight is None:  # a one-way edge
-                self._give_step(peer, other, weight)
-            elif peer not in self._steps[other]:
+                self._give_correction(peer, other, weight)
+            elif peer not in self._pending[other]:
                 # The sum of the models, weighted by records, is preserved if records · weight is
                 # the same at both peers. Choose the largest two weights that meet this, and do not
                 # exceed those of the mixing matrix.
                 ratio = self._sites.of(other) / self._sites.of(peer)
-                self._give_step(peer, other, min(weight, reverse_weight * ratio))
-                self._give_step(other, peer, min(weight / ratio, reverse_weight))
+                self._give_correction(peer, other, min(weight, reverse_weight * ratio))
+                self._give_correction(other, peer, min(weight / ratio, reverse_weight))
 
-    def _give_step(self, peer: int, other: int, weight: float) -> None:
-        """Store for `peer` a pending step with the newest messages of `peer` and `other`."""
-        self._steps[peer][other] = Step(
+    def _give_correction(self, peer: int, other: int, weight: float) -> None:
+        """Store a correction for `peer`, from the newest messages of `peer` and `other`."""
+        self._pending[peer][other] = Correction(
             self._offered[peer], self._offered[other], weight, self.completed[peer]
         )
 
     def _mixed(self, peer: int, number: int, own: Tensor) -> Tensor:
-        """Return a peer's message, float32 [1, m], with its pending steps added."""
-        steps = list(self._steps[peer].values())
-        self._steps[peer] = {}
-        if not steps:
+        """Return a peer's message, float32 [1, m], with its pending corrections added."""
+        corrections = list(self._pending[peer].values())
+        self._pending[peer] = {}
+        if not corrections:
             return own
-        self.staleness[peer] = sum(number - 1 - step.sent for step in steps) / len(steps)
+        ages = [number - 1 - correction.sent_round for correction in corrections]
+        self.staleness[peer] = sum(ages) / len(ages)
         # Shift each received message by this peer's progress since the exchange. The ordinary
         # weighted average then equals own + Σ w · (theirs − mine).
         received = [
             as_if_current(
-                step.other_message,
-                mine=step.own_message,
+                correction.other_message,
+                mine=correction.own_message,
                 own=own[0],
                 not_additive=self._not_additive,
             )
-            for step in steps
+            for correction in corrections
         ]
         mixer = self._mixers[peer]
-        weights = [step.weight for step in steps]
+        weights = [correction.weight for correction in corrections]
         mixture = mixer.mix(
             own[0], received, own_weight=1 - sum(weights), weights=weights, round=number
         )

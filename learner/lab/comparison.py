@@ -64,8 +64,8 @@ class _Comparison:
         self._on_progress = on_progress
         # The initial weights of the first way, from which all later ways start. None before that.
         self._first_weights: Tensor | None = None
-        # After the first way: with the number of rounds that the script chose.
-        self._planned_job = job
+        # The job as the first way has run it, with the number of rounds that the script chose.
+        self._first_job = job
         self._step_s = 0.0  # the duration of one training step, as measured in the first way
 
     def result_of(self, way: str) -> Result:
@@ -82,7 +82,7 @@ class _Comparison:
             raise LearnerError("script", "\n".join([NO_METRICS, *outcome.notes]))
         if self._first_weights is None:
             self._first_weights = outcome.first_weights
-            self._planned_job = outcome.job
+            self._first_job = outcome.job
             self._step_s = outcome.step_s
         training = outcome.job.training
         plan = outcome.job.plan
@@ -120,7 +120,8 @@ class _Comparison:
         def on_round(round: int) -> None:
             self._on_progress(way, None if is_probe else round / rounds)
 
-        # Owners that share the cores or a GPU would seem slower than they are.
+        # With an uplink speed, the first way measures the duration of a step. It then runs one
+        # owner at a time, because owners that share the cores or a GPU would seem too slow.
         is_timed = self._request.uplink_mbit and self._first_weights is None
         self._on_progress(way, None)
         return run_script(
@@ -149,7 +150,7 @@ class _Comparison:
         if not (job.leaves_plan or job.plan.auto) or not may_have_plan(job) or owners == 1:
             return job
         # Probe twice: `whole` sends uncompressed messages, and `compressed` sends compressed ones.
-        training = self._planned_job.training
+        training = self._first_job.training
         short = replace(
             job,
             training=replace(job.training, rounds=PROBE_ROUNDS, merge="never"),
@@ -218,10 +219,10 @@ def compare(request: Request, on_progress: Callable[[Progress], None]) -> Iterat
     job = job_from_table(request.job, source="the job")
     for seed in request.seeds:
 
-        def on_share(way: str, share: float | None, seed: int = seed) -> None:
-            on_progress(Progress(way, seed, share))
+        def on_fraction(way: str, fraction: float | None, seed: int = seed) -> None:
+            on_progress(Progress(way, seed, fraction))
 
-        comparison = _Comparison(request, replace(job, seed=seed), on_share)
+        comparison = _Comparison(request, replace(job, seed=seed), on_fraction)
         for way in WAYS:
             yield comparison.result_of(way)
 

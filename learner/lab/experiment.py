@@ -114,7 +114,9 @@ class Spec:
     def label(self) -> str:
         """The point's values and the kind as a short text, such as 'ring, gtadam, 0.01'."""
         words = [str(value) for value in self.point.values()]
-        return ", ".join([*words, self.kind] if self.kind != "gossip" or not words else words)
+        if self.kind != "gossip" or not words:
+            words.append(self.kind)
+        return ", ".join(words)
 
 
 def load(path: Path) -> Experiment:
@@ -124,7 +126,8 @@ def load(path: Path) -> Experiment:
     overrides = table.get("job", {})
     # If [job] names a base in a local folder, make that path absolute.
     if isinstance(overrides, dict) and written_base(overrides):
-        table = {**table, "job": (overrides := located(overrides, path.parent))}
+        overrides = located(overrides, path.parent)
+        table = {**table, "job": overrides}
     # The experiment names a job file. The keys of its own [job] override those of that file.
     if isinstance(job_file, str) and job_file and isinstance(overrides, dict):
         job_from_file = read_table(path.parent / job_file)
@@ -357,30 +360,28 @@ def _line(group: list[tuple[Spec, Outcome]]) -> Line:
         for outcome in successful
         if outcome.rounds[-1].distance is not None
     ]
-    # The arguments are in the order of the fields of `Line`, whose comments define them.
+    has_spread = len(accuracies) >= 2 and not math.isnan(sum(accuracies))
+    worst_peers = [min(outcome.rounds[-1].accuracy, default=math.nan) for outcome in successful]
+    test_losses = [outcome.test_loss for outcome in successful]
     return Line(
-        spec.point,
-        spec.kind,
-        statistics.fmean(accuracies),
-        None
-        if len(accuracies) < 2 or math.isnan(sum(accuracies))
-        else statistics.stdev(accuracies),
-        min(
-            (min(outcome.rounds[-1].accuracy, default=math.nan) for outcome in successful),
-            default=0.0,
-        ),
-        statistics.fmean(outcome.test_loss for outcome in successful) if successful else math.nan,
-        statistics.fmean(distances) if distances else None,
-        max(outcome.models_sent for _, outcome in group),
-        statistics.fmean(outcome.seconds for _, outcome in group),
-        sum(bool(outcome.error) for _, outcome in group),
-        {
+        point=spec.point,
+        kind=spec.kind,
+        accuracy=statistics.fmean(accuracies),
+        spread=statistics.stdev(accuracies) if has_spread else None,
+        worst=min(worst_peers, default=0.0),
+        test_loss=statistics.fmean(test_losses) if test_losses else math.nan,
+        distance=statistics.fmean(distances) if distances else None,
+        models_sent=max(outcome.models_sent for _, outcome in group),
+        seconds=statistics.fmean(outcome.seconds for _, outcome in group),
+        diverged=sum(bool(outcome.error) for _, outcome in group),
+        # Only the metrics that all successful runs have.
+        metrics={
             name: statistics.fmean(outcome.metrics[name] for outcome in successful)
             for name in (successful[0].metrics if successful else ())
             if all(name in outcome.metrics for outcome in successful)
         },
-        next((outcome.main for outcome in successful if outcome.main), ""),
-        next((outcome.warning for outcome in successful if outcome.warning), ""),
+        main=next((outcome.main for outcome in successful if outcome.main), ""),
+        warning=next((outcome.warning for outcome in successful if outcome.warning), ""),
     )
 
 

@@ -84,28 +84,32 @@ class Federated:
         self._job = job
         self.dataset = dataset
         self._federation = federation
-        self._selected = max(1, round(federation.share * len(parts)))
+        self._selected_count = max(1, round(federation.share * len(parts)))
         if not (trainers or len(dataset.y_train)):
             raise LearnerError("job", "federated averaging trains; there is nothing to train on")
-        if federation.threshold > self._selected:
+        if federation.threshold > self._selected_count:
             raise LearnerError(
-                "job", f"federation.threshold: only {self._selected} of {len(parts)} clients are"
+                "job",
+                f"federation.threshold: only {self._selected_count} of {len(parts)} clients are"
                 f" selected in a round, so {federation.threshold} can never answer; lower it, or"
                 " raise the share",
-            )  # fmt: skip
+            )
         if job.model.personal:
             raise LearnerError(
                 "job", "federated averaging sends whole models; leave model.personal out"
             )
+        # Either one trainer for each client, or a single trainer that computes all clients at once.
+        # A trainer's `x` has its clients' models, one in each row.
         self._trainers = trainers or many_peers(job, dataset, parts, device=device)
         self.for_each: ForEach = map  # a caller may replace it, to train clients in parallel
         self._samples = torch.tensor([float(len(part)) for part in parts])
-        self._sites = Sites(job, parts)
+        self._sites = Sites(job, parts)  # tells the trainers how many records all clients have
         self._sites.add(range(len(parts)))
         self._random = seeds.generator(job.seed, seeds.SHARED, "federation")
         self.model = self._trainers[0].x[:1].to(CPU, copy=True)
-        self.round = self.void = 0  # `void` counts the rounds with too few answers
-        self.losses: list[float | None] = [None]
+        self.round = 0
+        self.void = 0  # the number of rounds with too few answers
+        self.losses: list[float | None] = [None]  # one entry: the clients' mean training loss
         # If the caller sets `keeps_local`, `local` has all clients' models from before the
         # averaging.
         self.keeps_local = False
@@ -181,8 +185,8 @@ class Federated:
     def _answers(self) -> list[int]:
         """Draw the numbers of the clients that answer in this round."""
         dropout = self._federation.dropout
-        clients = torch.randperm(self.count, generator=self._random)[: self._selected]
-        stays = torch.rand(self._selected, generator=self._random) >= dropout
+        clients = torch.randperm(self.count, generator=self._random)[: self._selected_count]
+        stays = torch.rand(self._selected_count, generator=self._random) >= dropout
         return sorted(clients[stays].tolist())
 
     def _trainers_of(self, answers: list[int]) -> Sequence[LocalTraining]:

@@ -144,15 +144,15 @@ def _run_all(
     """Compute the runs that are not stored yet. Return the key and the outcome of every run, in
     order and without models.
     """
-    # `stored` has, for each run in `todo`, the key under which it is stored, or None.
     keys = Keys(options.threads)
-    stored, unusable = find_stored(results, todo, keys)
+    # `stored_keys` has, for each run in `todo`, the key under which it is stored, or None.
+    stored_keys, unusable = find_stored(results, todo, keys)
     for reason, count in unusable.items():
         print(f"stored runs that are computed again: {count}, because {reason}", file=sys.stderr)
     # The finished runs, by their index in `todo`. `missing` has (index, key) for the others.
     by_index = {
         index: (key, outcome)
-        for index, key in enumerate(stored)
+        for index, key in enumerate(stored_keys)
         if key and not options.again and (outcome := results.outcome(key))
     }
     missing = [(at, keys.of(spec)) for at, spec in enumerate(todo) if at not in by_index]
@@ -165,25 +165,29 @@ def _run_all(
     rounds = 0
     if len(missing) == 1 and (spec := todo[missing[0][0]]).script is None:
         rounds = spec.job.training.rounds
-    with Bar(rounds or len(missing), "round" if rounds else "run", options) as bar:
+    counts_rounds = rounds > 0
+    with Bar(rounds or len(missing), "round" if counts_rounds else "run", options) as bar:
+        # `completed` yields (the index of a task, its result) in the order in which they end.
         ended = completed(
             tasks,
             workers=options.workers,
             engine=options.engine,
-            on_round=(lambda number: bar.update()) if rounds else None,
+            on_round=(lambda number: bar.update()) if counts_rounds else None,
         )
         # Store each run as soon as it ends, so that an interruption does not lose it.
         for task, outcome in ended:
             index, key = missing[task]
             results.add(experiment.name, todo[index], outcome, key)
-            # A repeated run that an earlier release stored under another key.
-            if stored[index] not in (None, key):
-                results.delete([run for run in results.runs() if run.key == stored[index]])
+            # `add` replaces a run with the same key. But an earlier release may have stored this
+            # run under another key, so delete that one too.
+            old_key = stored_keys[index]
+            if old_key not in (None, key):
+                results.delete([run for run in results.runs() if run.key == old_key])
             # The models are in the store now. Free their memory.
             outcome.models = None
             outcome.snapshots = []
             by_index[index] = key, outcome
-            if not rounds:
+            if not counts_rounds:
                 bar.update()
     return [by_index[index] for index in range(len(todo))]
 

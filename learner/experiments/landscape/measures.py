@@ -4,7 +4,9 @@ the average. docs/laboratory.md explains each measure.
 
 A `Snapshot` has all clients' models in one round: at its `start`, after the `local` steps, and
 `mixed` after the exchange. The *barrier* between two models is how far the loss rises on the
-straight line between them.
+straight line between them. Each of these stages is a tensor [clients, d], with one flat model in
+each row. An `Evaluator` computes losses and gradients of such models on the run's data; its `parts`
+are the indices of each client's training samples.
 
 Sources: Zhao et al. 2018, "Federated learning with non-IID data" (label distance); Yin et al.,
 AISTATS 2018 (gradient diversity); Neyshabur et al., NeurIPS 2015 (path norm); Foret et al., ICLR
@@ -25,24 +27,26 @@ from learner.experiments.landscape.evaluator import HELD_OUT, Evaluator, Samples
 from learner.lab.run import Snapshot
 
 RADIUS = 0.05  # the radius of sharpness-aware minimization (SAM)
-CURVED_SAMPLES = 100  # the samples of a client that the Hessian is computed on
-BARRIER_SAMPLES = 200
+CURVATURE_SAMPLES = 100  # a client's samples on which the Hessian and the sharpness are computed
+BARRIER_SAMPLES = 200  # the held-out samples on which barriers are computed
 NORMALISING = (
     nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.InstanceNorm2d, nn.LayerNorm, nn.GroupNorm,
 )  # fmt: skip
 
 
 def measure_clients(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
-    """All measures by name, one value for each client."""
+    """Return all measures by name. Most have one value for each client. The diversity and the
+    layers' barriers have a single value for the whole run.
+    """
     held_out = evaluator.samples(HELD_OUT, limit=2000)
-    seen = evaluator.evaluate(shot.local, held_out)
-    own = [evaluator.samples(f"peer:{k}", CURVED_SAMPLES) for k in range(len(shot.local))]
+    evaluations = evaluator.evaluate(shot.local, held_out)
+    own = [evaluator.samples(f"peer:{k}", CURVATURE_SAMPLES) for k in range(len(shot.local))]
 
     def per_client(measure: Callable[[Tensor, Samples], float]) -> list[float]:
         return [measure(model, samples) for model, samples in zip(shot.local, own, strict=True)]
 
     return {
-        "accuracy": [math.nan if e.accuracy is None else e.accuracy for e in seen],
+        "accuracy": [math.nan if e.accuracy is None else e.accuracy for e in evaluations],
         **_by_class(evaluator, shot.local, held_out),
         **_data_measures(evaluator),
         **_update_measures(shot),
@@ -62,8 +66,8 @@ def _by_class(evaluator: Evaluator, models: Tensor, samples: Samples) -> dict[st
         return {}
     accuracies = {}
     for label in sorted(set(y.tolist())):
-        seen = evaluator.evaluate(models, (x[y == label], y[y == label]))
-        accuracies[f"accuracy of class {label}"] = [e.accuracy or 0.0 for e in seen]
+        evaluations = evaluator.evaluate(models, (x[y == label], y[y == label]))
+        accuracies[f"accuracy of class {label}"] = [e.accuracy or 0.0 for e in evaluations]
     return accuracies
 
 
@@ -87,6 +91,7 @@ def _barriers(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
 
 
 def _mean_barriers(evaluator: Evaluator, models: Tensor, samples: Samples) -> list[float]:
+    """Each client's mean barrier to the client before it and the client after it."""
     by_client: list[list[float]] = [[] for _ in models]
     for first, second in _pairs(len(models)):
         barrier = lines.line(evaluator, models[first], models[second], samples).barrier
@@ -96,30 +101,36 @@ def _mean_barriers(evaluator: Evaluator, models: Tensor, samples: Samples) -> li
 
 
 def _pairs(count: int) -> list[tuple[int, int]]:
-    """Each client and the next one, in a circle."""
+    """Each client and the next one, in a circle. Two clients are only one pair."""
     return [(k, (k + 1) % count) for k in range(count if count > 2 else 1)]
 
 
 def _data_measures(evaluator: Evaluator) -> dict[str, list[float]]:
+    """Each client's number of samples. With classes, also two distances between the client's class
+    frequencies and the overall ones: Hellinger and L1 (`label_distance`).
+    """
     measures = {"samples": [float(len(part)) for part in evaluator.parts]}
     labels = evaluator.dataset.y_train
     if not evaluator.dataset.has_classes:
         return measures
     classes = evaluator.dataset.classes
-    overall_shares = _shares(labels, classes)
-    own = [_shares(labels[part], classes) for part in evaluator.parts]
+    overall = _class_frequencies(labels, classes)
+    own = [_class_frequencies(labels[part], classes) for part in evaluator.parts]
     return {
         **measures,
-        "hellinger": [float((p.sqrt() - overall_shares.sqrt()).norm() / math.sqrt(2)) for p in own],
-        "label_distance": [float((p - overall_shares).abs().sum()) for p in own],
+        "hellinger": [float((p.sqrt() - overall.sqrt()).norm() / math.sqrt(2)) for p in own],
+        "label_distance": [float((p - overall).abs().sum()) for p in own],
     }
 
 
-def _shares(labels: Tensor, classes: int) -> Tensor:
+def _class_frequencies(labels: Tensor, classes: int) -> Tensor:
     return torch.bincount(labels, minlength=classes).double() / max(1, len(labels))
 
 
 def _update_measures(shot: Snapshot) -> dict[str, list[float]]:
+    """Measure each client's *update* u, the change of its model by the local steps: its norm, and
+    its cosine with the mean update. The diversity is Σ‖u‖² / ‖Σu‖².
+    """
     updates = (shot.local - shot.start).double()
     norms = updates.norm(dim=1)
     mean = updates.mean(0)
@@ -163,5 +174,6 @@ def contributions(evaluator: Evaluator, models: Tensor, samples: Samples) -> lis
             for weight, model in zip(weights, models, strict=True)
         ]
     )
-    whole, *parts = evaluator.evaluate(torch.cat([(total / weights.sum())[None], without]), samples)
-    return [(part.loss or 0.0) - (whole.loss or 0.0) for part in parts]
+    averages = torch.cat([(total / weights.sum())[None], without])
+    with_all, *without_one = evaluator.evaluate(averages, samples)
+    return [(result.loss or 0.0) - (with_all.loss or 0.0) for result in without_one]

@@ -164,6 +164,7 @@ class Results:
             for figures in outcome.rounds:
                 row = (run, figures.round, len(figures.peers), figures.distance)
                 database.execute("INSERT INTO rounds VALUES (?, ?, ?, ?)", row)
+                # A round without an evaluation has empty lists, which are stored as NULLs.
                 nothing = [None] * len(figures.peers)
                 rows = zip(
                     figures.peers,
@@ -199,6 +200,7 @@ class Results:
 
     def runs(self, experiment: str = "") -> list[StoredRun]:
         """All runs (of an experiment), the oldest first, without those that are `unreadable`."""
+        # The subquery adds the peers' mean accuracy in each run's last round.
         query = (
             "SELECT *, (SELECT avg(accuracy) FROM peers WHERE peers.run = runs.run AND round ="
             " (SELECT max(round) FROM peers WHERE peers.run = runs.run)) AS accuracy FROM runs"
@@ -236,6 +238,7 @@ class Results:
     def _delete(
         self, database: sqlite3.Connection, which: str, parameters: tuple[object, ...]
     ) -> None:
+        """Delete the rows of some runs from all tables. `which` is a query for their numbers."""
         surfaces = f"SELECT surface FROM surfaces WHERE run IN ({which})"
         database.execute(f"DELETE FROM points WHERE surface IN ({surfaces})", parameters)
         for table in ("surfaces", "measures", "peers", "rounds", "runs"):
@@ -273,6 +276,7 @@ class Results:
         return self.folder / "models" / f"{key}.safetensors"
 
     def _save_models(self, key: str, snapshots: list[Snapshot]) -> None:
+        """Write a run's models into one file, under names such as "20.local" (round and stage)."""
         last = snapshots[-1].round
         tensors = {
             f"{shot.round}.{name}": models if shot.round == last else models.bfloat16()
@@ -370,7 +374,7 @@ class Results:
         query = "SELECT i, j, loss, accuracy FROM points WHERE surface = ?"
         with closing(self._open()) as database:
             rows = database.execute(query, (surface,)).fetchall()
-        nan = float("nan")
+        nan = float("nan")  # SQLite stores NaN as NULL
         return {
             (i, j): (
                 nan if loss is None else loss,
@@ -398,12 +402,14 @@ def _insert(database: sqlite3.Connection, table: str, values: dict[str, Any]) ->
 
 
 def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
+    """Read the metrics of each of a run's rounds."""
     figures = []
     rounds = database.execute("SELECT * FROM rounds WHERE run = ? ORDER BY round", (run,))
     for row in rounds.fetchall():
         query = "SELECT * FROM peers WHERE run = ? AND round = ? ORDER BY peer"
         peers = database.execute(query, (run, row["round"])).fetchall()
         columns = [[peer[name] for peer in peers] for name in ("accuracy", "test_loss")]
+        # A metric that some peer lacks becomes an empty list, as in a round without an evaluation.
         accuracy, test_loss = ([] if None in values else values for values in columns)
         figures.append(
             Figures(
@@ -419,6 +425,9 @@ def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
 
 
 def _stored(row: sqlite3.Row) -> StoredRun:
+    """Convert a row of the table `runs`. Raises SchemaError if this version cannot read its
+    settings.
+    """
     source = f"run {row['run']}"
     job, conditions, federation, liars = (
         json.loads(row[name]) for name in ("job", "conditions", "federation", "liars")

@@ -111,7 +111,7 @@ def test_the_sum_of_all_models_is_preserved_with_a_slow_peer(make_job, asynchron
     start = peers.x.clone()
     for _ in range(60):
         peers.step()
-    steps = [step for of_one in peers._steps for step in of_one.values()]
+    steps = [step for of_one in peers._pending for step in of_one.values()]
     pending = sum(step.weight * (step.other_message - step.own_message) for step in steps)
     torch.testing.assert_close(peers.x.sum(0) + pending, start.sum(0), rtol=1e-4, atol=1e-4)
     assert float((peers.x - peers.x.mean(0)).norm()) < 0.01 * float(start.norm())
