@@ -5,9 +5,11 @@ Terms:
 - a member's *incarnation* is a counter in its record, which it raises to refute accusations;
 - a member's *fate* is its state (suspect, dead or left), with the accusations that prove that
   state. Inside a fate, an accusation is called a *vote*;
+- a *live* member is alive or suspect. To *judge* a member is to compute its state;
 - the *rings* are several cyclic orders of all members (`overlay.topology.rings`);
 - a member's *observers* are its neighbours on the rings. An *accusation* is an observer's signed
-  report that the member, its *subject*, is silent or refuses connections;
+  report that the member, its *subject*, is silent or refuses connections. The observer is
+  the accusation's *author*;
 - this peer *misses* a member if it cannot reach that member: it has accused the member itself, and
   still has no link to it. It is *alone* if it misses all other live members.
 
@@ -34,9 +36,9 @@ The owner of a `Detector` reports what happens by these calls:
 - `run`: a timeout may have ended (see `wake_at`).
 
 Rules kept here:
-- an accusation counts if its author and the accused member (its *subject*) are adjacent among the
-  live members of some ring. Member tables can differ for a moment, so an accusation is also kept
-  and forwarded if its author is at most REACH positions away;
+- an accusation counts if its author and its subject are adjacent among the live members of some
+  ring. Member tables can differ for a moment, so an accusation is also kept and forwarded if its
+  author is at most REACH positions away;
 - if this peer misses the subject, an accusation also counts if this peer misses all members between
   its author and the subject (`missed`). So a member is found dead even if its observers have died
   with it;
@@ -45,7 +47,7 @@ Rules kept here:
 - two accusations make the member suspect. The member is dead after Lifeguard's suspicion timeout,
   which is shorter if more observers agree, and longer if this peer itself is slow (`local_health`);
 - the member is dead at once if its port refuses the dials of a majority of its observers. Observers
-  that seem to have failed too are not needed for that majority (see `_judge`);
+  that seem to have failed too are not needed for that majority (`_is_proven_dead`);
 - this peer does not declare a member dead while it has a live link to that member;
 - accusations that come with another peer's table may be old, so a refused dial among them counts
   only as silence. If that table has a member as dead, and the accusations do not prove the death
@@ -99,24 +101,26 @@ class Detector:
         self._table = known.table
         self._profile = profile
         self._is_linked = is_linked
-        # The stored accusations: `_against[subject][author]`. Not all of them count (`_judge`).
+        # The stored accusations: `_against[subject][author]`. See `_counted` for which count.
         self._against: dict[str, dict[str, Accusation]] = {}
         # By subject: the authors whose accusations are known only from other peers' tables. Such an
         # accusation may be old, so it never counts as a refused dial.
         self._authors_from_tables: dict[str, set[str]] = {}
-        # By subject: since when enough observers have accused it. The suspicion timeout starts at
-        # this time.
-        self._accused_since: dict[str, float] = {}
-        self._due: dict[str, float] = {}  # by subject: when to compute its state again
-        self._accused_at: dict[str, float] = {}  # by subject: when it was accused last
-        self._changed: set[str] = set()  # accused members whose observers changed
+        # By subject: when its suspicion timeout began, which is as soon as enough observers had
+        # accused it. A subject with too few accusers has no entry.
+        self._timeout_began_at: dict[str, float] = {}
+        self._judge_at: dict[str, float] = {}  # by subject: when to compute its state again
+        self._last_accused_at: dict[str, float] = {}  # by subject: when it was accused last
+        self._to_judge: set[str] = set()  # accused members that the next `run` judges again
         self._last_message_at = now  # when the last message of any neighbour arrived
         # Suspects whose timeout has ended although this peer has a link to them. They may not know
         # of the suspicion, so it is sent to them again (`take_unheard`).
         self._unrefuted: list[str] = []
         self._next_refutation_at = now  # the earliest time for this peer's next refutation
+        # Lifeguard's estimate of how slow this peer itself is. It lengthens the timeouts.
         self.health = LocalHealth(profile.heartbeat_s, profile.silence_longest_s)
         self.missed = MissedMembers(known.table, known.graph, wait_s=profile.hard_wait_s)
+        # Members that are dead in one table and live in another; a dial decides about them.
         self.disputes = Disputes(known, profile)
         known.listen(self._follow)
 
@@ -144,12 +148,12 @@ class Detector:
         """If this peer misses all members, its own accusations are enough: count them again."""
         if self.missed.is_alone:
             own_accusations = self.missed.accusations
-            self._keep(own_accusations, now, old=False)
-            self._changed.update(accusation.subject for accusation in own_accusations)
+            self._keep(own_accusations, now, from_table=False)
+            self._to_judge.update(accusation.subject for accusation in own_accusations)
 
-    def is_news(self, accusation: Accusation, *, old: bool = False) -> bool:
+    def is_news(self, accusation: Accusation, *, from_table: bool = False) -> bool:
         """Check whether an accusation is about the member's current incarnation, and is not known
-        yet. `old` is true if it comes from another peer's table.
+        yet. `from_table` is true if it comes from another peer's table, and so may be old.
         """
         record = self._table.live_record(accusation.subject)
         if record is None or accusation.incarnation != record.incarnation:
@@ -157,7 +161,9 @@ class Detector:
         held = self._against.get(accusation.subject, {}).get(accusation.observer)
         # A second accusation by the same author is news only if it is stronger: a fresh refused
         # dial, where the stored accusation counts only as silence.
-        return held is None or (accusation.refused and not old and not self._is_refusal(held))
+        return held is None or (
+            accusation.refused and not from_table and not self._is_refusal(held)
+        )
 
     def is_accused(self, peer: str) -> bool:
         """Whether any accusation against a member is known."""
@@ -177,7 +183,7 @@ class Detector:
         incoming = list(accusations)
         # Respond even to a known accusation: the others may have forgotten it and see it as new.
         to_probe = [me] if any(accusation.subject == me for accusation in incoming) else []
-        news = self._keep(incoming, now, old=False)
+        news = self._keep(incoming, now, from_table=False)
         if not news:
             return to_probe
         self._known.outbox.add_accusations(news, source)
@@ -196,6 +202,7 @@ class Detector:
             state = fate.state
             votes = fate.votes
             if state is State.LEFT:
+                # The member has signed this itself, so the table takes it as it is.
                 self._known.judge([fate], source, now)
             elif peer == me:
                 # The other table has this peer as suspect or dead. Refute that only if enough
@@ -209,7 +216,7 @@ class Detector:
             else:
                 # Do not copy the other table's conclusion. Store its votes as accusations, and
                 # derive the state here.
-                if self._keep([_accusation(peer, vote) for vote in votes], now, old=True):
+                if self._keep([_accusation(peer, vote) for vote in votes], now, from_table=True):
                     self._known.outbox.add_fates([fate], source)
                     self._judge(peer, now)
                     accused.append(peer)
@@ -243,21 +250,23 @@ class Detector:
             by_author[me] for by_author in self._against.values() if me in by_author
         )
 
-    def _keep(self, incoming: Iterable[Accusation], now: float, *, old: bool) -> list[Accusation]:
-        """Store the accusations that are new, and return them. `old` is true if they come from
-        another peer's table.
+    def _keep(
+        self, incoming: Iterable[Accusation], now: float, *, from_table: bool
+    ) -> list[Accusation]:
+        """Store the accusations that are new, and return them. `from_table` is true if they come
+        from another peer's table.
         """
         news = []
         for accusation in incoming:
             subject = accusation.subject
             observer = accusation.observer
-            if self.is_news(accusation, old=old) and self._is_near(observer, subject):
+            if self.is_news(accusation, from_table=from_table) and self._is_near(observer, subject):
                 self._against.setdefault(subject, {})[observer] = accusation
-                if old:
+                if from_table:
                     self._authors_from_tables.setdefault(subject, set()).add(observer)
                 elif subject in self._authors_from_tables:
                     self._authors_from_tables[subject].discard(observer)
-                self._accused_at[subject] = now
+                self._last_accused_at[subject] = now
                 news.append(accusation)
                 self._mark_around(subject)
         return news
@@ -300,33 +309,35 @@ class Detector:
         """Mark the accused members that `peer` observes, so that `run` computes their state again.
         Call this when `peer` was accused, has died or has returned.
         """
+        # The test saves the search on the rings if no other member is accused.
         if any(subject != peer for subject in self._against):
-            self._changed |= self._known.graph.nearby(peer) & self._against.keys()
+            self._to_judge |= self._known.graph.nearby(peer) & self._against.keys()
 
     def run(self, now: float) -> None:
         """Compute the state of the members whose timeout has passed or whose observers changed."""
         # A member's death gives its ring neighbours new observers, so judging one member can mark
         # further members.
-        while self._changed:
-            changed = sorted(self._changed)
-            self._changed = set()
+        while self._to_judge:
+            changed = sorted(self._to_judge)
+            self._to_judge = set()
             for subject in changed:
                 self._judge(subject, now)
-        if self._due and now >= self.wake_at():
-            for subject in [peer for peer, due in self._due.items() if now >= due]:
+        if self._judge_at and now >= self.wake_at():
+            for subject in [peer for peer, due in self._judge_at.items() if now >= due]:
                 self._judge(subject, now)
 
     def wake_at(self) -> float:
         """When the next timeout ends; infinity if no member is suspected."""
-        return min(self._due.values(), default=math.inf)
+        return min(self._judge_at.values(), default=math.inf)
 
     def beat(self, now: float) -> None:
         """Do the periodic work, once in each heartbeat interval: forget accusations that no second
         observer has confirmed, and update the missed members and the local health.
         """
         memory_s = self._profile.suspicion_longest_s
-        for peer in [p for p, at in self._accused_at.items() if now - at > memory_s]:
-            if peer not in self._accused_since and peer != self._table.my_id:
+        for peer in [p for p, at in self._last_accused_at.items() if now - at > memory_s]:
+            is_confirmed = peer in self._timeout_began_at
+            if not is_confirmed and peer != self._table.my_id:
                 self._drop(peer)
         self.missed.beat(now)
         self._judge_alone(now)
@@ -345,18 +356,22 @@ class Detector:
     def reconnected(self, now: float) -> None:
         """This peer was cut off and has a link again. Restart the suspicion timeouts, because the
         refutations that it missed arrive only now."""
-        self._accused_since = dict.fromkeys(self._accused_since, now)
+        self._timeout_began_at = dict.fromkeys(self._timeout_began_at, now)
 
     def _extend_timeouts(self, more_s: float) -> None:
-        self._accused_since = {peer: since + more_s for peer, since in self._accused_since.items()}
-        self._due = {peer: due + more_s for peer, due in self._due.items()}
+        self._timeout_began_at = {
+            peer: since + more_s for peer, since in self._timeout_began_at.items()
+        }
+        self._judge_at = {peer: due + more_s for peer, due in self._judge_at.items()}
 
     def _follow(self, changes: list[Change], now: float) -> None:
         """The table changed: drop the accusations against earlier incarnations, and against members
         that are no longer live."""
         self.missed.follow(changes)
         self.disputes.follow(changes)
-        for record, state, before in changes if self._against else ():
+        if not self._against:
+            return
+        for record, state, before in changes:
             peer = record.peer_id
             # A member that joins, dies or returns changes who observes its ring neighbours.
             if State.SUSPECT not in (state, before):
@@ -381,75 +396,113 @@ class Detector:
         return held.refused and held.observer not in self._authors_from_tables.get(held.subject, ())
 
     def _judge(self, subject: str, now: float) -> None:
-        """Derive a member's state from the accusations that count now and the clock.
-
-        Two collections decide:
-        - `stored`: all known accusations against the subject, by author;
-        - `counted`: the part of `stored` whose authors this peer accepts as observers now.
-        """
-        table = self._table
+        """Derive a member's state from the accusations that count now and the clock."""
         me = self._table.my_id
-        against = self._against
         observers = self._known.graph.observers(subject)
-        stored = against.get(subject, {})
-
-        # Step 1: choose the accusations that count. Normally, the author must be an observer.
-        # If this peer itself is the subject, every accusation counts. Other peers may have a
-        # different table, in which the author is an observer.
-        counted = {o: a for o, a in stored.items() if subject == me or o in observers}
-        # Only regular observers can prove a death by refused dials, so count the refusals before
-        # `counted` is extended below.
-        refusals = sum(self._is_refusal(a) for o, a in counted.items() if table.is_live(o))
+        stored = self._against.get(subject, {})
+        # A peer that reaches no member cannot wait for a second observer: its own accusation is
+        # enough. So is the only observer's accusation in a network of two members.
         is_alone = me in stored and subject in self.missed and self.missed.is_alone
-        if is_alone:
-            # This peer reaches no member, so it cannot wait for a second observer.
-            counted = dict(stored)
-        elif len(counted) < len(stored) and len(stored) >= AGREEING and subject in self.missed:
-            # Some authors are not regular observers, and this peer cannot reach the subject either.
-            # Also accept an author if this peer misses all members between that author and the
-            # subject.
-            extended_observers = self.missed.observers(subject)
-            counted = {o: a for o, a in stored.items() if o in extended_observers}
-        # Step 2: with too few accusers, stop the timeout and end any suspicion. In a network of two
-        # members, the only observer is enough.
         min_accusers = 1 if is_alone else min(AGREEING, max(1, len(observers)))
+        counted = dict(stored) if is_alone else self._counted(subject, observers)
+
         if len(counted) < min_accusers:
-            self._accused_since.pop(subject, None)
-            self._due.pop(subject, None)
-            if table.state(subject) is State.SUSPECT:
+            # Stop the timeout, and make a suspect alive again.
+            self._timeout_began_at.pop(subject, None)
+            self._judge_at.pop(subject, None)
+            if self._table.state(subject) is State.SUSPECT:
                 self._known.acquit(subject, now)
-            return
-        # Step 3: a majority of refused dials proves the death at once. `voter_count` is the number
-        # of observers of which a majority is needed. An observer is left out as probably failed if
-        # it has not accused the subject, and is itself accused by a member outside `other_accusers`
-        # (this peer is always outside). So the accusers cannot lower the majority by accusing the
-        # remaining observers too.
-        other_accusers = counted.keys() - {me}
-        voter_count = sum(
-            o in counted or against.get(o, {}).keys() <= other_accusers for o in observers
-        )
-        if subject != me and refusals >= max(min_accusers, quorum(voter_count)):
-            self._declare(subject, counted, State.DEAD, now)
-            return
-        if subject == me:
+        elif subject == me:
             self._refute(counted, now)
-            return
-        # Step 4: enough observers agree, so the member becomes suspect.
-        since = self._accused_since.setdefault(subject, now)
-        if table.state(subject) is State.ALIVE:
+        elif self._is_proven_dead(subject, counted, observers, min_accusers):
+            self._declare(subject, counted, State.DEAD, now)
+        else:
+            self._suspect(subject, counted, len(observers), now, is_alone=is_alone)
+
+    def _counted(self, subject: str, observers: frozenset[str]) -> dict[str, Accusation]:
+        """Return the stored accusations against `subject` that count now, by author. Normally, the
+        author must be one of `observers`, the subject's ring neighbours.
+        """
+        stored = self._against.get(subject, {})
+        # Against this peer itself, every accusation counts. Other peers may have a different table,
+        # in which the author is an observer.
+        if subject == self._table.my_id:
+            return dict(stored)
+        counted = {author: a for author, a in stored.items() if author in observers}
+        has_distant_authors = len(counted) < len(stored)
+        if has_distant_authors and len(stored) >= AGREEING and subject in self.missed:
+            # This peer cannot reach the subject either. Also accept an author if this peer misses
+            # all members between that author and the subject.
+            extended_observers = self.missed.observers(subject)
+            return {author: a for author, a in stored.items() if author in extended_observers}
+        return counted
+
+    def _is_proven_dead(
+        self,
+        subject: str,
+        counted: dict[str, Accusation],
+        observers: frozenset[str],
+        min_accusers: int,
+    ) -> bool:
+        """Whether the subject's port has refused the dials of a majority of `observers`, its ring
+        neighbours. The refused dials of more distant authors prove nothing.
+        """
+        refusals = sum(
+            self._is_refusal(accusation)
+            for author, accusation in self._against[subject].items()
+            if author in observers and self._table.is_live(author)
+        )
+        # An observer that has failed too cannot report anything, so the majority is taken without
+        # it. It seems to have failed if it has not accused the subject, and is itself accused: by
+        # this peer, or by a member that does not accuse the subject. Otherwise the subject's
+        # accusers could lower the majority by accusing the remaining observers too.
+        other_accusers = counted.keys() - {self._table.my_id}
+        working_count = sum(
+            observer in counted or self._against.get(observer, {}).keys() <= other_accusers
+            for observer in observers
+        )
+        return refusals >= max(min_accusers, quorum(working_count))
+
+    def _suspect(
+        self,
+        subject: str,
+        counted: dict[str, Accusation],
+        observer_count: int,
+        now: float,
+        *,
+        is_alone: bool,
+    ) -> None:
+        """Make a member suspect, because enough observers accuse it. Declare it dead if its
+        suspicion timeout has ended.
+        """
+        began_at = self._timeout_began_at.setdefault(subject, now)
+        if self._table.state(subject) is State.ALIVE:
             all_refused = all(map(self._is_refusal, counted.values()))
             # If all accusations are refused dials, wait a little before declaring a suspicion. A
             # majority of refusals may still arrive and prove the death at once.
-            due = since + (self._profile.hard_wait_s if all_refused else 0.0)
-            if now < due:
-                self._due[subject] = due
+            suspect_at = began_at + (self._profile.hard_wait_s if all_refused else 0.0)
+            if now < suspect_at:
+                self._judge_at[subject] = suspect_at
                 return
             self._declare(subject, counted, State.SUSPECT, now)
-        # Step 5: the suspect is dead when its timeout ends. Each live accuser after the first is a
-        # confirmation, and a majority of the observers gives the shortest timeout.
+        dead_at = began_at + self._suspicion_timeout_s(counted, observer_count)
+        self._judge_at[subject] = dead_at
+        if now < dead_at:
+            return
+        # If this peer has heard nothing for a while, it may be cut off itself, and may have missed
+        # the refutation. So it judges again later.
+        if not is_alone and now - self._last_message_at > self._max_quiet_s:
+            self._judge_at[subject] = now + self._max_quiet_s
+        else:
+            self._declare(subject, counted, State.DEAD, now)
+
+    def _suspicion_timeout_s(self, accusers: Iterable[str], observer_count: int) -> float:
+        """How long a member with these accusers may stay suspect before it is dead."""
+        # Each live accuser after the first is a confirmation, and a majority of the observers gives
+        # the shortest timeout.
         wait_s = timeout_s(
-            max(0, sum(map(table.is_live, counted)) - 1),
-            wanted=min(quorum(len(observers)), len(observers)) - 1,
+            max(0, sum(map(self._table.is_live, accusers)) - 1),
+            wanted=min(quorum(observer_count), observer_count) - 1,
             shortest_s=self._profile.suspicion_shortest_s,
             longest_s=self._profile.suspicion_longest_s,
         )
@@ -457,19 +510,13 @@ class Detector:
         # multiplier (`patience`), or by the ratio of its own round-trip time to the profile's,
         # whichever is larger.
         slowness = self._profile.observed(self.health.trip_s).trip_s / self._profile.trip_s
-        self._due[subject] = due = since + wait_s * max(self.health.patience, slowness)
-        # If this peer has heard nothing for a while, it may be cut off itself, so it postpones the
-        # verdict.
-        if now >= due and not is_alone and now - self._last_message_at > self._max_quiet_s:
-            self._due[subject] = now + self._max_quiet_s  # check again later
-        elif now >= due:
-            self._declare(subject, counted, State.DEAD, now)
+        return wait_s * max(self.health.patience, slowness)
 
     def _refute(self, accusers: dict[str, Accusation], now: float) -> None:
         """Refute the accusations against this peer with a new incarnation. Each refutation floods
         the network, so at most one is sent per half of the shortest suspicion timeout."""
         if now < self._next_refutation_at:
-            self._due[self._table.my_id] = self._next_refutation_at
+            self._judge_at[self._table.my_id] = self._next_refutation_at
             return
         self._next_refutation_at = now + self._profile.suspicion_shortest_s / 2
         # The table never stores a suspicion of this peer itself. It answers one by raising this
@@ -479,10 +526,10 @@ class Detector:
     def _declare(
         self, subject: str, counted: dict[str, Accusation], state: State, now: float
     ) -> None:
-        """Enter a member's state into the table."""
+        """Enter a member's state into the table. A linked member is not declared dead."""
         if state is State.DEAD and self._is_linked(subject):
             # The member is alive but has not refuted: the accusations may not have reached it.
-            self._due[subject] = now + self._profile.suspicion_longest_s
+            self._judge_at[subject] = now + self._profile.suspicion_longest_s
             self._unrefuted.append(subject)
             return
         # The table ignores a fate with an outdated incarnation, so use the highest known one.
@@ -501,9 +548,9 @@ class Detector:
         """Forget all accusations against a member, and its timers."""
         for held in (
             self._against,
-            self._accused_since,
-            self._due,
-            self._accused_at,
+            self._timeout_began_at,
+            self._judge_at,
+            self._last_accused_at,
             self._authors_from_tables,
         ):
             held.pop(subject, None)

@@ -55,7 +55,7 @@ class Disputes:
         self._since: dict[str, float] = {}  # by member: when its dispute began
         # The members to dial.
         self._looks: list[str] = []
-        # Until this time, the neighbours' tables overrule this peer's verdicts (the last rule).
+        # Until this time, the neighbours' tables overrule this peer's verdicts (see `found`).
         self._overruled_until = -math.inf
 
     def dead_elsewhere(self, fate: Fate, now: float) -> None:
@@ -97,7 +97,8 @@ class Disputes:
         """Note that a dial of a member has failed. If its dispute is overdue and two members have
         signed its death, accept that death.
         """
-        # The member has been dialled now, so it no longer waits for a check.
+        # `unchecked` has the absent members that this peer knows only from a neighbour's table. Now
+        # that its own dial has failed, this peer may sign the death too (`Membership.testimony`).
         self._table.unchecked.discard(peer)
         if not self._is_overdue(peer, now):
             return
@@ -123,9 +124,12 @@ class Disputes:
         # The member is alive here. It only has to refute a death in other tables, if there is one.
         if here is None:
             return elsewhere
-        # This peer's own vote does not count among the two signatures.
+        # The member refutes the fate only if two peers have signed it (AGREEING). This peer's own
+        # vote is not counted here.
         is_refutable = len({vote.observer for vote in here.votes} - {self._table.my_id}) >= AGREEING
-        # The last rule: a wrong verdict of this kind suggests that this peer was cut off.
+        # The verdict was wrong. If it had few signatures, or if most members are dead here, this
+        # peer was probably cut off, and its other verdicts are wrong too. So it believes the
+        # neighbours' tables for a while (`live_elsewhere`).
         if here.state is State.DEAD and (not is_refutable or self._are_most_dead()):
             self._overruled_until = now + OVERRULED_BEATS * self._profile.heartbeat_s
         if not is_refutable or is_overdue:

@@ -3,7 +3,7 @@ no I/O itself. Four kinds of targets are dialled:
 - neighbours to which this peer needs a link, and has none;
 - *seeds*, the addresses through which this peer was told to join the network;
 - *absent* members, which are dead or have left, so that a split network can reunite;
-- members whose reported failure must be verified.
+- members whose reported failure must be verified. The single dial that does so is a *check*.
 
 Two dials *cross* if both peers dial each other at the same time. The names that end in `_s` are
 time constants of `overlay.timing.Profile`.
@@ -59,16 +59,21 @@ class _Attempt:
 
 @dataclass(slots=True)
 class _Seed(_Attempt):
-    """The schedule for dialling a seed, and the reasons to dial it although this peer has links."""
+    """The schedule for dialling a seed, and the reasons to dial it although this peer has links.
+
+    There are three such reasons: `asked`, `again`, and a *retry*. A seed is retried while no live
+    member is known at its address, because it may be in another part of a split network.
+    """
 
     asked: bool = True  # true until the seed is dialled after `ask`
     # Whether to dial the seed once more because this peer has joined a network (`tell_seeds`).
     again: bool = False
     # The id of the member that has answered there; this peer's own id if the dials have crossed.
     member: str = ""
-    absent_since: float = math.inf  # since when this peer has links, but that member is not live
-    retry_at: float = math.inf  # the time of the next dial because of that absence
-    is_retry: bool = False  # whether the last dial was only because of that absence
+    # Since when the seed needs retries, and when the next one is due. Infinite while it needs none.
+    absent_since: float = math.inf
+    retry_at: float = math.inf
+    is_retry: bool = False  # whether the last dial was a retry
 
 
 class Dialler:
@@ -93,10 +98,10 @@ class Dialler:
         # The dials in progress, each with its start time. A target is a peer id or a seed's
         # address.
         self._in_flight: dict[str, float] = {}
-        # The members to verify by one dial, each with its `_view_of` when the check was planned.
-        self._checks: dict[str, tuple[int, bool]] = {}
-        self._checking: set[str] = set()  # the members whose verifying dial is in progress
-        self._check_at = now  # the earliest time for the next verifying dial
+        # The members to check, each with its `_incarnation_and_liveness` when that was planned.
+        self._planned_checks: dict[str, tuple[int, bool]] = {}
+        self._running_checks: set[str] = set()  # the members that a check is dialling now
+        self._next_check_at = now  # the earliest time to start another check
         # When absent members are dialled next, to heal a split of the network.
         self._heal_at = now + self._jitter(profile.heal_s)
         self._redials = Redials(table, profile, rng)
@@ -111,8 +116,8 @@ class Dialler:
     def wake_at(self) -> float:
         """When the next dial is due, at the latest."""
         at = self._heal_at
-        if self._checks and len(self._checking) < MAX_CHECKS:
-            at = min(at, self._check_at)
+        if self._planned_checks and len(self._running_checks) < MAX_CHECKS:
+            at = min(at, self._next_check_at)
         for attempts in (self._attempts, self._seeds):
             for target, attempt in attempts.items():
                 if attempt.at < at and target not in self._in_flight:
@@ -134,7 +139,7 @@ class Dialler:
         and perhaps no other member knows its address."""
         for attempt in self._seeds.values():
             attempt.again = True
-            attempt.at = -math.inf
+            attempt.at = -math.inf  # at once
 
     def lost(self, peer: str, now: float) -> None:
         """A link was lost: dial at once, because the result is evidence for the detector."""
@@ -157,7 +162,7 @@ class Dialler:
         """Plan one dial to check whether a member is alive. The dial is skipped if the member's
         state changes first.
         """
-        self._checks[peer] = self._view_of(peer)
+        self._planned_checks[peer] = self._incarnation_and_liveness(peer)
 
     def is_retry(self, target: str) -> bool:
         """Whether `target` is a seed that was dialled last only because its member is absent."""
@@ -167,7 +172,7 @@ class Dialler:
         """A link to `peer` is up; `target` is the target of this peer's dial, '' if `peer` dialled.
         Only a direct link (`is_direct`) proves that the peer's addresses work."""
         self._attempts.pop(peer, None)
-        self._checks.pop(peer, None)
+        self._planned_checks.pop(peer, None)
         self._end_dial(target)
         if target and is_direct:
             self._redials.reached(peer)
@@ -210,7 +215,7 @@ class Dialler:
         """The dials to start now. `missing` are the neighbours without a link; `alone`: this peer
         has no link at all."""
         missing = {peer for peer in missing if self._addresses(peer)}
-        idle = not (missing or self._attempts or self._seeds or self._checks)
+        idle = not (missing or self._attempts or self._seeds or self._planned_checks)
         if idle and now < self._heal_at:
             return []
         # Forget the schedules of members that have a link by now, or are no longer neighbours.
@@ -239,9 +244,11 @@ class Dialler:
         """
         me = self._table.me
         record = self._table.get(peer)
-        is_hidden = record is not None and bool(record.relays)
-        # The smaller tuple dials first. False sorts before True, so a peer with relays goes first.
-        return (not me.relays, me.peer_id) < (not is_hidden, peer)
+        i_have_relays = bool(me.relays)
+        peer_has_relays = record is not None and bool(record.relays)
+        if i_have_relays != peer_has_relays:
+            return i_have_relays
+        return me.peer_id < peer
 
     def _due_seeds(self, now: float, *, alone: bool) -> list[Dial]:
         """Return the dials of seeds that are due. A seed that is not needed now is considered again
@@ -270,9 +277,9 @@ class Dialler:
             seed.absent_since = seed.retry_at = math.inf
             return False
         is_due = now >= seed.retry_at
-        # Plan the next dial, also when the absence is noticed for the first time (`retry_at` is
-        # infinite). The longer the absence has lasted, the longer the wait.
-        if is_due or seed.retry_at == math.inf:
+        is_newly_absent = seed.retry_at == math.inf
+        if is_due or is_newly_absent:
+            # Plan the next retry. The longer the absence has lasted, the longer the wait.
             seed.absent_since = min(seed.absent_since, now)
             wait_s = self._profile.redial_absent_s(now - seed.absent_since)
             seed.retry_at = now + self._jitter(wait_s)
@@ -282,26 +289,32 @@ class Dialler:
         """Return at most one dial that verifies a randomly chosen member. Planned checks of members
         whose state has changed meanwhile are dropped.
         """
-        if not self._checks or now < self._check_at or len(self._checking) >= MAX_CHECKS:
+        if (
+            not self._planned_checks
+            or now < self._next_check_at
+            or len(self._running_checks) >= MAX_CHECKS
+        ):
             return []
-        peers = list(self._checks)
+        peers = list(self._planned_checks)
         self._rng.shuffle(peers)
         for peer in peers:
-            is_unchanged = self._checks.pop(peer) == self._view_of(peer)
+            is_unchanged = self._planned_checks.pop(peer) == self._incarnation_and_liveness(peer)
             if is_unchanged and (dial := self._dial_member(peer, now)) is not None:
-                self._checking.add(peer)
-                self._check_at = now + self._profile.redial_first_s
+                self._running_checks.add(peer)
+                self._next_check_at = now + self._profile.redial_first_s
                 return [dial]
         return []
 
-    def _view_of(self, peer: str) -> tuple[int, bool]:
-        """A member's incarnation, and whether it is live."""
+    def _incarnation_and_liveness(self, peer: str) -> tuple[int, bool]:
+        """A member's incarnation (the version of its record; -1 if the member is unknown), and
+        whether it is live. If either changes, newer information has made a check unnecessary.
+        """
         record = self._table.get(peer)
         return (record.incarnation if record else -1), self._table.is_live(peer)
 
     def _end_dial(self, target: str) -> None:
         self._in_flight.pop(target, None)
-        self._checking.discard(target)
+        self._running_checks.discard(target)
 
     def _due_absent(self, now: float, *, alone: bool) -> list[Dial]:
         """Return the dials of dead or departed members, about once in `heal_s`."""
@@ -333,7 +346,9 @@ class Dialler:
         return Dial(peer, addresses, timeout_s)
 
     def _addresses(self, peer: str) -> tuple[str, ...]:
-        """Return a member's addresses, also if the table keeps it only as a former member."""
+        """Return a member's addresses, also for a *former* member, which has been absent for so
+        long that the table has dropped it.
+        """
         former = self._table.former.get(peer)
         record = former.member.record if former is not None else self._table.get(peer)
         return record.addresses if record is not None else ()

@@ -49,14 +49,15 @@ class LinkState:
     instance: bytes = b""  # changes when the neighbour's process restarts
     way: Way = "direct"  # a relayed link also ends if its relay fails
     relays: bool = False  # whether the peer relays connections for others
-    beaten_at: float = math.inf  # when the last heartbeat arrived
+    last_beat_at: float = math.inf  # when the last heartbeat arrived; infinity before the first
     late_s: float = 0.0  # the longest recent delay of a heartbeat
     # Since when the link is not needed; infinity while it is.
     unwanted_since: float = math.inf
     # When others first suspected the neighbour after its last message; infinity if they have not.
-    asked_at: float = math.inf
-    # The digests at the last comparison: this peer's, and the neighbour's.
-    compared: tuple[int, int] = (0, 0)
+    suspected_at: float = math.inf
+    # The digests at the last comparison, this peer's and the neighbour's; None before the first
+    # comparison, and after a repair was asked for.
+    compared: tuple[int, int] | None = None
     compared_at: float = -math.inf
     # Since when the two digests have differed; infinity while the tables are equal.
     differs_since: float = math.inf
@@ -112,11 +113,12 @@ class Links:
         """Note that a message has arrived on a link. `beat` is true for a heartbeat; only
         heartbeats change the adaptive timeout.
         """
-        link.asked_at = math.inf
+        link.suspected_at = math.inf
         if beat:
             link.pulse.beat(now)
-            late_s = now - link.beaten_at - self._profile.heartbeat_s
-            link.beaten_at = now
+            # Keep the longest recent delay. The first heartbeat gives −infinity, and so no delay.
+            late_s = now - link.last_beat_at - self._profile.heartbeat_s
+            link.last_beat_at = now
             link.late_s = max(late_s, LATE_DECAY * link.late_s)
         else:
             link.pulse.last_heard_s = now
@@ -128,7 +130,7 @@ class Links:
         """
         link = self._links.get(peer)
         if link is not None and now - link.pulse.last_heard_s >= self._profile.probe_s:
-            link.asked_at = min(link.asked_at, now)
+            link.suspected_at = min(link.suspected_at, now)
             self._schedule_check(link)
 
     def silent(self, now: float) -> list[str]:
@@ -159,19 +161,20 @@ class Links:
         """
         for link in self._links.values():
             link.pulse.last_heard_s += stalled_s
-            link.asked_at += stalled_s
-            link.beaten_at += stalled_s
+            link.suspected_at += stalled_s
+            link.last_beat_at += stalled_s
 
     def _silent_at(self, link: LinkState) -> float:
         """Return the time from which a link counts as silent. It is the latest of three times:
         - the normal timeout, times Lifeguard's multiplier (`patience`);
-        - the timeout for the delays that were really observed, in this process or on this link;
+        - the timeout of a profile whose round-trip time is the delay that was really observed, in
+          this process or on this link;
         - the end of the pause that begins when most neighbours fall silent together.
         """
         observed = self._profile.observed(max(self._health.trip_s, link.late_s))
         return max(
             _timeout_at(link, self._profile, self._health.patience),
-            _timeout_at(link, observed, 1),
+            _timeout_at(link, observed, patience=1),
             self._health.hold_until,
         )
 
@@ -184,7 +187,9 @@ class Links:
             link.differs_since = math.inf
             return False
         link.differs_since = min(link.differs_since, now)
-        if now - link.compared_at < period / 2:  # an extra heartbeat that refutes a suspicion
+        # An accused neighbour sends an extra heartbeat. It comes too soon after the last one to
+        # show that the tables have stopped changing.
+        if now - link.compared_at < period / 2:
             return False
         unchanged = link.compared == (own_digest, their_digest)
         link.compared = (own_digest, their_digest)
@@ -192,7 +197,7 @@ class Links:
         # Ask for a repair, and start to observe anew, so that the next heartbeat does not ask
         # again.
         if unchanged or now - link.differs_since > DIFFERENT_BEATS * period:
-            link.compared = (0, 0)
+            link.compared = None
             link.differs_since = math.inf
             return True
         return False
@@ -204,7 +209,9 @@ class Links:
         return sum(peer not in wanted for peer in self._links)
 
     def drained(self, wanted: frozenset[str], now: float) -> list[str]:
-        """Return the peers whose links have been unwanted for long enough to be closed."""
+        """Return the peers whose links have been unwanted for long enough to be closed. Also set
+        `drain_at` to the time at which the next link will be.
+        """
         has_all_wanted = wanted <= self._links.keys()
         wait_s = self._profile.settled_s if has_all_wanted else self._profile.drain_s
         # Without this limit, a guest whose table never matches would keep its slot for ever, and
@@ -214,19 +221,20 @@ class Links:
         self.drain_at = math.inf
         for peer, link in self._links.items():
             # Keep a guest while its table differs, because it may still be learning the members.
-            is_being_repaired = link.differs_since < math.inf and now - link.up_since < longest_s
+            tables_differ = link.differs_since < math.inf
+            is_being_repaired = tables_differ and now - link.up_since < longest_s
             if peer in wanted or is_being_repaired:
                 link.unwanted_since = math.inf
                 continue
             link.unwanted_since = min(link.unwanted_since, now)
-            ends = link.unwanted_since + wait_s
+            close_at = link.unwanted_since + wait_s
             # Only the dialling end closes early, and only when it has all its wanted links.
             if not (has_all_wanted and link.dialled):
-                ends = max(ends, link.up_since + longest_s)
-            if now >= ends:
+                close_at = max(close_at, link.up_since + longest_s)
+            if now >= close_at:
                 drained.append(peer)
             else:
-                self.drain_at = min(self.drain_at, ends)
+                self.drain_at = min(self.drain_at, close_at)
         return drained
 
     def _schedule_check(self, link: LinkState) -> None:
@@ -236,13 +244,14 @@ class Links:
 
 def _timeout_at(link: LinkState, profile: Profile, patience: int) -> float:
     """Return when a link times out: after the adaptive timeout from its last message, or earlier if
-    others suspect the neighbour (`asked_at`). `patience` multiplies both timeouts.
+    others suspect the neighbour (`suspected_at`). `patience` multiplies both timeouts.
     """
     longest_s = link.pulse.longest_silence_s(
         shortest_s=profile.silence_shortest_s, longest_s=profile.silence_longest_s
     )
     return min(
-        link.pulse.last_heard_s + longest_s * patience, link.asked_at + profile.probe_s * patience
+        link.pulse.last_heard_s + longest_s * patience,
+        link.suspected_at + profile.probe_s * patience,
     )
 
 

@@ -67,10 +67,13 @@ class Linking:
         self._graph = known.graph
         self._links = links
         self._detector = detector
-        # The members that this peer misses. `sought` in it has the members to keep links to.
+        # The members that this peer misses. Its `sought` has the members to keep links to: the
+        # regular neighbours (`graph.all_wanted`), and the next members beyond missed ones.
         self._missed = detector.missed
         self._dialler = dialler
+        # Decides which peer founds the network, while this peer has none.
         self._founding = founding
+        # Knows which members this peer can dial (`reach.others`).
         self._reach = reach
         # Compares this peer's member table with a neighbour's, and repairs the differences.
         self._tables = tables
@@ -123,11 +126,13 @@ class Linking:
         if records or fates or accusations:
             self.send(peer, *pages(records, fates, accusations))
         if was_not_live and event.digest != self._table.digest:
-            self.ask_for_table(peer, now)  # for known members, heartbeats trigger the repair
+            # A new or returning member may know much that this peer does not, so compare the tables
+            # at once. For other members, differing digests in the heartbeats cause that later.
+            self.ask_for_table(peer, now)
 
     def on_link_down(self, event: LinkDown, now: float) -> None:
         """Remove a link, and plan the next dial if its peer is still a member."""
-        link = self._lose(event.peer, lost=not event.orderly, now=now)
+        link = self._remove(event.peer, lost=not event.orderly, now=now)
         if link is None:
             return
         # A link that has ended within one heartbeat is dialled again after a pause. A link that was
@@ -141,24 +146,32 @@ class Linking:
     def on_dial_failed(self, event: DialFailed, now: float) -> None:
         """Plan the next attempt, and accuse the member if the failure is evidence."""
         target = event.target
+        is_retry = self._dialler.is_retry(target)
+        is_first_after_loss = self._dialler.failed(target, now, crossed=event.crossed)
+        if not is_id(target):
+            self._on_seed_failed(event, is_retry=is_retry)
+            return
         # A dial has one of three outcomes: "unreachable" (no answer), "refused" (the port is
         # closed), or "declined" (the peer has answered, but accepts no link). The first dial after
         # a lost link has a short timeout, so "unreachable" proves nothing then.
-        is_retry = self._dialler.is_retry(target)
-        is_first_after_loss = self._dialler.failed(target, now, crossed=event.crossed)
         is_inconclusive = is_first_after_loss and event.outcome == "unreachable"
-        # The target is an address that the user has given for joining, not a known member.
-        if not is_id(target):
-            has_answered = event.outcome == "declined"
-            if has_answered:
-                self._founding.reached(target)
-            else:
-                self._founding.missed(target)
-            # If the dials crossed, the other peer's dial makes the link.
-            if not event.crossed and not is_retry:
-                self._known.report("dial.failed", "", address=target, reason=event.reason)
-        elif target not in self._links and event.outcome != "declined" and not is_inconclusive:
+        is_evidently_alive = target in self._links or event.outcome == "declined"
+        if not is_evidently_alive and not is_inconclusive:
             self._not_found(target, refused=event.outcome == "refused", now=now)
+
+    def _on_seed_failed(self, event: DialFailed, *, is_retry: bool) -> None:
+        """Handle a failed dial of a *seed*, an address that the user has given for joining.
+        `is_retry` is true for the rare dials that go on after this peer has joined.
+        """
+        seed = event.target
+        has_answered = event.outcome == "declined"
+        if has_answered:
+            self._founding.reached(seed)
+        else:
+            self._founding.missed(seed)
+        # Tell the user, unless the seed is dialling this peer too (`crossed`): that makes the link.
+        if not event.crossed and not is_retry:
+            self._known.report("dial.failed", "", address=seed, reason=event.reason)
 
     def _not_found(self, peer: str, *, refused: bool, now: float) -> None:
         """Handle a failed dial of a member, and accuse the member if the failure is evidence."""
@@ -167,6 +180,7 @@ class Linking:
         if record is None:
             return
         others = self._reach.others
+        # This also starts to time the member's absence, which `refused` and `hurry` below need.
         self.accuse_absent(now)
         if refused:
             others.refused(peer)
@@ -202,8 +216,7 @@ class Linking:
         missing = sorted(self._missed.observed.difference(self._links))
         incarnations = {p: r.incarnation for p in missing if (r := self._table.live_record(p))}
         for peer in self._reach.others.absent(incarnations, now):
-            # The failure detector has moved on to members beyond this one, so no other dial checks
-            # it.
+            # `reconcile` dials only the members in `sought`, so plan a dial of any other member.
             if peer not in self._missed.sought:
                 self.look_for([peer])
             self._detector.accuse(peer, refused=False, now=now)
@@ -220,7 +233,7 @@ class Linking:
         """Dial members whose failure has to be verified."""
         for peer in (peer for peer in peers if peer not in self._links):
             self._dialler.look(peer)
-            self._reconciled = None
+            self.look_again()
 
     def reconcile(self, now: float, *, is_timer_due: bool) -> None:
         """Dial the neighbours that have no link; close links that have been unwanted long
@@ -228,6 +241,7 @@ class Linking:
         if self._table.has_left:
             return
         wanted = self._missed.sought
+        # `sought` returns the same object for as long as it has not changed.
         if wanted is self._reconciled and not is_timer_due:
             return  # a message arrived that did not change the neighbours
         for peer in self._links.drained(wanted, now):
@@ -258,9 +272,9 @@ class Linking:
     def _close(self, peer: str, reason: str, *, lost: bool, now: float) -> None:
         """Close a link. `lost` is true if it has failed, and false if it is no longer wanted."""
         self._effects.append(CloseLink(peer, reason))
-        self._lose(peer, lost=lost, now=now)
+        self._remove(peer, lost=lost, now=now)
 
-    def _lose(self, peer: str, *, lost: bool, now: float) -> LinkState | None:
+    def _remove(self, peer: str, *, lost: bool, now: float) -> LinkState | None:
         """Remove a link that has ended. Returns its last state, or None if there was no link."""
         link = self._links.drop(peer)
         if link is not None:

@@ -68,7 +68,7 @@ from overlay.wire.messages import (
     SyncPage,
     SyncRequest,
 )
-from overlay.wire.records import Member, Record
+from overlay.wire.records import Fate, Member, Record
 from overlay.wire.revocation import Revocation
 
 # The limit for simultaneous links that are not in the graph ("guests"). New peers use them for
@@ -107,9 +107,11 @@ class OverlayMachine:
         )
         # Compares this peer's member table with a neighbour's, and repairs the differences.
         self._tables = AntiEntropy(self._known, profile)
+        # Decides which peer founds the network, while this peer has none.
         self._founding = Founding(me.peer_id, profile.founding_s)
         self._links = Links(profile, self._detector.health)
         self._dialler = Dialler(self.table, profile, rng, now, links=self._links)
+        # Chooses between direct and relayed connections. Relaying needs certificates.
         self.reach = Reach(
             self._known, self._links, self._dialler, profile, rng, is_active=signer is not None
         )
@@ -238,8 +240,8 @@ class OverlayMachine:
         it is not an event.
         """
         link = self._links.get(peer)
-        # Ignore the message after a stall of this process, because the next event shifts all times
-        # of the links.
+        # Ignore the message after a stall of this process. The next event adds the stall to each
+        # link's time of its last message (`_excuse_stall`), which would move `now` into the future.
         if link is not None and not self._detector.health.is_lag(now - self._wake_at):
             self._links.heard(link, now, beat=False)
 
@@ -327,6 +329,8 @@ class OverlayMachine:
             case News():
                 self._on_news(peer, message, now)
             case SyncRequest():
+                # The tables may differ because certificates have expired. Declare such members
+                # dead, and then send the parts of the table that differ.
                 self._tables.find_expired(message, now)
                 self._linking.send(peer, *self._tables.answer(message))
             case SyncPage():
@@ -342,40 +346,53 @@ class OverlayMachine:
         disputes = self._detector.disputes
         live = self._tables.learn(page, peer, now)
         # These members are live in the neighbour's table. If one is dead in this peer's table, the
-        # two tables are in dispute, and a dial may have to decide (the last line).
+        # two tables are in dispute.
         for record in live:
             disputes.live_elsewhere(record, now)
+        # Tell the neighbour which of them have died or left in a later incarnation than it knows.
         self._linking.send(peer, *self._tables.corrections(live))
-        self._linking.confirm(self._detector.read(page.fates, peer, now), now)
+        self._on_fates(peer, page.fates, now)
+        # Dial the members whose dispute has lasted too long, to see whether they are alive.
         self._linking.look_for(disputes.take_looks())
 
+    def _on_fates(self, peer: str, fates: Iterable[Fate], now: float) -> None:
+        """Handle a neighbour's *fates*, which say that members are suspect, dead or have left."""
+        newly_accused = self._detector.read(fates, peer, now)
+        # If this peer cannot reach such a member either, it repeats its own accusation.
+        self._linking.confirm(newly_accused, now)
+
     def _on_news(self, peer: str, news: News, now: float) -> None:
-        """Handle flooded news: member records, fates (suspect, dead or left) and accusations."""
+        """Handle flooded news: member records, fates and accusations."""
         for record in news.records:
             self._known.learn(record, peer, now)
         if news.fates:
-            self._linking.confirm(self._detector.read(news.fates, peer, now), now)
+            self._on_fates(peer, news.fates, now)
+        if not news.accusations:
+            return
         # `hear` returns the accused members that this peer observes, and this peer if it is
         # accused.
-        for subject in self._detector.hear(news.accusations, peer, now) if news.accusations else ():
+        for subject in self._detector.hear(news.accusations, peer, now):
             if subject != self.table.my_id:
-                # This is SWIM's indirect probe: check the member too. Shorten the time that its
-                # link may stay silent.
-                self._links.ask(subject, now)
-                # This peer's own dial was refused, which proved nothing while the address was not
-                # known to work. Another observer has now reported a refusal, so it counts.
-                if self.reach.others.is_refusing(subject) and self._detector.is_refusing(subject):
-                    self._detector.accuse(subject, refused=True, now=now)
-                self._linking.confirm([subject], now)
+                self._probe(subject, now)
             elif now - self._last_heartbeat_at >= self._profile.trip_s:
                 # This peer is accused: send a heartbeat on all links now, but at most once in each
                 # round-trip time.
                 self._next_heartbeat_at = now
 
+    def _probe(self, subject: str, now: float) -> None:
+        """Check a member that another observer has accused (SWIM's indirect probe)."""
+        # Shorten the time that the member's link may stay silent.
+        self._links.ask(subject, now)
+        # This peer's own dial was refused, which proved nothing while the address was not known to
+        # work. Another observer has now reported a refusal, so it counts.
+        if self.reach.others.is_refusing(subject) and self._detector.is_refusing(subject):
+            self._detector.accuse(subject, refused=True, now=now)
+        self._linking.confirm([subject], now)
+
     def _on_homeless(self, event: MetHomeless, now: float) -> None:
         """Handle contact with another peer that has no network yet."""
         self._founding.meet(event.candidacy, now)
-        if event.seed:
+        if event.seed:  # the address that this peer has dialled; '' if the other peer has dialled
             self._founding.reached(event.seed)
             self._dialler.homeless(event.seed, now)
 
@@ -402,28 +419,32 @@ class OverlayMachine:
     def _run_timers(self, now: float) -> None:
         """Do the periodic work if a heartbeat is due, and handle the links that are silent."""
         if now >= self._next_heartbeat_at:
-            self._next_heartbeat_at = now + self._profile.heartbeat_s
-            self._last_heartbeat_at = now
-            self._known.forget(now)
-            self._detector.beat(now)
-            # Send a suspicion again to a linked suspect that has not refuted it.
-            for fate in self._detector.take_unheard():
-                if fate.peer_id in self._links:
-                    self._linking.send(fate.peer_id, *pages((), [fate]))
-            self._effects += self.reach.beat(now)
-            # Accuse without a dial only while some observed member is linked. Otherwise this peer
-            # may be cut off itself.
-            if not self._detector.missed.observed.isdisjoint(self._links):
-                self._linking.accuse_absent(now)
-            self._links.look_again()  # better local health shortens the timeouts
-            beat = Heartbeat(self.table.digest)
-            for peer in self._links:
-                self._linking.send(peer, beat)
+            self._beat(now)
         for peer in self._links.silent(now):
-            # The silence of the previous peer in this loop may have started a pause of all
-            # accusations.
+            # If most neighbours fall silent together, the fault is probably at this peer, and no
+            # link counts as silent until `hold_until`. An earlier peer of this loop may cause that.
             if now >= self._detector.health.hold_until:
                 self._linking.on_silence(peer, now)
+
+    def _beat(self, now: float) -> None:
+        """Do the work of one heartbeat interval, and send a heartbeat on each link."""
+        self._next_heartbeat_at = now + self._profile.heartbeat_s
+        self._last_heartbeat_at = now
+        self._known.forget(now)  # the members that have been gone for a day
+        self._detector.beat(now)
+        # Send a suspicion again to a linked suspect that has not refuted it.
+        for fate in self._detector.take_unheard():
+            if fate.peer_id in self._links:
+                self._linking.send(fate.peer_id, *pages((), [fate]))
+        self._effects += self.reach.beat(now)
+        # Accuse the observed members that have had no link for too long, but only while another
+        # observed member is linked. Otherwise this peer may be cut off itself.
+        if not self._detector.missed.observed.isdisjoint(self._links):
+            self._linking.accuse_absent(now)
+        self._links.look_again()  # better local health shortens the timeouts
+        heartbeat = Heartbeat(self.table.digest)
+        for peer in self._links:
+            self._linking.send(peer, heartbeat)
 
     def _flush(self, now: float) -> None:
         """Send the collected news to the neighbours."""

@@ -44,7 +44,7 @@ RELAYS = 2
 MAX_CALLS = 3  # how many relays one dial tries at most
 # The longest pauses between two attempts to upgrade a link, and between two searches for relays.
 LONGEST_UPGRADE_S = 3600.0
-LONGEST_LOOK_S = 600.0
+LONGEST_SEARCH_S = 600.0
 
 
 @dataclass(slots=True)
@@ -91,7 +91,7 @@ class Reach:
         self._dialler = dialler
         self._profile = profile
         self._rng = rng
-        self._is_active = is_active
+        self._has_certificates = is_active
         # The members that have connected to one of this peer's own addresses.
         self._direct_callers: set[str] = set()
         # By observer: since when it has observed this peer.
@@ -116,7 +116,7 @@ class Reach:
         target = dial.target
         # Use no relay for a target that is only an address, or for a linked member: a dial of a
         # linked member tries to upgrade the link.
-        if not self._is_active or not is_id(target) or target in self._links:
+        if not self._has_certificates or not is_id(target) or target in self._links:
             return iter(dial.addresses)
         # The first dial after a lost link has a short timeout, which leaves no time for relays.
         is_quick = dial.timeout_s < self._profile.dial_timeout_s
@@ -129,13 +129,13 @@ class Reach:
         member announces relays, they are tried first. Otherwise its own addresses come first.
         """
         own = [address for address in addresses if not is_relayed(address)]
-        # No address is relayed, so the member announces no relays: its own addresses go first.
-        if len(own) == len(addresses):
+        announces_relays = len(own) < len(addresses)
+        if not announces_relays:
             yield from own
-            own = []
         if with_relays:
             yield from (relayed_address(relay, target) for relay in self._relays_to(target))
-        yield from own
+        if announces_relays:
+            yield from own
 
     def _relays_to(self, target: str) -> list[str]:
         """Return the members to try as relays to `target`.
@@ -191,7 +191,7 @@ class Reach:
 
     def beat(self, now: float) -> list[Dial | DialBack]:
         """Return the dials to start. This is called at each heartbeat."""
-        if not self._is_active:
+        if not self._has_certificates:
             return [*self._dial_backs()]
         self._judge_own_reach(now)
         self._announce_relays(now)
@@ -206,18 +206,20 @@ class Reach:
         """
         # Without any link, this peer is cut off, and cannot judge.
         observers = self._graph.watched if self._links else frozenset()
+        # Start the clock of each new observer. Forget former observers, and callers that are gone.
         self._observed_since = {p: self._observed_since.get(p, now) for p in observers}
         self._direct_callers = {peer for peer in self._direct_callers if self._table.is_live(peer)}
         wait_s = self._profile.dial_timeout_s
-        # The observers that have connected, or have had enough time to do so. This peer is hidden
-        # if at most half of them have connected.
+        counted = observers.intersection(self._links) or observers
+        # The observers that have connected, or have had enough time to do so.
         tried = [
             peer
-            for peer in observers.intersection(self._links) or observers
+            for peer in counted
             if peer in self._direct_callers or now - self._observed_since[peer] >= wait_s
         ]
         if tried:
-            self.is_hidden = 2 * len(self._direct_callers.intersection(tried)) <= len(tried)
+            connected = self._direct_callers.intersection(tried)
+            self.is_hidden = 2 * len(connected) <= len(tried)
 
     def _announce_relays(self, now: float) -> None:
         """Bring the relays in this peer's record up to date. A peer that is not hidden has none."""
@@ -250,7 +252,7 @@ class Reach:
         if len(relays) < RELAYS and now >= self._next_search_at:
             self._look_for_relays()
             self._next_search_at = now + self._search_wait_s
-            self._search_wait_s = min(1.5 * self._search_wait_s, LONGEST_LOOK_S)
+            self._search_wait_s = min(1.5 * self._search_wait_s, LONGEST_SEARCH_S)
         return relays
 
     def _can_relay(self, peer: str) -> bool:
@@ -279,12 +281,13 @@ class Reach:
         ]
         untried = [peer for peer in unlinked if peer not in self._tried_as_relays]
         if not untried:
-            self._tried_as_relays.clear()
+            self._tried_as_relays.clear()  # the next search begins anew with all members
         for peer in self._rng.sample(untried, min(RELAYS, len(untried))):
             self._tried_as_relays.add(peer)
             self._dialler.look(peer)
 
     def _with_relays(self, own: tuple[str, ...], relays: tuple[str, ...]) -> tuple[str, ...]:
+        """Join own addresses and relays. Beyond MAX_ADDRESSES, own addresses are left out."""
         return (*own[: MAX_ADDRESSES - len(relays)], *(RELAYED + relay for relay in relays))
 
     # Dialling back, and replacing relayed links.
@@ -332,9 +335,10 @@ class Reach:
             # An attempt is due. Each pause is four times as long as the previous pause.
             upgrade.at = now + upgrade.wait_s
             upgrade.wait_s = min(4 * upgrade.wait_s, LONGEST_UPGRADE_S)
-            # Try the member's own addresses, unless it is hidden. Also try hole punching through
-            # one relay. Only the end that has dialled the link does that, so that not both try it.
+            # Try the member's own addresses, unless it is hidden.
             addresses = () if record.relays else own
+            # Also try hole punching, in which a relay lets both ends dial each other at the same
+            # moment. One end is enough to ask for that: the end that has dialled the link.
             if link.dialled:
                 punched = [punched_address(relay, peer) for relay in self._relays_to(peer)]
                 addresses = (*addresses, *punched[:1])

@@ -76,11 +76,12 @@ class Outbox:
 
     def due_at(self) -> float:
         """When the next flush is due; infinity if nothing waits."""
-        has_other_news = self._accusations or self._revocations or self._fates
-        if has_other_news or not self._records:
-            return self._flush_at if has_other_news else math.inf
+        if self._accusations or self._revocations or self._fates:
+            return self._flush_at
+        if not self._records:
+            return math.inf
         # Only records wait, and the rate limit may delay all of them.
-        return max(self._flush_at, min(map(self._record_at, self._records)))
+        return max(self._flush_at, min(map(self._record_allowed_at, self._records)))
 
     def add_record(self, record: Record, source: str) -> None:
         """Queue a member's changed record. `source` is the neighbour that sent it, or ''."""
@@ -111,19 +112,42 @@ class Outbox:
         self._revocations.append((revocation, source))
 
     def flush(self, links: Iterable[str], now: float) -> list[tuple[str, News | Revoked]]:
-        """Take the news that is due, and return it as pairs of a neighbour and a message."""
-        # Step 1: set aside the records that the rate limit delays, and count the others against
-        # that limit. A record is not delayed if a fate of that member waits: the record must arrive
-        # first.
+        """Take the news that is due, and return it as pairs of a neighbour and a message. `links`
+        has the ids of the linked neighbours.
+        """
+        # Step 1: set aside the records that the rate limit delays. A record is not delayed if a
+        # fate of that member waits: a neighbour drops a fate whose record it does not have yet.
         delayed = {
             peer: record
             for peer, record in self._records.items()
-            if peer not in self._fates and self._record_at(peer) > now
+            if peer not in self._fates and self._record_allowed_at(peer) > now
         }
         delayed_sources = {peer: self._sources[peer] for peer in delayed}
         for peer in delayed:
             del self._records[peer], self._sources[peer]
-        for peer in self._records:
+        self._count_against_rate_limit(self._records, now)
+        # Step 2: make each neighbour's messages, without the news that came from that neighbour.
+        batches = [(self._still_relevant(batch), source) for batch, source in self._accusations]
+        messages: list[tuple[str, News | Revoked]] = []
+        for link in links:
+            revocations = [r for r, source in self._revocations if source != link]
+            messages += [(link, page) for page in revocation_pages(revocations)]
+            accusations = [a for batch, source in batches if source != link for a in batch]
+            messages += [(link, page) for page in self._pages_for(link, accusations)]
+        # Step 3: plan the next flush, later after a large batch. Only the delayed records remain.
+        # `_sources` has one entry for each member whose record or fate was sent.
+        item_count = len(self._sources) + sum(len(batch) for batch, _ in batches)
+        self._flush_at = now + self._interval_s * min(MAX_DELAY, 1 + item_count / ITEMS_PER_PAGE)
+        self._records = delayed
+        self._fates = {}
+        self._sources = delayed_sources
+        self._accusations = []
+        self._revocations = []
+        return messages
+
+    def _count_against_rate_limit(self, peers: Iterable[str], now: float) -> None:
+        """Count one forwarded record for each of these members."""
+        for peer in peers:
             self._rate_limit_until[peer] = (
                 max(now, self._rate_limit_until.get(peer, now)) + RECORD_INTERVAL_S
             )
@@ -132,32 +156,15 @@ class Outbox:
             self._rate_limit_until = {
                 peer: until for peer, until in self._rate_limit_until.items() if until > now
             }
-        # Step 2: make each neighbour's messages, without the news that came from that neighbour.
-        batches = [(self._still_relevant(batch), source) for batch, source in self._accusations]
-        messages: list[tuple[str, News | Revoked]] = []
-        for link in links:
-            revocations = [r for r, source in self._revocations if source != link]
-            messages += [(link, page) for page in revocation_pages(revocations)]
-            accusations = [e for batch, source in batches if source != link for e in batch]
-            messages += [(link, page) for page in self._pages_for(link, accusations)]
-        # Step 3: plan the next flush, later after a large batch. Only the delayed records remain.
-        size = len(self._sources) + sum(len(batch) for batch, _ in batches)
-        self._flush_at = now + self._interval_s * min(MAX_DELAY, 1 + size / ITEMS_PER_PAGE)
-        self._records = delayed
-        self._fates = {}
-        self._sources = delayed_sources
-        self._accusations = []
-        self._revocations = []
-        return messages
 
-    def _record_at(self, peer: str) -> float:
+    def _record_allowed_at(self, peer: str) -> float:
         """The earliest time to forward another change of a member's record."""
         return self._rate_limit_until.get(peer, 0.0) - RECORD_BURST * RECORD_INTERVAL_S
 
     def _still_relevant(self, accusations: list[Accusation]) -> list[Accusation]:
         """The accusations, except those against members whose death or leave waits to be sent."""
         fates = self._fates
-        return [e for e in accusations if e.subject not in fates or fates[e.subject].is_live]
+        return [a for a in accusations if a.subject not in fates or fates[a.subject].is_live]
 
     def _pages_for(self, link: str, accusations: list[Accusation]) -> list[News]:
         """Return the messages for the neighbour `link`: the waiting records and fates that did not
@@ -175,7 +182,8 @@ def pages(
     records: Sequence[Record], fates: Sequence[Fate] = (), accusations: Sequence[Accusation] = ()
 ) -> list[News]:
     """Split news into messages that fit a control link. All records come before the fates, which
-    share a message with the last records."""
+    share a message with the last records. So a receiver knows a member before its fate arrives.
+    """
     record_pages = _split(records, record_bytes, RECORDS_PER_PAGE, 2 * KIND_BYTES)
     fate_pages = _split(fates, fate_bytes, ITEMS_PER_PAGE)
     accusation_pages = _split(accusations, lambda _: ACCUSATION_BYTES, ITEMS_PER_PAGE)

@@ -56,9 +56,10 @@ class Neighbourhood:
         self._network_id = network_id
         self._choice = Choice()
         # The topology and the learners of each added job.
-        self._added: dict[str, tuple[Choice, frozenset[str]]] = {}
-        self._limits: dict[str, frozenset[str]] = {}  # by job: the only members that may take part
-        self._rings = rings or self._order(network_id)
+        self._added_jobs: dict[str, tuple[Choice, frozenset[str]]] = {}
+        # By job: the only members that may take part.
+        self._allowed_members: dict[str, frozenset[str]] = {}
+        self._rings = rings or self._build_rings(network_id)
         # The members that announce this peer as their relay.
         self.clients = table.clients()
         self._graphs: dict[str, JobGraph] = {}  # by job
@@ -71,7 +72,7 @@ class Neighbourhood:
         """Compute everything again for a new network id or topology."""
         self._network_id = network_id
         self._choice = choice
-        self._rings = self._order(network_id)
+        self._rings = self._build_rings(network_id)
         self.main.average_exactly(None)
         self._make_graphs()
         self._wanted = self._watched = None
@@ -79,26 +80,26 @@ class Neighbourhood:
     def set_job(self, job: str, choice: Choice, members: frozenset[str]) -> None:
         """Set the topology and the members of an added job, so that its links are wanted too. An
         empty `members` removes the job."""
-        if self._added.get(job) == (choice, members):
+        if self._added_jobs.get(job) == (choice, members):
             return
-        self._added[job] = choice, members
+        self._added_jobs[job] = choice, members
         if not members:
-            del self._added[job]
+            del self._added_jobs[job]
         # The job's topology needs more rings than membership does.
         if choice.rings > MEMBERSHIP_RINGS:
-            self._rings = self._order(self._network_id)
+            self._rings = self._build_rings(self._network_id)
         self._make_graphs()
         self._wanted = None
 
     def limit_job(self, job: str, members: frozenset[str] | None) -> bool:
         """Let only these members take part in a job; None lifts the limit. Returns whether that is
         a change."""
-        if self._limits.get(job) == members:
+        if self._allowed_members.get(job) == members:
             return False
         if members is None:
-            del self._limits[job]
+            del self._allowed_members[job]
         else:
-            self._limits[job] = members
+            self._allowed_members[job] = members
         self._make_graphs()
         self._wanted = None
         return True
@@ -113,7 +114,9 @@ class Neighbourhood:
         return self._graphs.get(job) or self._job_graph(Choice(), lambda peer: False)
 
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
-        """See `JobGraph.average_exactly`."""
+        """Also want the links of a second graph, along which a job's learners reach their exact
+        average. `but` has the peers to leave out. None removes that graph.
+        """
         self.graph(job).average_exactly(but)
         self._wanted = None
 
@@ -158,11 +161,11 @@ class Neighbourhood:
             clients_and_relays = filter(self._table.is_live, self.clients.union(own_relays))
             partners = (graph.wanted for graph in self._graphs.values())
             self._wanted = self.watched.union(
-                clients_and_relays, self._beyond_relays(self.me), *partners
+                clients_and_relays, self._beyond_relay_only(self.me), *partners
             )
         return self._wanted
 
-    def _beyond_relays(self, peer: str) -> frozenset[str]:
+    def _beyond_relay_only(self, peer: str) -> frozenset[str]:
         """Return a member's ring neighbours past the relay-only members, if there are any."""
         if not self._table.relays or not self._table.is_participant(peer):
             return frozenset()
@@ -183,7 +186,7 @@ class Neighbourhood:
 
     def links(self, peer: str) -> frozenset[str]:
         """The members that a member is linked to, on the rings and in the mixing graph."""
-        return self.observers(peer) | self._beyond_relays(peer) | self.topology.links(peer)
+        return self.observers(peer) | self._beyond_relay_only(peer) | self.topology.links(peer)
 
     def nearby(self, peer: str, places: int = 1) -> frozenset[str]:
         """The live members at most `places` positions from a peer on some ring. Only live members
@@ -224,12 +227,12 @@ class Neighbourhood:
 
     @property
     def exact(self) -> Topology | None:
-        """See `JobGraph.exact`."""
+        """The first job's graph for the exact average (`average_exactly`); None without one."""
         return self.main.exact
 
-    def _order(self, network_id: str) -> Rings:
+    def _build_rings(self, network_id: str) -> Rings:
         """Build the rings of all members in the table, as many rings as any job needs."""
-        choices = self._choice, *(choice for choice, _ in self._added.values())
+        choices = self._choice, *(choice for choice, _ in self._added_jobs.values())
         rings = Rings(network_id, max(MEMBERSHIP_RINGS, *(choice.rings for choice in choices)))
         for record in self._table.records():
             rings.add(record.peer_id)
@@ -238,22 +241,25 @@ class Neighbourhood:
     def _make_graphs(self) -> None:
         """Compute the graphs of all jobs anew."""
 
-        def trains(members: frozenset[str]) -> IsMember:
+        # `IsMember` is a function that tells whether a peer belongs to a graph.
+        def participants_among(members: frozenset[str]) -> IsMember:
             return lambda peer: peer in members and self._table.is_participant(peer)
 
         def limited(job: str, takes_part: IsMember) -> IsMember:
-            allowed = self._limits.get(job)
+            allowed = self._allowed_members.get(job)
             if allowed is None:
                 return takes_part
             return lambda peer: peer in allowed and takes_part(peer)
 
         before = self._graphs
-        self._graphs = {MAIN: self._job_graph(self._choice, limited(MAIN, self._trains))}
-        for job, (choice, members) in self._added.items():
-            self._graphs[job] = self._job_graph(choice, limited(job, trains(members)))
+        self._graphs = {MAIN: self._job_graph(self._choice, limited(MAIN, self._is_learner))}
+        for job, (choice, members) in self._added_jobs.items():
+            self._graphs[job] = self._job_graph(choice, limited(job, participants_among(members)))
         # These graphs only add links between a limited job's members. No job averages along them.
-        for job, members in self._limits.items():
-            self._graphs[f"members of {job}"] = self._job_graph(Choice(), trains(members))
+        for job, members in self._allowed_members.items():
+            self._graphs[f"members of {job}"] = self._job_graph(
+                Choice(), participants_among(members)
+            )
         # Keep each job's request for an exact average; `but` has the peers that it leaves out.
         for job in self._graphs.keys() & before.keys():
             self._graphs[job].average_exactly(before[job].but)
@@ -277,7 +283,7 @@ class Neighbourhood:
             and all(change.vanished for change in changes)
         )
 
-    def _trains(self, peer: str) -> bool:
+    def _is_learner(self, peer: str) -> bool:
         """Whether a member is live, has a learner, and does not only relay."""
         record = self._table.live_record(peer)
         return record is not None and record.learner and peer not in self._table.relays

@@ -7,7 +7,8 @@ Terms:
 - a member's *fate* is its state unless it is alive: suspect, dead, left or revoked. A fate has
   *votes*, the signatures that prove it;
 - a *live* member is alive or suspect. An *absent* member is dead or has left;
-- a *relay* is a member that only forwards connections;
+- a *relay* is here a member that only forwards connections (`relays`). Ordinary members can forward
+  connections too, for their *clients*;
 - the *digest* is a hash by which two peers compare their tables. The table is divided into *parts*
   by peer id. Each part has its own digest, so that peers exchange only the parts that differ;
 - a *fork* is a copy of a table for another simulated peer.
@@ -242,20 +243,22 @@ class Membership:
         if self.my_id in authors or sum(map(self.is_live, authors)) >= AGREEING:
             return fate
         incarnation = self._records[peer].incarnation
-        held = self._testimonies.get(peer)
-        if held is None or held.incarnation != incarnation:
+        signed = self._testimonies.get(peer)
+        if signed is None or signed.incarnation != incarnation:
             # `False` here and in the vote means that this peer reports silence, not a refused dial.
             signature = self._signer.accusation(peer, incarnation, False)
             votes = (Vote(self.my_id, incarnation, False, signature), *fate.votes)
-            held = self._testimonies[peer] = Fate(peer, incarnation, State.DEAD, votes[:MAX_VOTES])
-        return held
+            # Only the member itself can sign a leave, so a leave is passed on as a death.
+            signed = Fate(peer, incarnation, State.DEAD, votes[:MAX_VOTES])
+            self._testimonies[peer] = signed
+        return signed
 
     def holder(self, address: str) -> str | None:
         """The live member that announces this address, or None."""
         return next((p for p in self.live_ids() if address in self._records[p].addresses), None)
 
     def clients(self) -> set[str]:
-        """The members that name this peer as a relay."""
+        """The members whose records say that they are reached through this peer."""
         through_me = RELAYED + self.my_id
         return {peer for peer, record in self._records.items() if through_me in record.addresses}
 
@@ -291,14 +294,8 @@ class Membership:
             return None
         if peer in self._revocations:
             return None
-        # A different record of this peer itself comes from before a restart, or from a second
-        # process with the same key. It is never stored, but outbid with a higher incarnation.
-        # `duplicate` decides whether to do that now.
         if peer == self.my_id:
-            if not self._must_refute(record):
-                return None
-            is_due = self.duplicate.hear(record, now)
-            return self._refute(record.incarnation, by=LEAP) if is_due else None
+            return self._on_own_record(record, now)
         # Another member's record must be newer than the stored record (`held`). The exception is a
         # record that replaces an absent member's expired certificate.
         is_revived = held is not None and self._revives(held, record)
@@ -306,6 +303,7 @@ class Membership:
             return None
         if record.incarnation > MAX_HEARD_INCARNATION:
             return None
+        # An old record of a former member brings it back only as dead or left, which is no news.
         if held is None and self._reinstate(record, now):
             return None
         # Store the record. The digest covers live members only: take the old record out here, and
@@ -340,16 +338,14 @@ class Membership:
             # A claim that this peer has failed is not stored, but refuted.
             return None if self.has_left else self._refute(fate.incarnation)
         held = self._fates.get(peer)
+        # A fate replaces another only with a higher incarnation, or with a more severe state.
         if not fate.graver_than(held):
             return None
         self._fates[peer] = fate
         self.version += 1
         before = State.ALIVE if held is None else held.state
         if not fate.is_live:
-            # If the member was live until now, take it out of the digest.
-            if self._not_live_since.pop(peer, None) is None:
-                self._toggle_in_digest(record)
-            self._not_live_since[peer] = now  # inserted last: `forget` relies on this order
+            self._mark_not_live(record, now)
         # A suspicion of a later incarnation shows that the member has returned.
         elif peer in self._not_live_since:
             del self._not_live_since[peer]
@@ -364,7 +360,8 @@ class Membership:
         del self._fates[peer]
         self.version += 1
         record = self._records[peer]
-        if self._not_live_since.pop(peer, None) is not None:
+        was_dead = self._not_live_since.pop(peer, None) is not None
+        if was_dead:
             self._toggle_in_digest(record)
         return Change(record, State.ALIVE, held.state)
 
@@ -423,19 +420,25 @@ class Membership:
         for revocation in self._revocations.end(unix_s):
             self._digests.toggle_revocation(revocation)
             self.version += 1
-        # If this peer's own certificate seems to have expired too, its clock may be wrong.
+        # Keep the former members if this peer's own certificate seems to have expired too, because
+        # its clock may be wrong. `end` drops the expired ones, and tells whether there were any.
         if not self.has_expired(self.me) and self.former.end(unix_s):
             self.version += 1
 
     def _expel(self, record: Record, now: float) -> Change:
-        """Give a member the state "revoked", and take it out of the digest if it was live."""
+        """Give a member the state "revoked"."""
         peer = record.peer_id
         before = self._state_of(peer)
-        if self._not_live_since.pop(peer, None) is None:
-            self._toggle_in_digest(record)
         self._fates[peer] = Fate(peer, record.incarnation, State.REVOKED)
-        self._not_live_since[peer] = now
+        self._mark_not_live(record, now)
         return Change(record, State.REVOKED, before)
+
+    def _mark_not_live(self, record: Record, now: float) -> None:
+        """Count a member as not live from `now` on, and take it out of the digest if it was in."""
+        was_live = self._not_live_since.pop(record.peer_id, None) is None
+        if was_live:
+            self._toggle_in_digest(record)
+        self._not_live_since[record.peer_id] = now  # inserted last: `forget` relies on this order
 
     def update_me(self, **changes: Any) -> Change:
         """Change this peer's own record, and raise its incarnation by one."""
@@ -513,11 +516,20 @@ class Membership:
         except BadCertificate:  # a record that is not verified yet
             return False
 
-    def _must_refute(self, record: Record) -> bool:
-        """Whether this peer must refute a record of itself: the record differs from the current one
-        and has the same or a higher incarnation."""
+    def _on_own_record(self, record: Record, now: float) -> Change | None:
+        """Handle a record of this peer itself that another peer has sent. It is never stored.
+
+        A different record comes from before a restart, or from a second process with the same key.
+        Unless its incarnation is lower, this peer refutes it.
+        """
         current = self.me
-        return record != current and record.incarnation >= current.incarnation and not self.has_left
+        if record == current or record.incarnation < current.incarnation or self.has_left:
+            return None
+        # Two processes with one key would refute each other endlessly, so `duplicate` limits the
+        # rate. Normal changes never add as much as LEAP, so a record that outbids this refutation
+        # proves that a second process runs.
+        is_due = self.duplicate.hear(record, now)
+        return self._refute(record.incarnation, by=LEAP) if is_due else None
 
     def _refute(self, incarnation: int, *, by: int = 1) -> Change | None:
         """Refute: take an incarnation above that of a suspicion, or of a record from before a

@@ -14,9 +14,10 @@ functions `_records`, `_fates`, `_accusations` and `_revocations` filters one ki
 
 Rules kept here:
 - an item that changes nothing, because it is old or known, is dropped before its signature is
-  checked. A check takes a tenth of a millisecond, and every message arrives several times. There is
-  one exception: if a neighbour's table has an old record of a member that is dead here, that record
-  is kept unchecked, only to show that the tables disagree;
+  checked. A check takes a tenth of a millisecond, and every message arrives several times. Two such
+  items are kept unchecked: a death or departure that this peer's table has in exactly that form,
+  and an old record, from a neighbour's table, of a member that is dead here. That record only shows
+  that the tables disagree;
 - a forgery ends the link to its sender (`Forged`), because honest peers verify before they forward;
 - an accusation by an unknown observer cannot be checked, and is dropped. A record whose certificate
   is not valid now is dropped too, and so is a new accusation by a member whose certificate has
@@ -72,7 +73,8 @@ def believed(
         case SyncPage():
             records = _records(message.records, signer, table)
             fates = _fates(message.fates, signer, _Known(table, records))
-            # The exception of the first rule: these old records are kept unchecked.
+            # Keep old records of members that are gone here, unchecked. They cannot change the
+            # table, but show that the neighbour may still count these members as live.
             disputed = tuple(record for record in message.records if _is_disputed(record, table))
             return msgspec.structs.replace(message, records=records + disputed, fates=fates)
         case Revoked():
@@ -106,7 +108,8 @@ def _records(records: tuple[Record, ...], signer: Signer, table: Membership) -> 
         return tuple(
             record
             for record in records
-            # The cheap test comes first. `signer.knows` then verifies the record.
+            # The cheap test comes first. `signer.knows` then verifies the signature, and is False
+            # if the certificate is not valid now.
             if table.would_learn(record)
             and signer.knows(record)
             and not _has_revoked_issuer(record, table)
@@ -123,7 +126,9 @@ def _is_disputed(record: Record, table: Membership) -> bool:
 
 
 def _has_revoked_issuer(record: Record, table: Membership) -> bool:
-    """Whether the record belongs to an unknown member whose issuer has been revoked."""
+    """Whether the record belongs to an unknown member whose *issuer*, the member that signed its
+    certificate, has been revoked. Known members stay, but a revoked issuer must not add new ones.
+    """
     if not record.chain or not table.revocations or table.get(record.peer_id) is not None:
         return False
     return table.revocations.against(read_chain(record.chain), known=False) is not None
@@ -155,7 +160,7 @@ def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
             raise Forged(f"a goodbye that {short(fate.peer_id)} did not sign")
         return fate
     # The fate says suspect or dead. Drop it if the member is unknown, or if the fate's incarnation
-    # is ahead of the member's (the last rule). Otherwise keep it, with the votes that are valid.
+    # is ahead of the member's, which no honest peer sends. Otherwise keep it, with its valid votes.
     if record is None or fate.incarnation > record.incarnation:
         return None
     votes = tuple(v for v in fate.votes if _is_vote_valid(fate.peer_id, v, signer, known))

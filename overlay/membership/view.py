@@ -48,14 +48,14 @@ class Knowledge:
         self.graph = graph
         self.outbox = Outbox(profile.flush_s)
         self.reports: list[Report] = []
-        self._tell: Listener = lambda changes, now: None
-        self._doubted = False
+        self._listener: Listener = lambda changes, now: None
+        self._has_refuted = False
 
     def listen(self, tell: Listener) -> None:
         """Register the function that is called as `tell(changes, now)` after each change of the
         table.
         """
-        self._tell = tell
+        self._listener = tell
 
     def remember(self, members: Iterable[Member], now: float) -> None:
         """Load the member table that was stored before a restart, without forwarding it.
@@ -68,12 +68,13 @@ class Knowledge:
                 continue
             record = member.record
             state = member.state
-            self.table.former.pop(record.peer_id)
+            self.table.former.pop(record.peer_id)  # or `merge` would bring it back as absent
             gone = Fate(record.peer_id, record.incarnation, state) if not member.is_live else None
             self.recall(record, gone, now)
 
     def remember_former(self, former: Iterable[Absent], now: float) -> None:
         """Load the former members that were stored before a restart."""
+        # The table keeps its former members in order, the longest absence first.
         for member, absent_s in sorted(former, key=lambda absent: -absent.absent_s):
             if self.table.get(member.record.peer_id) is None:
                 self.table.former.add(member, now - absent_s)
@@ -89,7 +90,7 @@ class Knowledge:
         """Merge a member's record. `source` is the neighbour that sent it ('' if none did)."""
         change = self.table.merge(record, now)
         if change is not None:
-            self._take(change, source, now)
+            self._spread_record(change, source, now)
 
     def judge(self, fates: Iterable[Fate], source: str, now: float, *, tell: bool = True) -> None:
         """Apply fates to the table. `source` is the neighbour that sent them, or ''. With
@@ -97,11 +98,13 @@ class Knowledge:
         """
         changes = self.table.judge_many(fates, now)
         me = self.table.my_id
+        # The table answers a fate of this peer itself with a new record, so a change about this
+        # peer is a refutation.
         refutations = [change for change in changes if change.record.peer_id == me]
         others = [c for c in changes if c.record.peer_id != me] if refutations else changes
-        if refutations:  # each was refuted; the last refutation has the highest incarnation
-            self._doubted = True
-            self._take(refutations[-1], "", now)
+        if refutations:  # the last one has the highest incarnation, and replaces the others
+            self._has_refuted = True
+            self._spread_record(refutations[-1], "", now)
         if tell:
             self.outbox.add_fates([self.table.fates[c.record.peer_id] for c in others], source)
         self._follow(others, now)
@@ -113,13 +116,13 @@ class Knowledge:
 
     def take_doubted(self) -> bool:
         """Whether this peer had to refute a claim about itself since the last call."""
-        doubted = self._doubted
-        self._doubted = False
-        return doubted
+        has_refuted = self._has_refuted
+        self._has_refuted = False
+        return has_refuted
 
     def describe_me(self, now: float, **changes: Any) -> None:
         """Change this peer's own record, and broadcast it."""
-        self._take(self.table.update_me(**changes), "", now)
+        self._spread_record(self.table.update_me(**changes), "", now)
 
     def revoke(self, revocation: Revocation, source: str, now: float) -> list[str] | None:
         """Exclude a member. Returns the ids of the newly excluded members, or None if the
@@ -150,7 +153,7 @@ class Knowledge:
         about = {"peer": peer, "name": record.name} if record is not None else {}
         self.reports.append(Report(kind, {**about, **data}))
 
-    def _take(self, change: Change, source: str, now: float) -> None:
+    def _spread_record(self, change: Change, source: str, now: float) -> None:
         """Queue a changed record for the neighbours, and update the graphs."""
         # This peer's refutation goes to all neighbours, including the one that sent the claim.
         is_own = change.record.peer_id == self.table.my_id
@@ -158,10 +161,13 @@ class Knowledge:
         self._follow([change], now)
 
     def _follow(self, changes: list[Change], now: float) -> None:
+        """Pass changes of the table to the graphs and the listener, and report new states."""
         self.graph.follow(changes)
-        self._tell(changes, now)
+        self._listener(changes, now)
         for change in changes:
             record, state, before = change
+            # `unchecked` marks an absence that was only copied from a neighbour's table. This
+            # change supersedes that entry.
             self.table.unchecked.discard(record.peer_id)
             if state is before or record.peer_id == self.table.my_id:
                 continue
