@@ -10,9 +10,10 @@ Each connection has its own task, which catches all its errors. So a misbehaving
 connection, and causes no other harm. These tasks and one timer call the machine. Its effects are
 performed at once and never wait: if a link's queue of messages is full, the link ends instead.
 
-A *relay* is a member that only forwards connections. Relays are hidden from the host: `members`,
-`links`, `graph.wanted`, the mixing graphs, notes, blobs, and the events about members and links
-leave them out. Only `table`, `all_links` and the events `relay.*` show them.
+Every member can forward connections between two others (`limit_relaying`). A *relay* is here a
+member that does nothing else. Relays are hidden from the host: `members`, `links`, `graph.wanted`,
+the mixing graphs, notes, blobs, and the events about members and links leave them out. Only
+`table`, `all_links` and the events `relay.*` show them.
 """
 
 from __future__ import annotations
@@ -226,8 +227,8 @@ class Overlay:
         """
         self._resources.relayed = connections
         self._machine.reach.passes_on = connections > 0
-        # Close the links of the members that use this peer as their relay, so that they choose
-        # other relays.
+        # Close the links of the members that are reached through this peer (its `clients`), so that
+        # they choose other members for that.
         if not connections:
             for peer in self.graph.clients.intersection(self.all_links):
                 self.all_links[peer].close("passes on no connections any more")
@@ -259,7 +260,7 @@ class Overlay:
         FetchFailed.
         """
         assembly = None  # the part of the blob that has arrived before an interruption
-        lost = None  # the data link on which that has happened
+        lost = None  # the data link on which the interruption has happened
         while True:
             data = await self._data_link(peer, lost)
             try:
@@ -334,7 +335,7 @@ class Overlay:
         again.
         """
         for link in list(self.all_links.values()):
-            end = local_end(link.socket.stream)
+            end = local_end(link.socket.stream)  # (host, port)
             if end is not None and not is_local(end[0]):
                 link.scope.cancel()
 

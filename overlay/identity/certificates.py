@@ -50,12 +50,13 @@ Chain = tuple[bytes, ...]
 
 LIFETIME_S = 90 * 86400.0  # the default validity of a member's certificate
 AUTHORITY_YEARS = 20
+AUTHORITY_PATH_LENGTH = 1
 BACKDATED = datetime.timedelta(days=7)
 # A member's certificate has about 400 bytes, and a chain two of them.
 MAX_CERTIFICATE_BYTES = 2048
 MAX_SITE = 64  # characters (RFC 5280, ub-organization-name)
-ORGANIZATION = bytes.fromhex("060355040a")  # the OID of that attribute, in DER
-# The OID of the attribute "title", in DER.
+# The DER bytes that identify two attributes (their OIDs): "organization" and "title".
+ORGANIZATION = bytes.fromhex("060355040a")
 TITLE = bytes.fromhex("060355040c")
 RELAY = "relay"  # the title in a relay's certificate
 
@@ -89,7 +90,7 @@ def found_authority(key: Ed25519PrivateKey) -> bytes:
     name = _name(key_id(key), "authority")
     now = datetime.datetime.now(datetime.UTC)
     end = now + datetime.timedelta(days=365 * AUTHORITY_YEARS)
-    return _build(name, name, key.public_key(), key, now, end, path_length=1)
+    return _build(name, name, key.public_key(), key, now, end, path_length=AUTHORITY_PATH_LENGTH)
 
 
 def certify(
@@ -270,16 +271,16 @@ def _contents_of(parsed: tuple[x509.Certificate, ...]) -> Certified:
             raise BadCertificate("malformed", "a certificate of another kind of key")
         issuers.append(key_id(their_key))
     return Certified(
-        key_id(key),
-        public_bytes(key),
-        role,
-        # `begins_at` and `expires_at`: a chain is valid while all its certificates are valid.
-        max(certificate.not_valid_before_utc.timestamp() for certificate in parsed),
-        min(certificate.not_valid_after_utc.timestamp() for certificate in parsed),
-        tuple(issuers),
+        peer_id=key_id(key),
+        public_key=public_bytes(key),
+        role=role,
+        # A chain is valid while all its certificates are valid.
+        begins_at=max(certificate.not_valid_before_utc.timestamp() for certificate in parsed),
+        expires_at=min(certificate.not_valid_after_utc.timestamp() for certificate in parsed),
+        issuers=tuple(issuers),
         # A site's name is printed in terminals, so a long or unprintable name is ignored.
-        site if len(site) <= MAX_SITE and site.isprintable() else "",
-        any(title.value == RELAY for title in titles),  # `is_relay`
+        site=site if len(site) <= MAX_SITE and site.isprintable() else "",
+        is_relay=any(title.value == RELAY for title in titles),
     )
 
 
@@ -369,7 +370,7 @@ def _build(
             critical=False,
         )
     )
-    if path_length != 1:  # all but the authority itself are used for TLS
+    if path_length != AUTHORITY_PATH_LENGTH:  # all but the authority itself are used for TLS
         purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
     certificate = builder.sign(issuer_key, None)

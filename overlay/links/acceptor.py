@@ -6,7 +6,11 @@ There are four paths:
 - a *data link* accompanies a control link, and transfers tensors;
 - on a *relay* connection, this peer forwards bytes between two other members that cannot dial each
   other;
-- *enrolment* gives a new peer its certificate.
+- *enrolment* gives a new peer its certificate. Only an *issuer*, a member with the right to sign
+  certificates, can do that. Other members forward the new peer to an issuer.
+
+`links.step` reports an event to the *machine* (`overlay.machine`), which makes the overlay's
+decisions without I/O.
 
 Rules kept here:
 - until its handshake is complete, a connection has a deadline, and takes one of a limited number of
@@ -102,6 +106,10 @@ class Acceptor:
         pending: Pending,
         way: Way,
     ) -> None:
+        """Perform the TLS and websocket handshakes, and run the handler of the requested path.
+        `scope` has the handshake's deadline, and `pending` is the connection's slot.
+        """
+
         # The handler of each path calls this once it has accepted the caller. That lifts the
         # deadline and frees the connection's slot.
         def handshake_done() -> None:
@@ -141,10 +149,10 @@ class Acceptor:
         caller without a certificate may only enrol.
         """
         may_link = connected.peer_id or not self._links.transport.secured
-        links: tuple[str, ...] = (CONTROL_PATH, DATA_PATH) if may_link else ()
+        paths: tuple[str, ...] = (CONTROL_PATH, DATA_PATH) if may_link else ()
         if connected.peer_id:
-            links = (*links, RELAY_PATH)
-        return links if self._registrar is None else (*links, ENROL_PATH)
+            paths = (*paths, RELAY_PATH)
+        return paths if self._registrar is None else (*paths, ENROL_PATH)
 
     async def _accept_control(
         self,
@@ -163,23 +171,7 @@ class Acceptor:
         links = self._links
         machine = self._links.machine
         peer = hello.record.peer_id
-        # Four checks follow, and the first refusal wins. First: is there a protocol version that
-        # both peers speak? If not, also report the conflict to this peer's owner.
-        if refuse := version_refusal(hello, machine.table.me):
-            links.speaks_otherwise(
-                verified_id or peer, hello.record.name, hello.oldest or hello.version, hello.version
-            )
-        # Second: is the member record in the hello the caller's own, with a valid certificate?
-        refuse = refuse or check_author(hello.record, verified_id, links.signer)
-        # Third: is the caller still banned for having exceeded a limit?
-        if refuse is None and (wait_s := links.penalty_s(peer)):
-            reason = f"you exceeded a limit of this peer; it refuses you for {wait_s} s"
-            refuse = Refuse("busy", reason)
-        # Fourth: may the caller link to this peer's network? `is_adopting` means that another
-        # handshake is under way in which this peer may change its network.
-        now = trio.current_time()
-        is_adopting = links.adopting > 0
-        refuse = refuse or refusal(hello, machine, is_adopting=is_adopting, now=now)
+        refuse = self._check_hello(hello, verified_id)
         if refuse is not None:
             # "homeless" means that this peer has no network yet. If the other peer has none either,
             # the two compare their ids to decide which of them founds the network.
@@ -195,6 +187,28 @@ class Acceptor:
         await socket.send(CONTROL.encode(make_welcome(machine, links.instance)))
         handshake_done()
         await links.run(socket, hello.link_id, hello, way)
+
+    def _check_hello(self, hello: Hello, verified_id: str) -> Refuse | None:
+        """Return the first reason to refuse a caller's control link, or None to accept it."""
+        links = self._links
+        peer = hello.record.peer_id
+        # Both peers need a common protocol version. Without one, also tell this peer's owner.
+        if refuse := version_refusal(hello, links.machine.table.me):
+            oldest_version = hello.oldest or hello.version
+            links.speaks_otherwise(
+                verified_id or peer, hello.record.name, oldest_version, hello.version
+            )
+            return refuse
+        # The member record in the hello must be the caller's own, with a valid certificate.
+        if refuse := check_author(hello.record, verified_id, links.signer):
+            return refuse
+        if wait_s := links.penalty_s(peer):
+            reason = f"you exceeded a limit of this peer; it refuses you for {wait_s} s"
+            return Refuse("busy", reason)
+        # The machine's own reasons remain, such as another network, a revoked caller or a duplicate
+        # link. `is_adopting` means that this peer may change its network in another handshake.
+        is_adopting = links.adopting > 0
+        return refusal(hello, links.machine, is_adopting=is_adopting, now=trio.current_time())
 
     async def _accept_data(
         self,

@@ -43,6 +43,7 @@ from overlay.wire.messages import (
     CONTROL,
     CONTROL_PATH,
     MAX_CONTROL_BYTES,
+    Hello,
     Refuse,
     Revoked,
     Welcome,
@@ -96,13 +97,14 @@ class Connector:
     def __init__(self, links: LiveLinks) -> None:
         self.failures: dict[str, DialFailure] = {}  # by target, until a dial of it succeeds
         self._links = links
+        # By address: the calls of `join` that wait for the dial's error, or for the peer's id.
         self._joins: dict[str, list[trio.MemorySendChannel[JoinFailed | str]]] = {}
-        self._unanswered: set[str] = set()  # targets that hung up after the last hello
+        self._hung_up: set[str] = set()  # targets that did not answer the last hello
 
     async def join(self, address: str) -> str:
         """Connect to the peer at `address`; returns its id. Raises JoinFailed. While this peer has
         no link at all, it keeps dialling the address after a failure."""
-        split_address(address)
+        split_address(address)  # raises ValueError for a malformed address
         send, receive = trio.open_memory_channel[JoinFailed | str](1)
         self._joins.setdefault(address, []).append(send)
         self._links.step(Join((address,)))
@@ -112,7 +114,13 @@ class Connector:
         return answer
 
     async def dial(self, dial: Dial) -> None:
-        """Try the addresses in order, and run the first link that opens until it ends."""
+        """Try the addresses in order, and run the first link that opens until it ends.
+
+        If no link opens, report one outcome for the whole dial:
+        - "declined" if the peer has answered, and one of the two peers has rejected the link;
+        - "refused" if the port was closed at all direct addresses, which is evidence of a crash;
+        - "unreachable" otherwise.
+        """
         outcomes: set[DialOutcome] = set()
         reason = "has no address"
         crossed = False
@@ -147,6 +155,7 @@ class Connector:
                 reason = "internal error"
         outcome = outcomes.pop() if len(outcomes) == 1 else "unreachable"
         log.debug("dial of %s: %s: %s", short(dial.target), outcome, reason)
+        # Crossed dials are no failure for the user, because the other peer's dial makes the link.
         self._keep_failure(dial.target, [] if crossed else errors)
         self._links.step(DialFailed(dial.target, outcome, reason, crossed))
         self._answer_join(dial.target, JoinFailed(outcome, reason))
@@ -156,9 +165,10 @@ class Connector:
         self.failures.pop(target, None)
         if not errors:
             return
-        ranked = sorted(errors, key=_is_silence)
+        ranked = sorted(errors, key=_is_silence)  # False sorts first, so silence comes last
         causes = list(dict.fromkeys(str(error)[:MAX_CAUSE_LENGTH] for error in ranked))
-        self.failures[target] = DialFailure("; ".join(causes[:MAX_CAUSES]), _is_silence(ranked[0]))
+        may_be_off = all(map(_is_silence, errors))
+        self.failures[target] = DialFailure("; ".join(causes[:MAX_CAUSES]), may_be_off)
         if len(self.failures) > MAX_FAILURES:
             del self.failures[next(iter(self.failures))]
 
@@ -171,6 +181,7 @@ class Connector:
             with suppress(OSError, ValueError, DialRefused, HandshakeFailed):
                 connected = await self._links.network.connect(address)
                 await trio.aclose_forcefully(connected.stream)
+                # The id is '' in a network without certificates.
                 if connected.peer_id in ("", effect.peer):
                     self._links.step(Reached(effect.peer))
 
@@ -185,6 +196,7 @@ class Connector:
             self._links.network, address, path=CONTROL_PATH, max_message_bytes=MAX_CONTROL_BYTES
         )
         with trio.CancelScope() as scope:
+            # `dial_delay_s` is the extra time that this process needs if it is overloaded.
             scope.relative_deadline = dial.timeout_s + self._links.machine.dial_delay_s
             async with connection as (socket, verified_id):
                 if is_wrong_member(dial.target, verified_id, self._links.machine.table):
@@ -196,9 +208,9 @@ class Connector:
                         # The link that the join has asked for exists already.
                         self._answer_join(dial.target, verified_id)
                     raise
-                scope.deadline = float("inf")
+                scope.deadline = float("inf")  # the timeout limits the handshake, not the link
                 peer = welcome.record.peer_id
-                self._check_penalty(peer)
+                self._check_penalty(peer)  # again, because the target may be only an address
                 self._answer_join(dial.target, peer)
                 self.failures.pop(dial.target, None)
                 await self._links.run(
@@ -225,32 +237,23 @@ class Connector:
         hello = make_hello(
             machine, instance=links.instance, link_id=link_id, adopting=adopting, now=now
         )
-        forced_version = FIRST_VERSION if target in self._unanswered else None
-        self._unanswered.discard(target)
+        # Count this handshake, so that the acceptor knows that this peer's network may change. Two
+        # peers that dial each other could otherwise each join the other's network.
         links.adopting += int(adopting)
         try:
-            await socket.send(CONTROL.encode(hello, forced_version))
-            answer = CONTROL.decode(await socket.receive())
-        except ConnectionLost:
-            if forced_version is None:
-                self._unanswered.add(target)
-            raise
+            answer = await self._send_hello(hello, target, socket)
         finally:
             links.adopting -= int(adopting)
         if isinstance(answer, Refuse):
-            if answer.kind == "version" and (spoken := read_versions(answer.reason)):
-                address = "" if is_id(target) else target
-                links.speaks_otherwise(verified_id or target, address, *spoken)
-            # These refusals mean that another peer than the target answers at its address.
-            if answer.kind in ("self", "network") and is_id(target):
-                raise HandshakeFailed(answer.reason)
-            raise Declined(answer)
+            raise self._error_for(answer, target, verified_id)
         if not isinstance(answer, Welcome):
             raise HandshakeFailed("the answer to the hello is not a welcome")
         if answer.record.peer_id == machine.table.my_id:
             raise HandshakeFailed("the other peer uses this peer's id")
         # Another link may have given this peer a network in the meantime.
         adopting = adopting and links.may_adopt()
+        # This peer may reject the link too: if the other peer's certificate is not valid now, or if
+        # that peer is revoked, belongs to another network, or has a link already.
         refuse = check_author(answer.record, verified_id, links.signer)
         refuse = refuse or objection(answer, machine, adopting=adopting, now=trio.current_time())
         if refuse is not None:
@@ -258,6 +261,32 @@ class Connector:
         if adopting:
             links.adopt(answer.network)
         return answer, link_id
+
+    async def _send_hello(self, hello: Hello, target: str, socket: WebSocket) -> object:
+        """Send the hello, and return the decoded answer. If the target hangs up instead, it may be
+        a very old release, so the next hello to it is encoded in FIRST_VERSION.
+        """
+        forced_version = FIRST_VERSION if target in self._hung_up else None
+        self._hung_up.discard(target)
+        try:
+            await socket.send(CONTROL.encode(hello, forced_version))
+            return CONTROL.decode(await socket.receive())
+        except ConnectionLost:
+            if forced_version is None:
+                self._hung_up.add(target)
+            raise
+
+    def _error_for(self, answer: Refuse, target: str, verified_id: str) -> Exception:
+        """Return the error to raise for a refusal. Tell the owner of a conflict of versions."""
+        # The text of such a refusal names the oldest and the newest version that its author speaks.
+        if answer.kind == "version" and (spoken := read_versions(answer.reason)):
+            address = "" if is_id(target) else target
+            self._links.speaks_otherwise(verified_id or target, address, *spoken)
+        # This peer itself, or a peer of another network, answers at the member's address. So the
+        # member has not declined, and its other addresses are still worth a try.
+        if answer.kind in ("self", "network") and is_id(target):
+            return HandshakeFailed(answer.reason)
+        return Declined(answer)
 
     def _handle_refusal(self, answer: Refuse, target: str) -> None:
         """Use what a refusal carries: the other peer's candidacy for founding a network, or proof
@@ -268,6 +297,7 @@ class Connector:
             links.step(MetHomeless(answer.candidacy, target))
         revocation = answer.revocation
         if revocation is not None and revocation.peer_id == links.machine.table.my_id:
+            # `believed` checks the signature, and drops a revocation that is known or has ended.
             with suppress(Forged):
                 verified = believed(Revoked((revocation,)), links.signer, links.machine.table)
                 if isinstance(verified, Revoked) and verified.revocations:

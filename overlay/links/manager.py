@@ -4,7 +4,10 @@ messages, and passes them on.
 Messages about membership go to the *machine* (`overlay.machine`), which makes the overlay's
 decisions without I/O. *Notes*, the opaque messages about training, go to the *listener*, the
 program above the overlay. A *blob* is a large value, such as a model, which a neighbour fetches
-over a second connection, the *data link*. A *relay* is a member that only forwards connections.
+over a second connection, the *data link*.
+
+Every member can forward connections between two others (`LiveLinks.relay`). A *relay-only* member
+does nothing else; `is_relay` marks such a member.
 
 Rules kept here:
 - received messages are decoded, counted (`rate_limits`) and verified
@@ -12,8 +15,8 @@ Rules kept here:
 - malformed messages, forged signatures and too many messages end the link, and do no other harm.
   The peer is told the reason, and is refused for a while (`penalties`);
 - the link to a member ends when the member's certificate expires;
-- the listener is not told of a link to a relay. A relay's notes are dropped, and it gets no data
-  link.
+- the listener is not told of a link to a relay-only member. That member's notes are dropped, and it
+  gets no data link.
 """
 
 from __future__ import annotations
@@ -115,7 +118,6 @@ class LiveLinks:
         self.instance = secrets.token_bytes(16)  # identifies this run of the process
         self.adopting = 0  # handshakes in progress in which this peer may change its network
         self.meter = Meter()  # counts the bytes of all links
-        # Every member can forward connections for others, not only a member that is a relay.
         self.relay = Relay(self.network, self.by_peer, self._may_call, resources)
         self.data = DataLinks(self, listener.provide, profile.dial_timeout_s, resources)
         self._listener = listener
@@ -132,6 +134,7 @@ class LiveLinks:
         """
         link = self.by_peer.get(peer)
         record = self.machine.table.live_record(peer)
+        # `link.address` is what this peer has dialled; '' if the other peer has dialled.
         if link is not None and link.address and link.way == "direct":
             return (link.address,)
         if record is None or (only_reached and not self.machine.reach.is_reached(peer)):
@@ -139,7 +142,9 @@ class LiveLinks:
         return record.own_addresses
 
     async def _ring(self, peer: str) -> trio.abc.Stream:
-        """Call `Relay.ring`. This method exists because `network` is created before `relay`."""
+        """Ask a neighbour to dial this peer, and return that connection. This method exists because
+        `network` is created before `relay`.
+        """
         return await self.relay.ring(peer)
 
     def ways_to(self, peer: str) -> list[str]:
@@ -153,6 +158,7 @@ class LiveLinks:
             ways.append(link.address)
         elif link is not None and link.way == "direct" and self.transport.secured:
             # The neighbour has dialled this peer, so it can be asked over the link to dial again.
+            # An address with this peer itself as the relay stands for that (`_ring`).
             ways.append(relayed_address(self.machine.table.my_id, peer))
         ways += self.machine.reach.ways_to(peer, record.addresses)
         # NOWHERE is the address of a member that accepts no connections.
@@ -163,10 +169,10 @@ class LiveLinks:
         first.
         """
         table = self.machine.table
-        version, issuers = self._issuers
+        cached_version, issuers = self._issuers
         # The list is cached, because strangers can trigger this call, and reading all certificates
         # is slow.
-        if version != table.version:
+        if cached_version != table.version:
             roles = {r.peer_id: read_chain(r.chain).role for r in table.live() if r.chain}
             issuers = [p for p, role in roles.items() if role != "member" and p != table.my_id]
             issuers.sort(key=lambda peer: roles[peer] != "founder")
@@ -179,7 +185,7 @@ class LiveLinks:
         return self.by_peer.pop(peer, None)
 
     def _may_call(self, peer: str) -> bool:
-        """Check whether `peer` may use this peer as a relay."""
+        """Check whether this peer forwards connections for `peer`."""
         return self.machine.table.is_live(peer) and not self.penalty_s(peer)
 
     def may_adopt(self) -> bool:
@@ -285,12 +291,13 @@ class LiveLinks:
     def _needs_data_link(self, link: Link, record: Record) -> bool:
         """Whether a new link gets a data link at once. `record` describes the other peer."""
         me = self.machine.table.me
-        # An older member does not know that this peer is a relay, and asks it for blobs. It would
+        # There is no data link if either end is relay-only, with one exception. A member of an
+        # older version does not know that this peer is relay-only, and asks it for blobs. It would
         # wait for a data link, so it gets one, on which its requests are declined.
         if link.is_relay or (is_relay(me.chain) and link.version >= RELAYS_SINCE):
             return False
-        # One training peer is enough, because the peer that submitted a job serves its pretrained
-        # model even if it does not train.
+        # `learner` says whether a member can train. One such end is enough, because the peer that
+        # submitted a job serves its pretrained model even if it does not train.
         return record.learner or me.learner
 
     async def watch_certificates(self) -> None:
@@ -327,19 +334,20 @@ class LiveLinks:
             raise WireError("a handshake message after the handshake")
         now = trio.current_time()
         if exceeded := link.rates.count_message(type(message), len(data), now):
-            # Too many rings are the fault of the members that call through the relay. So drop the
-            # message, but keep the link.
+            # A Ring says that a third member wants to connect through this neighbour. Too many of
+            # them are that member's fault, so drop the message, but keep the link.
             if isinstance(message, Ring):
                 return
             raise WireError(exceeded)
         match message:
             case Ring():
-                # A Ring says that a member wants to connect through this neighbour. Rings for hole
-                # punching have a further limit; `count` returns a text if that is exceeded.
-                if not (message.punched and link.rates.count(PUNCH, 1, now)):
+                # Rings for hole punching have a further limit. `count` returns a text if that is
+                # exceeded.
+                is_over_limit = message.punched and link.rates.count(PUNCH, 1, now)
+                if not is_over_limit:
                     self.relay.on_ring(link.peer, message)
             case Note():
-                self.machine.heard(link.peer, now)
+                self.machine.heard(link.peer, now)  # a note shows that its sender is alive
                 if not link.is_relay:
                     self._listener.note(link.peer, message.body)
             case Clock():

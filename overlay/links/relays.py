@@ -74,7 +74,7 @@ log = logging.getLogger("gossipd.overlay")
 T = TypeVar("T")
 M = TypeVar("M")
 
-RING_S = 1.5  # how long a relay waits for the target; a caller waits 2 s at least
+RING_S = 1.5  # how long a relay waits for the target; less than a caller's timeout (2 s or more)
 MEMBERS_PART = 4  # one member gets at most 1 / MEMBERS_PART of a relay's connections
 MAX_RINGS = 16  # the most rings that this peer answers at a time; more are ignored
 COPY_BYTES = 64 * 1024  # each connection may buffer this many bytes in each direction
@@ -110,7 +110,7 @@ class RelayedNetwork:
         self.punches = True
 
     async def connect(self, address: str) -> PeerStream:
-        """See Network."""
+        """Connect to a direct, relayed or punched address, and start TLS with the peer there."""
         relay, target = split_relayed(address)
         if not relay:
             return await self._network.connect(address)
@@ -118,8 +118,10 @@ class RelayedNetwork:
             return await self._network.secure(await self.open_stream(address))
         # The address is `punch://…`. No stream means that both peers are behind the same router.
         self._check_punching()
-        stream = await self._ask(relay, partial(_meet, Call(target, punched=True)))
-        return await (self._neighbour(target) if stream is None else self._network.secure(stream))
+        stream = await self._talk_to_relay(relay, partial(_meet, Call(target, punched=True)))
+        if stream is None:
+            return await self._connect_locally(target)
+        return await self._network.secure(stream)
 
     async def open_stream(self, address: str) -> trio.abc.Stream:
         """Connect to a direct or relayed address without starting TLS. Raises DialRefused or
@@ -128,7 +130,7 @@ class RelayedNetwork:
         if relay == self._my_id:
             return await self._ring(target)
         if relay:
-            return await self._ask(relay, partial(_call, target))
+            return await self._talk_to_relay(relay, partial(_call, target))
         if not isinstance(self._network, Tls):
             raise OSError("this peer has no certificate")
         return await self._network.open_stream(address)
@@ -137,9 +139,10 @@ class RelayedNetwork:
         if not self.punches:
             raise OSError("this peer is outbound only")
 
-    async def _neighbour(self, target: str) -> PeerStream:
+    async def _connect_locally(self, target: str) -> PeerStream:
         """Connect to a member behind the same router, at its own addresses. Raises OSError."""
-        for address in self._addresses(target, False):
+        only_reached = False  # also try addresses that this peer has never reached
+        for address in self._addresses(target, only_reached):
             with suppress(OSError, DialRefused, HandshakeFailed):
                 connected = await self._network.connect(address)
                 if connected.peer_id == target:
@@ -159,9 +162,9 @@ class RelayedNetwork:
         )
         # Use only addresses that this peer has reached before. Otherwise a malicious relay could
         # make it dial any host.
-        return await self._ask(relay, talk, only_reached=True)
+        return await self._talk_to_relay(relay, talk, only_reached=True)
 
-    async def _ask(
+    async def _talk_to_relay(
         self,
         relay: str,
         talk: Callable[[WebSocket], Awaitable[T]],
@@ -195,6 +198,7 @@ async def _call(target: str, socket: WebSocket) -> trio.abc.Stream:
     """Call a member; returns the connection to it, without TLS."""
     await socket.send(RELAY.encode(Call(target)))
     _check(RELAY.decode(await socket.receive()), Joined)
+    # Take the TCP connection from below the websocket and its TLS. It must outlive the websocket.
     stream = await leave_tls(socket)
     socket.keep_open()
     return stream
@@ -220,12 +224,13 @@ async def _meet(message: Call | Pick, socket: WebSocket) -> trio.abc.Stream | No
     await socket.send(RELAY.encode(message))
     meet = _check(RELAY.decode(await socket.receive()), Meet)
     local = local_end(socket.stream)
-    if not meet.host:
+    if not meet.host:  # the relay sees both peers at the same address
         return None
-    relay = remote_end(socket.stream)
-    if local is None or relay is None:
+    relay_end = remote_end(socket.stream)
+    if local is None or relay_end is None:
         raise OSError("this connection has no port")
-    if not may_meet(meet.host, relay[0]):
+    relay_host, _ = relay_end
+    if not may_meet(meet.host, relay_host):
         raise OSError(f"the relay names {meet.host}, which it cannot have seen")
     return await punch(local, (meet.host, meet.port))
 
@@ -237,6 +242,7 @@ def may_meet(host: str, relay: str) -> bool:
     """
     address = ipaddress.ip_address(host)
     is_odd = address.is_loopback or address.is_multicast or address.is_unspecified
+    # A connection from a private address can reach only a relay that has a private address too.
     return not is_odd and (is_private(relay) or not is_private(host))
 
 
@@ -279,11 +285,11 @@ class Relay:
         self,
         network: RelayedNetwork,
         links: dict[str, Link],
-        is_member: Callable[[str], bool],
+        may_call: Callable[[str], bool],
         resources: Resources,
     ) -> None:
-        """`links` has the live links by peer. `is_member` tells whether a peer may call."""
-        self._is_member = is_member
+        """`links` has the live links by peer. `may_call` tells whether a peer may call."""
+        self._may_call = may_call
         self._network = network
         self._links = links
         self._resources = resources
@@ -341,14 +347,14 @@ class Relay:
                 nursery.start_soon(answer, relay, ring)
 
     async def serve(
-        self, socket: WebSocket, message: object, peer: str, done: Callable[[], None]
+        self, socket: WebSocket, message: object, peer: str, handshake_done: Callable[[], None]
     ) -> None:
         """Serve a connection from the member `peer`, whose first message is a Call or a Pick.
-        `done` is called to lift the handshake's time limit.
+        `handshake_done` is called to lift the handshake's time limit.
         """
         match message:
             case Call():
-                await self._serve_caller(socket, message, peer, done)
+                await self._serve_caller(socket, message, peer, handshake_done)
             case Pick():
                 # Hand the target's connection to the task that serves the call. This task must stay
                 # until the call ends, because returning would close the connection.
@@ -357,7 +363,7 @@ class Relay:
                     raise HandshakeFailed("no caller waits for this peer")
                 waiting.socket = socket
                 waiting.arrived.set()
-                done()
+                handshake_done()
                 await waiting.ended.wait()
             case _:
                 raise HandshakeFailed("the first message is no call")
@@ -368,6 +374,7 @@ class Relay:
         """
         if target not in self._links:
             raise OSError(f"no link to {short(target)}")
+        # `count` counts one event, and returns a text if that exceeds the rate limit.
         if self._rates.of(target).count(Ring, 1, trio.current_time()):
             raise OSError(f"too many calls to {short(target)}")
         waiting = _Waiting(target)
@@ -395,7 +402,7 @@ class Relay:
             self._waiting.pop(token, None)
 
     async def _serve_caller(
-        self, socket: WebSocket, call: Call, caller: str, done: Callable[[], None]
+        self, socket: WebSocket, call: Call, caller: str, handshake_done: Callable[[], None]
     ) -> None:
         """Ring the target of a call. Then join the two connections until one of them ends or, for
         hole punching, only tell each peer the other's address.
@@ -412,9 +419,11 @@ class Relay:
             elif call.punched:
                 await self._introduce(socket, waiting.socket)
             else:
+                # `leave_tls` only returns the TCP connections below. `Joined` is still sent with
+                # TLS, as the last message of the caller's session.
                 streams = await leave_tls(socket), await leave_tls(waiting.socket)
                 await socket.send(RELAY.encode(Joined()))
-                done()
+                handshake_done()
                 await self._join(*streams)
         finally:
             waiting.ended.set()
@@ -425,13 +434,12 @@ class Relay:
         max_connections = self._resources.relayed
         if target not in self._links:
             return "has no link to that peer"
-        if not self._is_member(caller):
+        if not self._may_call(caller):
             return "does not know you yet"
         if self._callers.total() >= max_connections:
             return "has too many connections"
         has_whole_share = self._callers[caller] >= math.ceil(max_connections / MEMBERS_PART)
         now = trio.current_time()
-        # `count` counts one event, and returns a text if that exceeds the rate limit.
         if has_whole_share or self._rates.of(caller).count(CALL, 1, now):
             return "has too many connections of you"
         if self._rates.of(target).count(Ring, 1, now):
@@ -458,26 +466,27 @@ class Relay:
                 nursery.start_soon(tell, caller, target_end)
                 nursery.start_soon(tell, target, caller_end)
 
-    async def _join(self, caller: trio.abc.Stream, callee: trio.abc.Stream) -> None:
+    async def _join(self, caller: trio.abc.Stream, target: trio.abc.Stream) -> None:
         """Copy bytes between two connections in both directions, until one of them ends."""
-        ends = end_of(caller), end_of(callee)
+        # An `End` wraps a connection, so that it reads and writes without waiting.
+        ends = end_of(caller), end_of(target)
 
-        async def pass_on(source: End, target: End) -> None:
+        async def pass_on(source: End, sink: End) -> None:
             with suppress(OSError, trio.ClosedResourceError):
                 while True:
                     await source.readable()
-                    # `size` is 0 at the end of the stream, and None if there were no data after
-                    # all.
                     size = source.read_into(self._buffer)
-                    if size == 0:
+                    if size == 0:  # the end of the stream
                         break
+                    if size is None:  # there were no data after all
+                        size = 0
                     # Copy the data out of the shared buffer before the next `await`.
-                    data = memoryview(bytes(self._buffer[: size or 0]))
+                    data = memoryview(bytes(self._buffer[:size]))
                     # Wait for the bandwidth limit, and then write until nothing is left.
                     await self._resources.upload.pay(len(data))
-                    while data := data[target.write(data) :]:
-                        await target.writable()
-                    self.passed_bytes += size or 0
+                    while data := data[sink.write(data) :]:
+                        await sink.writable()
+                    self.passed_bytes += size
             nursery.cancel_scope.cancel()
 
         try:

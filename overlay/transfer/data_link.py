@@ -4,7 +4,8 @@ websocket.
 This websocket is the *data link*. A blob is named by a *scope* (such as a job), a *stream* (a
 series of blobs within the scope) and a *version* (its number in the stream). Its *layout* is a text
 that identifies the structure of the data. A *fetch* is the download of one blob, and an *upload* is
-the other end's answer to it. Want, Offer, Chunk, Accept, Again and Finish are messages.
+the other end's answer to it. Want, Offer, Decline, Chunk, Accept, Again and Finish are messages. A
+fetch's *assembly* is the memory in which its chunks are put together.
 
 The receiver sends a Want, and gets an Offer and the Chunks. It compares the Offer with its own
 layout before it allocates memory, and ends a transfer that it does not want with Finish. A Want may
@@ -135,12 +136,12 @@ class DataLink:
         link.
         """
         self._has_checksums = has_checksums
-        self._version = version
+        self._protocol_version = version
         self._socket = socket
         socket.place = self._place
         socket.placed = self._placed
         self._provider = provider
-        self._count = count
+        self._count_message = count
         self._speeds = speeds or Speeds()
         self._allocate = allocate
         # Cancelling this ends the link. It is Trio's cancel scope, unrelated to a blob's scope.
@@ -148,9 +149,9 @@ class DataLink:
         self._sender = Sender(socket)
         self._fetches: dict[int, Fetch] = {}  # by this end's number of the request
         # The fetch and the chunk whose data the socket is receiving now; None between chunks.
-        self._filled: tuple[Fetch, Chunk] | None = None
+        self._receiving: tuple[Fetch, Chunk] | None = None
         self._uploads: dict[int, Upload] = {}  # by the other end's number of the request
-        self._next_request = 0  # the number of this end's latest Want
+        self._last_request = 0  # the number of this end's latest Want
         self._protocol_error = ""  # how the other end has broken the protocol, or ''
         self.ended = trio.Event()
 
@@ -197,7 +198,7 @@ class DataLink:
             if (data := await self._socket.receive()) is None:
                 self._tell_progress()
                 if self._socket.is_pinged:
-                    self._sender.wake()
+                    self._sender.wake()  # the sending task answers the ping
                 continue
             message = DATA.decode(data)
             if isinstance(message, (DataHello, DataWelcome)):
@@ -211,7 +212,7 @@ class DataLink:
 
     def _check_rate(self, kind: type[Want] | str) -> None:
         """Count a message of this kind. Raises WireError if the other end sends too many."""
-        if exceeded := self._count(kind):
+        if exceeded := self._count_message(kind):
             raise WireError(exceeded)
 
     # Fetches.
@@ -236,19 +237,18 @@ class DataLink:
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         # With `at_once`, the sender sends the chunks without waiting for an Accept.
-        at_once = self._version >= AT_ONCE_SINCE
+        at_once = self._protocol_version >= AT_ONCE_SINCE
         if ahead and not at_once:
             raise FetchFailed("this neighbour's version takes no requests ahead")
         if _is_full([fetch.want for fetch in self._fetches.values()], ahead=ahead):
             raise FetchFailed("too many transfers in progress on this link")
         if self.ended.is_set():
             raise Interrupted(interrupted)
-        self._next_request += 1
+        self._last_request += 1
         # Tell the sender which blob we have a part of, and at which offset to continue.
-        digest_and_offset = (
-            (b"", 0) if interrupted is None else (interrupted.offer.digest, interrupted.resume())
-        )
-        want = Want(self._next_request, scope, stream, version, at_once, ahead, *digest_and_offset)
+        digest = b"" if interrupted is None else interrupted.offer.digest
+        offset = 0 if interrupted is None else interrupted.resume()
+        want = Want(self._last_request, scope, stream, version, at_once, ahead, digest, offset)
         self._send(want)
         fetch = self._fetches[want.request] = Fetch(want, check, progress, self._send, interrupted)
         try:
@@ -273,7 +273,7 @@ class DataLink:
         return offer, data
 
     def _send(self, message: DataMessage) -> None:
-        self._sender.send(DATA.encode(message, self._version))
+        self._sender.send(DATA.encode(message, self._protocol_version))
 
     def _deliver_to_fetch(self, message: Offer | Decline | Chunk) -> None:
         """Pass a message to its fetch. The first message is the answer, an Offer or a Decline.
@@ -283,14 +283,14 @@ class DataLink:
         fetch = self._fetches.get(message.request)
         if fetch is None or fetch.failure is not None:
             self._check_rate(STRAY)
-        elif fetch.offer is None:
+        elif fetch.offer is None:  # the fetch has had no answer yet
             fetch.on_answer(message, self._allocate)
         elif isinstance(message, Chunk):
             assert fetch.assembly is not None
             fetch.assembly.space(message.offset, len(message.data))[:] = message.data
             self._arrived(fetch, message)
             self._tell_progress()
-        else:
+        else:  # a second answer
             fetch.fail(FetchFailed("the sender cancelled the transfer"))
 
     def _place(self, start: memoryview, size: int) -> memoryview | None:
@@ -311,15 +311,15 @@ class DataLink:
         space = fetch.assembly.space(chunk.offset, size - begin)
         first = start[begin:]
         space[: len(first)] = first
-        self._filled = fetch, chunk
+        self._receiving = fetch, chunk
         return space[len(first) :]
 
     def _placed(self) -> None:
         """Called by the socket when it has filled the memory that `_place` returned."""
-        filled = self._filled
-        self._filled = None  # otherwise this reference would keep the blob's memory alive
-        assert filled is not None
-        self._arrived(*filled)
+        receiving = self._receiving
+        self._receiving = None  # otherwise this reference would keep the blob's memory alive
+        assert receiving is not None
+        self._arrived(*receiving)
 
     def _arrived(self, fetch: Fetch, chunk: Chunk) -> None:
         """Note that a chunk's data are in the blob's memory, and check them if necessary."""
@@ -330,12 +330,14 @@ class DataLink:
     def _tell_progress(self) -> None:
         """Let each fetch that has received data report its progress, and update the speed."""
         # A chunk that has only partly arrived counts as progress too.
-        if self._filled is not None:
-            self._filled[0].has_progress = True
+        if self._receiving is not None:
+            receiving_fetch, _ = self._receiving
+            receiving_fetch.has_progress = True
         for fetch in self._fetches.values():
             if fetch.has_progress and fetch.failure is None:
-                received = speed(fetch.on_progress(), fetch.began_s)
-                self._speeds.received = received or self._speeds.received
+                received_bytes = fetch.on_progress()
+                bytes_per_s = speed(received_bytes, fetch.began_s)
+                self._speeds.received = bytes_per_s or self._speeds.received
 
     # Uploads.
 
@@ -365,7 +367,8 @@ class DataLink:
                 upload.decline(str(error))
             await trio.lowlevel.checkpoint_if_cancelled()
             self._sender.add(upload)
-            # An upload that `stays` waits here for the receiver's Finish, or until it stalls.
+            # An upload `stays` if an Accept or an Again may still come. It waits here for the
+            # receiver's Finish, or until it stalls. `_on_sent` ends any other upload.
             if not upload.stays:
                 return
             await trio.sleep_forever()

@@ -62,7 +62,7 @@ class Upload:
     _offsets: deque[int] = field(default_factory=deque)
     _is_accepted: bool = False  # whether the chunks may be sent
     # How many chunks the receiver has requested again.
-    _repeated: int = 0
+    _retries: int = 0
 
     @property
     def has_messages(self) -> bool:
@@ -102,13 +102,13 @@ class Upload:
         if isinstance(message, Accept):
             self._accept(message.offset)
             return
-        self._repeated += 1
-        if self._repeated > MAX_RETRIES:
+        self._retries += 1
+        if self._retries > MAX_RETRIES:
             raise WireError(f"requested more than {MAX_RETRIES} chunks again")
         if self._is_accepted and 0 <= message.offset < len(self._data):
             self._offsets.append(message.offset)
         else:
-            self.scope.cancel()
+            self.scope.cancel()  # the receiver cannot have received such a chunk
 
     def take(self) -> Message:
         """Remove and return the next message to send. May run in a thread."""
@@ -117,9 +117,9 @@ class Upload:
             return DATA.encode(answer), NO_DATA
         offset = self._offsets.popleft()
         request = self.want.request
-        message = chunk_at(request, self._data, offset, has_checksums=self.has_checksums)
-        self.sent_bytes += len(message[1])
-        return message
+        header, payload = chunk_at(request, self._data, offset, has_checksums=self.has_checksums)
+        self.sent_bytes += len(payload)
+        return header, payload
 
     def _accept(self, offset: int) -> None:
         """Queue the blob's chunks from `offset` on. Raises WireError for an Accept out of order."""
@@ -137,19 +137,20 @@ class Sender:
 
     def __init__(self, socket: DataSocket) -> None:
         self._socket = socket
-        self._first: deque[bytes] = deque()  # messages of this end's fetches, which go first
+        self._fetch_messages: deque[bytes] = deque()  # encoded; they go before all uploads
         self._turns: dict[Upload, None] = {}  # the uploads with messages, as an ordered set
         self._has_work = trio.Event()
 
     def send(self, message: bytes) -> None:
         """Send a message of a fetch."""
-        self._first.append(message)
+        self._fetch_messages.append(message)
         self.wake()
 
     def add(self, upload: Upload) -> None:
         """Give an upload turns until it has sent all its messages."""
         if upload.stays:
-            # While it waits for its turn, it has not stalled.
+            # `data_link` gives such an upload a deadline whenever it has sent everything. Lift that
+            # deadline: an upload that waits for its turn has not stalled.
             upload.scope.deadline = math.inf
         self._turns[upload] = None
         self.wake()
@@ -169,7 +170,7 @@ class Sender:
             await self._has_work.wait()
             is_written = False
             # Go on while a message waits, a begun message is unfinished, or a ping needs its pong.
-            while self._first or self._turns or not is_written or self._socket.is_pinged:
+            while self._fetch_messages or self._turns or not is_written or self._socket.is_pinged:
                 with trio.move_on_after(BLOCKED_S) as blocked:
                     is_written = await self._take_turn(on_sent)
                 if blocked.cancelled_caught:
@@ -182,14 +183,14 @@ class Sender:
         Returns whether the connection has taken all bytes of the messages that were begun.
         """
         upload = next(iter(self._turns), None)
-        has_sent = False
+        has_sent = False  # whether the socket has taken a message of `upload`
 
         # The socket takes messages from this generator only as fast as it can send them.
         def messages() -> Iterator[Message]:
             nonlocal has_sent
             while True:
-                if self._first:
-                    yield self._first.popleft(), NO_DATA
+                if self._fetch_messages:
+                    yield self._fetch_messages.popleft(), NO_DATA
                 elif upload is not None and upload in self._turns and upload.has_messages:
                     has_sent = True
                     yield upload.take()

@@ -54,7 +54,7 @@ PATIENCE_S = 0.005
 # of 4, the length of a websocket mask, so that the rest can be unmasked separately.
 START_BYTES = 64
 # How often the progress within one message is reported on a slow connection.
-SLOW_NEWS_S = 1.0
+PROGRESS_INTERVAL_S = 1.0
 # The limit for pings and pongs in a row. A gossipd peer sends none, but other clients may.
 MAX_IDLE_FRAMES = 64
 
@@ -125,7 +125,7 @@ class DataSocket:
         self._idle_frames = 0  # the pings and pongs since the last message
         # A *turn* is the time since `receive` has last let other tasks run. These are the number of
         # its calls in this turn, and the turn's beginning.
-        self._in_this_turn = 0
+        self._calls_in_turn = 0
         self._turn_began = 0.0
         self._unsent: deque[memoryview] = deque()  # framed bytes that wait to be written
         self._pongs: deque[bytes] = deque()  # the payloads of the pings that need an answer
@@ -159,13 +159,13 @@ class DataSocket:
         ping has come. Raises ConnectionLost, and WireError for invalid frames.
         """
         # Yielding to the scheduler for every small message is slow, so do it only once per turn.
-        self._in_this_turn += 1
+        self._calls_in_turn += 1
         is_late = self._end.has_socket and time.perf_counter() > self._turn_began + TURN_S
-        if self._in_this_turn < MESSAGES_A_TURN and not is_late:
+        if self._calls_in_turn < MESSAGES_A_TURN and not is_late:
             await trio.lowlevel.checkpoint_if_cancelled()
         else:
             await self._let_others_run(State.BUSY)
-        with _losses():
+        with _as_connection_lost():
             while not self._received:
                 # Read in the event loop first. If data keep coming (BUSY), go on in a thread. A
                 # stream without a socket of its own is always read in the event loop.
@@ -174,7 +174,7 @@ class DataSocket:
                     state = await trio.to_thread.run_sync(
                         self._read, PATIENCE_S, limiter=self._resources.reading
                     )
-                if self._must_wake_caller or self._is_slowly_placing():
+                if self._must_wake_caller or self._is_progress_due():
                     self._must_wake_caller = False
                     return None
                 if state is not State.DONE:
@@ -182,20 +182,22 @@ class DataSocket:
         return self._received.popleft()
 
     async def _let_others_run(self, state: State) -> None:
-        """Wait until reading can go on."""
+        """Wait until reading can go on after it has stopped with `state`, and begin a new turn."""
         if state is State.WAITING:
             await self._end.readable()
         elif state is State.LIMITED:
             await trio.sleep(self._resources.download.wait_s)
         else:
             await trio.lowlevel.checkpoint()
-        self._in_this_turn = 0
+        self._calls_in_turn = 0
         self._turn_began = time.perf_counter()
 
-    def _is_slowly_placing(self) -> bool:
-        """Return True, at most once a second, if a part of a message has been placed."""
+    def _is_progress_due(self) -> bool:
+        """Whether to tell the caller that more of a large message has arrived in its memory. This
+        is true at most once in PROGRESS_INTERVAL_S.
+        """
         now = time.perf_counter()
-        if not self._is_placing or now < self._progress_reported_at + SLOW_NEWS_S:
+        if not self._is_placing or now < self._progress_reported_at + PROGRESS_INTERVAL_S:
             return False
         has_grown = self.bytes_received > self._progress_reported_bytes
         self._progress_reported_at = now
@@ -208,19 +210,20 @@ class DataSocket:
         0.
         """
         deadline = time.perf_counter() + BURST_S
+        in_thread = patience_s > 0
         inline_bytes_left = INLINE_BYTES
         while not self._received:
-            if time.perf_counter() > deadline or (inline_bytes_left <= 0 and not patience_s):
+            if time.perf_counter() > deadline or (inline_bytes_left <= 0 and not in_thread):
                 return State.BUSY
             # Reserve bytes from the bandwidth limit, and give back the bytes that were not read.
             allowed = self._resources.download.take(len(self._read_target))
             if not allowed:
                 return State.LIMITED
-            count = self._end.read_into(self._read_target[:allowed], in_thread=patience_s > 0)
+            count = self._end.read_into(self._read_target[:allowed], in_thread=in_thread)
             self._resources.download.put_back(allowed - (count or 0))
             # None means that no data are available now, and 0 means that the stream has ended.
             if count is None:
-                if patience_s and self._end.wait_readable(patience_s):
+                if in_thread and self._end.wait_readable(patience_s):
                     continue
                 return State.WAITING
             if not count:
@@ -306,7 +309,7 @@ class DataSocket:
         Returns whether all messages are sent. The next call finishes a message that this one has
         begun. Raises ConnectionLost.
         """
-        with _losses():
+        with _as_connection_lost():
             if in_thread and self._end.has_socket:
                 state = await trio.to_thread.run_sync(
                     self._write, messages, PATIENCE_S, limiter=self._resources.writing
@@ -325,8 +328,9 @@ class DataSocket:
         """Write the queued bytes and then `messages`, for at most BURST_S. Returns why it has
         stopped. A thread waits up to `patience_s` for a full connection; the event loop passes 0.
         """
-        until = time.perf_counter() + BURST_S
-        while time.perf_counter() < until:
+        deadline = time.perf_counter() + BURST_S
+        in_thread = patience_s > 0
+        while time.perf_counter() < deadline:
             if self._unsent or self._queue_next(messages):
                 first = self._unsent[0]
                 allowed = self._resources.upload.take(len(first))
@@ -344,7 +348,7 @@ class DataSocket:
             elif self._end.flush():
                 return State.DONE
             # The connection has accepted nothing, or could not be flushed: it is full.
-            if not (patience_s and self._end.wait_writable(patience_s)):
+            if not (in_thread and self._end.wait_writable(patience_s)):
                 return State.WAITING
         return State.BUSY
 
@@ -374,9 +378,15 @@ class DataSocket:
         """Wrap a message in a websocket frame. Returns the frame in two parts, like the message."""
         size = len(start) + len(rest)
         # The header's length of 7 bits, and the number of further bytes that hold the real length.
-        short, extended = (size, 0) if size < 126 else (126, 2) if size < 1 << 16 else (127, 8)
-        head = bytes((FINAL | opcode, short | (MASKED if self._masks else 0)))
-        head += size.to_bytes(extended) if extended else b""
+        if size < 126:
+            short_length, length_bytes = size, 0
+        elif size < 1 << 16:
+            short_length, length_bytes = 126, 2
+        else:
+            short_length, length_bytes = 127, 8
+        head = bytes((FINAL | opcode, short_length | (MASKED if self._masks else 0)))
+        if length_bytes:
+            head += size.to_bytes(length_bytes)
         if self._masks:
             # TLS makes masks unnecessary (RFC 6455, section 10.3); a key of zeros changes nothing.
             key = bytes(4) if self._is_secured else os.urandom(4)
@@ -399,7 +409,7 @@ def _do_nothing() -> None:
 
 
 @contextmanager
-def _losses() -> Iterator[None]:
+def _as_connection_lost() -> Iterator[None]:
     """Raises ConnectionLost for all errors of a broken connection."""
     try:
         yield

@@ -44,7 +44,7 @@ LOOK_S = 5.0
 # While the other side's TCP window is closed, the kernel sends probes. This many unanswered probes
 # mean that the other side is gone. The probes are sent less and less often, and even a live peer
 # may not answer the first ones (Linux: tcp_invalid_ratelimit).
-PROBES = 3
+MAX_UNANSWERED_PROBES = 3
 
 
 class End(Protocol):
@@ -147,9 +147,9 @@ class SocketEnd:
         state = sockets.tcp_state(self._socket)
         if state is None:
             return False
-        # The second condition means that this side has sent data after the last acknowledgement.
-        is_due = state.unanswered_probes >= PROBES or state.since_sent_s < state.since_answer_s
-        return is_due and state.since_answer_s >= LOOK_S
+        ignores_probes = state.unanswered_probes >= MAX_UNANSWERED_PROBES
+        has_sent_since_answer = state.since_sent_s < state.since_answer_s
+        return (ignores_probes or has_sent_since_answer) and state.since_answer_s >= LOOK_S
 
     def close(self) -> None:
         if self._socket.fileno() >= 0:
@@ -168,6 +168,7 @@ class TlsEnd:
         self._incoming = stream.incoming
         self._outgoing = stream.outgoing
         self._lock = threading.Lock()
+        # Called as `(max_bytes, memory)`: decrypts into `memory`, and returns the number of bytes.
         self._read_record = record_reader(stream.tls)
         # Whether OpenSSL has used up its input. Reading again before new input would only cost an
         # exception.
@@ -181,11 +182,11 @@ class TlsEnd:
         # First return what OpenSSL can still decrypt. Only then give it more bytes from the socket.
         if not self._is_drained and (count := self._decrypt(memory)) is not None:
             return count
-        most = RECEIVE_BYTES if in_thread else INLINE_RECEIVE_BYTES
+        max_bytes = RECEIVE_BYTES if in_thread else INLINE_RECEIVE_BYTES
         # Reading a key update makes OpenSSL write an answer, so this buffer could grow for ever.
         if self._outgoing.pending > MAX_PENDING_BYTES:
             raise OSError("the other side changes its key without end")
-        received = self._inner.read_into(self._received[:most])
+        received = self._inner.read_into(self._received[:max_bytes])
         if received is None:
             return None
         if received == 0:
@@ -197,13 +198,13 @@ class TlsEnd:
     def write(self, data: memoryview) -> int:
         accepted = 0
         # Encrypt the next piece only when the socket has taken the earlier pieces.
-        while self._flush(RECORD_BYTES) and accepted < len(data):
+        while self._flush(min_bytes=RECORD_BYTES) and accepted < len(data):
             with self._lock:
                 accepted += self._tls.write(data[accepted : accepted + SEND_BYTES])
         return accepted
 
     def flush(self) -> bool:
-        return self._flush(1) and self._inner.flush()
+        return self._flush(min_bytes=1) and self._inner.flush()
 
     def wait_readable(self, seconds: float) -> bool:
         return self._inner.wait_readable(seconds)
@@ -242,9 +243,9 @@ class TlsEnd:
                 pass  # the connection has ended; return the bytes so far, or 0
         return count
 
-    def _flush(self, least: int) -> bool:
-        """Send the encrypted data if at least `least` bytes are waiting; less waits for the next
-        record. Returns whether the connection accepts more.
+    def _flush(self, min_bytes: int) -> bool:
+        """Send the encrypted data if at least `min_bytes` are waiting. A smaller rest is sent
+        later, together with the next record. Returns whether the connection accepts more.
         """
         while True:
             while self._unsent:
@@ -253,7 +254,7 @@ class TlsEnd:
                     return False
                 self._unsent = self._unsent[sent:]
             with self._lock:
-                if self._outgoing.pending < least:
+                if self._outgoing.pending < min_bytes:
                     return True
                 self._unsent = memoryview(self._outgoing.read())
 

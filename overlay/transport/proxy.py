@@ -5,8 +5,8 @@ The usual variables name the proxy: HTTPS_PROXY or ALL_PROXY, with exceptions in
 addresses, and ranges such as 10.0.0.0/8. The proxy only passes on bytes: TLS runs between the two
 peers.
 
-The calls go from `open_stream` (tries a direct connection first) to `connect_through` (keeps the
-rule about passwords), to `_tunnel` (connects to the proxy), and to `_ask` (sends the request).
+The calls go from `open_stream` (tries a direct connection first) to `connect_through` (holds back
+a refused password), to `_tunnel` (connects to the proxy), and to `_ask` (sends the request).
 
 Rules kept here:
 - an error has the proxy's answer and a remedy, but never the password;
@@ -109,12 +109,12 @@ class _ProxyState:
     # When that was, on Trio's clock.
     refused_at: float = -math.inf
     # True once the proxy has answered without asking for authentication, or has taken longer than
-    # FIRST_ANSWER_S. Requests are then no longer made inside the lock `turn`.
+    # FIRST_ANSWER_S. Requests are then no longer made inside `password_lock`.
     accepts_password: bool = False
     # Held during the first request with a password, so that other connections wait for its answer.
-    turn: trio.Lock = field(default_factory=trio.Lock)
+    password_lock: trio.Lock = field(default_factory=trio.Lock)
     # Each (host, port) whose last connection went through the proxy. It gets no direct attempt.
-    reaches: set[tuple[str, int]] = field(default_factory=set)
+    proxied_targets: set[tuple[str, int]] = field(default_factory=set)
 
 
 _proxy_state = trio.lowlevel.RunVar[_ProxyState]("proxy")
@@ -142,24 +142,24 @@ async def open_stream(host: str, port: int) -> trio.abc.Stream:
     if not (proxy := proxy_for(host)):
         return await trio.open_tcp_stream(host, port)
     state = _state()
-    direct = None  # the error of the direct attempt, if it fails
-    if (host, port) not in state.reaches:
+    direct_error = None
+    if (host, port) not in state.proxied_targets:
         # If the proxy's URL is unusable, the direct attempt is the only chance, and has no limit.
         with trio.move_on_after(DIRECT_S if _parse_url(proxy) else math.inf):
             try:
                 return await trio.open_tcp_stream(host, port)
             except OSError as error:
-                direct = error
+                direct_error = error
     # Now try the proxy. If that fails too, the next call begins with a direct attempt again.
-    state.reaches.discard((host, port))
+    state.proxied_targets.discard((host, port))
     try:
         stream = await connect_through(proxy, host, port)
     except ProxyFailed as error:
         state.failure = error.failure
-        error.direct = direct
+        error.direct = direct_error
         raise
     state.failure = None
-    state.reaches.add((host, port))
+    state.proxied_targets.add((host, port))
     return stream
 
 
@@ -209,10 +209,10 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
     if (parts := _parse_url(proxy)) is None:
         raise ProxyFailed(UNUSABLE)
     state = _state()
-    # Keep the rule about passwords. While the password is unproven, the request is made inside the
-    # lock, so only one connection at a time can send a wrong password. Later requests are made
-    # after the lock, in parallel.
-    async with state.turn:
+    # A few wrong passwords lock the user's account. So while the password is unproven, the request
+    # is made inside the lock, and only one connection at a time can send it. Later requests are
+    # made after the lock, in parallel.
+    async with state.password_lock:
         # The proxy has refused the password recently: fail without sending it again.
         if state.refusal and trio.current_time() < state.refused_at + REFUSED_S:
             raise ProxyFailed(state.refusal)

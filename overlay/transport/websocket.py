@@ -114,8 +114,8 @@ class Tcp:
 
     def __init__(self, *, loopback_only: bool = False, asks_for_bbr: bool = True) -> None:
         """With `loopback_only`, only this machine can be dialled. That is for links without TLS,
-        and for the malicious peers in tests. `asks_for_bbr` is explained in the module
-        `congestion`.
+        and for the malicious peers in tests. With `asks_for_bbr`, a connection may switch to the
+        congestion control BBR, which keeps its speed after a pause (module `congestion`).
         """
         self._loopback_only = loopback_only
         self._asks_for_bbr = asks_for_bbr
@@ -124,22 +124,10 @@ class Tcp:
         host, port = split_address(address)
         if self._loopback_only and not is_loopback(host):
             raise OSError(f"{address} is not on this machine; this peer dials only loopback")
-        # `open_stream` may try a proxy and several IP addresses. The dial counts as refused only if
-        # every direct attempt was refused, because a refusal is evidence of a crash.
         try:
             stream = await open_stream(host, port)
         except OSError as error:
-            # `direct` is the error of the attempt without a proxy; None if that attempt gave no
-            # error.
-            direct = error.direct if isinstance(error, ProxyFailed) else error
-            causes = attempts(direct) if direct else [TimeoutError("no answer")]
-            by_proxy = "" if direct is error else f", and {error}"
-            if all(isinstance(cause, ConnectionRefusedError) for cause in causes):
-                message = f"connection refused by {address}{by_proxy}"
-                raise DialRefused(message, has_proxy_failed=bool(by_proxy)) from None
-            if isinstance(direct, gaierror) and not by_proxy:
-                raise OSError(f"cannot reach {address}: {UNRESOLVED} ({direct})") from None
-            raise OSError(f"cannot reach {address}: {causes[0]}{by_proxy}") from None
+            raise _dial_error(address, error) from None
         if (below := socket_below(stream)) is not None:
             _keep_alive(below)
         return await self.secure(stream)
@@ -171,8 +159,10 @@ class Tcp:
         if host == "*":
             with suppress(OSError):  # a machine without IPv6
                 listeners += await open_listeners("::", actual_port)
-        for listener in () if is_loopback(host) else listeners:
-            limit_segments(listener.socket)
+        # Keep packets small enough for VPNs, which drop large ones.
+        if not is_loopback(host):
+            for listener in listeners:
+                limit_segments(listener.socket)
 
         async def handle(stream: trio.SocketStream) -> None:
             _keep_alive(stream)
@@ -182,6 +172,26 @@ class Tcp:
             for listener in listeners:
                 nursery.start_soon(serve_connections, listener, handle, nursery)
             task_status.started(f"{scheme}://{joined_address(host, actual_port)}")
+
+
+def _dial_error(address: str, error: OSError) -> DialRefused | OSError:
+    """Return the error to raise for a failed `open_stream`, which may have tried several IP
+    addresses directly, and then an HTTP proxy.
+
+    The dial counts as refused only if every direct attempt was refused, because a refusal is
+    evidence of a crash.
+    """
+    has_proxy_failed = isinstance(error, ProxyFailed)
+    # None if the direct attempt has timed out, or was not made.
+    direct_error = error.direct if isinstance(error, ProxyFailed) else error
+    causes = attempts(direct_error) if direct_error else [TimeoutError("no answer")]
+    by_proxy = f", and {error}" if has_proxy_failed else ""
+    if all(isinstance(cause, ConnectionRefusedError) for cause in causes):
+        message = f"connection refused by {address}{by_proxy}"
+        return DialRefused(message, has_proxy_failed=has_proxy_failed)
+    if isinstance(direct_error, gaierror) and not has_proxy_failed:
+        return OSError(f"cannot reach {address}: {UNRESOLVED} ({direct_error})")
+    return OSError(f"cannot reach {address}: {causes[0]}{by_proxy}")
 
 
 class WebSocket:
@@ -275,7 +285,7 @@ async def open_client(
                     receive_buffer_size=RECEIVE_BUFFER_BYTES,
                 )
                 watched.established = True
-            if not watched.established:
+            if not watched.established:  # the time is over, or the stream has ended
                 raise HandshakeFailed(watched.alert or "no websocket handshake in time")
             yield WebSocket(connection, watched)
             nursery.cancel_scope.cancel()
@@ -400,8 +410,9 @@ class WatchedStream(trio.abc.Stream):
             raise
         self.bytes_received += len(data)
         pending_bytes = self.bytes_received - self._bytes_at_last_message
+        # trio-websocket's max_message_size does not count empty fragments and pings, so limit them
+        # here. `feed` returns False after too many frames that complete no message.
         if pending_bytes > self._max_pending_bytes or not self._frames.feed(data):
-            # trio-websocket's max_message_size does not count empty fragments and pings.
             self.alert = "sent too much data without a complete message"
             await self.aclose()
             raise trio.BrokenResourceError(self.alert)

@@ -10,6 +10,10 @@ Each peer has a *table* of all members, and a *digest* (hash) of it, by which ne
 their tables differ. A *record* is a member's description of itself, and a *fate* says that a member
 is suspect, dead or has left; the module `records` defines both. As in SWIM, a member refutes a
 suspicion by raising its *incarnation* number.
+
+In the messages of a data link, the *sender* is the peer that has the blob, and the *receiver* is
+the peer that wants it. Elsewhere, these words refer to the message itself. A field marked
+`since(n)` exists from protocol version n on.
 """
 
 from __future__ import annotations
@@ -46,7 +50,7 @@ MAX_DATA_BYTES = CHUNK_BYTES + 4096
 # Two member tables are compared in this many parts, with one digest per part. 64 digests are 0.6
 # KB. At 10,000 members, one difference causes the 160 records of its part to be sent.
 BUCKETS = 64
-# The upper limit of the times in a candidacy.
+# The upper limit of `age_s` and `hold_s` in a `Candidacy`.
 MAX_SAID_S = 3600.0
 # The name, in a data link's rate limits, of a message that belongs to no current transfer.
 STRAY = "Stray"

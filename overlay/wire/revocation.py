@@ -6,17 +6,17 @@ others; a *plain* member may not. A member's *record* is its signed description 
 includes its certificate chain. A peer id is derived from a key, so a member that changes its key
 gets a new id, its *successor*.
 
-A revocation's *author* is whoever has signed it. `is_authorised` checks the rules below for a
+A revocation's *author* is its signer. `is_authorised` checks the rules below for a
 revocation that another peer has sent.
 
 Rules kept here:
 - the network's authority revokes any member. An issuer revokes plain members that it certified. A
   member revokes itself when it changes its key, and names the new key's id, its successor. The new
   key signs that too: otherwise a member could name others, who would be excluded with it;
-- an issuer proves by the member's own signed record that the member uses its certificate. Otherwise
-  it could certify any key by itself, and revoke it;
-- a revocation ends when none of the member's certificates can be valid any more. A shorter one does
-  not count: a member could change its key and return under the old one.
+- an issuer proves by the member's own signed record that the member uses a certificate of that
+  issuer. Otherwise the issuer could certify any member's key unasked, and then revoke that member;
+- a revocation ends when none of the member's certificates can be valid any more. A revocation that
+  ends earlier is rejected: a member could change its key, and later return under the old key.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
     @property
     def end(self) -> int:
-        """When it ends, Unix seconds."""
+        """When it ends, in Unix seconds. Without `ends_at`, it outlasts every certificate."""
         return self.ends_at or _whole_periods(self.at + LONGEST_S)
 
     @property
@@ -141,29 +141,34 @@ def is_authorised(
     network: str,
 ) -> bool:
     """Return whether the revocation's author may revoke this member, and has signed it."""
-    # Without a chain, the author is the authority, which may revoke any member. Only its signature
-    # is checked. With a chain, the author is a member, and its right is checked first.
-    key = authority_key
     if revocation.chain:
         try:
             # The author's role when it signed counts, so that all peers decide alike.
             author = check_chain(revocation.chain, authority, float(revocation.at))
-            is_own = author.peer_id == revocation.peer_id
-            # A member's own revocation must last until all its certificates have expired.
-            if is_own and revocation.end < end_of(revocation.at, author):
-                return False
-            # A member may revoke itself, and an issuer may revoke a member that it has certified.
-            if is_own:
-                is_allowed = _is_succession(revocation, network)
-            else:
-                is_allowed = _is_issuers_member(author, revocation, authority, network)
-            # The end must also be a multiple of PERIOD_S; see that constant.
-            if not is_allowed or revocation.end % PERIOD_S:
+            if not _may_member_revoke(author, revocation, authority, network):
                 return False
         except BadCertificate:
             return False
         key = author.public_key
+    else:
+        # Without a chain, the author is the authority, which may revoke any member.
+        key = authority_key
     return is_signed(key, revocation.signature, PURPOSE, network, revocation.words)
+
+
+def _may_member_revoke(
+    author: Certified, revocation: Revocation, authority: bytes, network: str
+) -> bool:
+    """Return whether a member has the right to make this revocation: of itself, or of a member that
+    it has certified. Raises BadCertificate.
+    """
+    if author.peer_id == revocation.peer_id:
+        outlasts_certificates = revocation.end >= end_of(revocation.at, author)
+        is_allowed = outlasts_certificates and _has_successor_consented(revocation, network)
+    else:
+        is_allowed = _is_issuers_member(author, revocation, authority, network)
+    # The end must also be a multiple of PERIOD_S; see that constant.
+    return is_allowed and revocation.end % PERIOD_S == 0
 
 
 def consent(peer_id: str, network: str, successor: Ed25519PrivateKey) -> bytes:
@@ -173,7 +178,7 @@ def consent(peer_id: str, network: str, successor: Ed25519PrivateKey) -> bytes:
     return public_bytes(successor) + sign(successor, SUCCESSION, network, (peer_id,))
 
 
-def _is_succession(revocation: Revocation, network: str) -> bool:
+def _has_successor_consented(revocation: Revocation, network: str) -> bool:
     """Return whether the new key has signed its consent. True if there is no new key."""
     if not revocation.successor:
         return True
@@ -187,7 +192,7 @@ def _is_issuers_member(
     author: Certified, revocation: Revocation, authority: bytes, network: str
 ) -> bool:
     """Return whether the revoked member is a plain member that uses a certificate which `author`
-    has issued. Raises BadCertificate.
+    has issued, and whether the revocation outlasts its certificates. Raises BadCertificate.
     """
     record = revocation.subject
     # The issuer must attach the revoked member's record as proof, and may name no successor.
