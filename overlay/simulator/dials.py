@@ -51,7 +51,7 @@ DIAL_BYTES = 1800
 DIAL_BACK_MESSAGES = 2
 DIAL_BACK_BYTES = 800
 # The number of one-way trips that the TCP and websocket handshakes take before the first message.
-HANDSHAKE = 4
+HANDSHAKE_TRIPS = 4
 
 
 class Dials:
@@ -66,19 +66,24 @@ class Dials:
         """Begin a dial, which tries its addresses in order. A failed dial counts as "refused"
         unless one of its direct addresses was "unreachable".
         """
-        self._next(peer, dial, peer.machine.reach.routes(dial), "refused")
+        self._try_next(peer, dial, peer.machine.reach.routes(dial), "refused")
 
     def back(self, peer: SimulatedPeer, effect: DialBack) -> None:
         """Simulate a dial-back, which tests whether a linked member can be dialled: connect to it,
         and hang up.
         """
         network = self._network
+        # Only the first address is tried.
         other = next((network.listener(address) for address in effect.addresses), None)
         if other is None or not other.is_up or not self._can_dial(peer, other):
             return
         network.count(DIAL_BACK_MESSAGES, DIAL_BACK_BYTES)
-        network.later(self._delay_s(HANDSHAKE), peer.do, network.handle, peer, Reached(effect.peer))
-        network.later(self._delay_s(HANDSHAKE), other.do, network.handle, other, Arrived(peer.id))
+        network.later(
+            self._delay_s(HANDSHAKE_TRIPS), peer.do, network.handle, peer, Reached(effect.peer)
+        )
+        network.later(
+            self._delay_s(HANDSHAKE_TRIPS), other.do, network.handle, other, Arrived(peer.id)
+        )
 
     def _can_dial(self, peer: SimulatedPeer, other: SimulatedPeer) -> bool:
         return other.id not in self._network.hidden and not self._network.is_cut(peer.id, other.id)
@@ -87,7 +92,7 @@ class Dials:
         """Draw the time that this many messages take, one after the other."""
         return sum(self._conditions.delay_s(self._rng) for _ in range(messages))
 
-    def _next(
+    def _try_next(
         self, peer: SimulatedPeer, dial: Dial, routes: Iterator[str], outcome: DialOutcome
     ) -> None:
         """Try the next address in `routes`. If none is left, the dial fails with `outcome`."""
@@ -95,11 +100,11 @@ class Dials:
         if address is None:
             self._fail(peer, dial, 0.0, outcome)
         elif way_of(address) == "direct":
-            self._dial(peer, dial, address, routes, outcome)
+            self._try_direct(peer, dial, address, routes, outcome)
         else:
-            self._call(peer, dial, address, routes, outcome)
+            self._try_relayed(peer, dial, address, routes, outcome)
 
-    def _dial(
+    def _try_direct(
         self,
         peer: SimulatedPeer,
         dial: Dial,
@@ -114,16 +119,16 @@ class Dials:
         other = self._network.listener(address)
         outward_s = self._delay_s(1)
         return_s = self._delay_s(1)
-        handshakes_s = self._delay_s(HANDSHAKE)
+        handshakes_s = self._delay_s(HANDSHAKE_TRIPS)
         if other is not None and (other.stopped or not self._can_dial(peer, other)):
             # Nothing answers, so the dial waits for its timeout.
-            network.later(dial.timeout_s, self._next, peer, dial, routes, "unreachable")
+            network.later(dial.timeout_s, self._try_next, peer, dial, routes, "unreachable")
         elif other is None or not other.running:
             # No process listens, so the kernel refuses after one round trip.
-            network.later(outward_s + return_s, self._next, peer, dial, routes, outcome)
+            network.later(outward_s + return_s, self._try_next, peer, dial, routes, outcome)
         elif is_wrong_member(dial.target, other.id, peer.machine.table):
             # Another member listens at the address, which its certificate shows.
-            network.later(handshakes_s, self._next, peer, dial, routes, "unreachable")
+            network.later(handshakes_s, self._try_next, peer, dial, routes, "unreachable")
         elif other is peer:  # the peer has dialled its own address
             self._fail(peer, dial, outward_s + return_s, "declined")
         else:
@@ -131,7 +136,7 @@ class Dials:
             # The last argument is the relay's id, '' for a direct link.
             network.later(outward_s + handshakes_s, self._on_hello, peer, other, dial, return_s, "")
 
-    def _call(
+    def _try_relayed(
         self,
         peer: SimulatedPeer,
         dial: Dial,
@@ -144,23 +149,22 @@ class Dials:
         """
         network = self._network
         relay, other = map(network.peer, split_relayed(address))
-        can_dial = not relay.stopped and self._can_dial(peer, relay)
-        # Whether the relay can join the two connections: it has a working link to the target.
-        is_joined = (
+        can_dial_relay = not relay.stopped and self._can_dial(peer, relay)
+        relay_reaches_target = (
             relay.running
             and other.id in relay.connections
             and other.is_up
             and not network.is_cut(relay.id, other.id)
         )
-        if not can_dial or way_of(address) == "punched":
-            network.later(dial.timeout_s, self._next, peer, dial, routes, outcome)
-        elif not is_joined:
-            network.later(self._delay_s(2), self._next, peer, dial, routes, outcome)
-        # This takes three handshakes: the caller dials the relay, the relay tells the target, the
-        # target dials the relay, and the two peers greet each other.
+        if not can_dial_relay or way_of(address) == "punched":
+            network.later(dial.timeout_s, self._try_next, peer, dial, routes, outcome)
+        elif not relay_reaches_target:
+            network.later(self._delay_s(2), self._try_next, peer, dial, routes, outcome)
         else:
+            # This takes three handshakes: of the caller with the relay, of the target with the
+            # relay, and of the two peers with each other.
             network.count(4 * DIAL_MESSAGES, 3 * DIAL_BYTES)
-            took_s = self._delay_s(3 * HANDSHAKE + 3)
+            took_s = self._delay_s(3 * HANDSHAKE_TRIPS + 3)
             back_s = self._delay_s(2)
             network.later(took_s, self._on_hello, peer, other, dial, back_s, relay.id)
 
@@ -219,8 +223,9 @@ class Dials:
         if refuse.candidacy is not None:
             met = MetHomeless(refuse.candidacy, dial.target)
             network.later(back_s, peer.do, network.handle, peer, met)
-        # The last argument, `crossed`, says that `other` is dialling `peer` at the same time.
-        failed = DialFailed(dial.target, "declined", refuse.reason, refuse.kind == "duplicate")
+        # "duplicate" means that `other` is dialling `peer` at the same time.
+        crossed = refuse.kind == "duplicate"
+        failed = DialFailed(dial.target, "declined", refuse.reason, crossed)
         network.later(back_s, peer.do, network.handle, peer, failed)
 
     def _on_welcome(
@@ -240,7 +245,7 @@ class Dials:
         adopting = not peer.machine.network_id
         if objection(welcome, peer.machine, adopting=adopting, now=network.now) is not None:
             self._fail(peer, dial, 0.0, "declined")
-            network.close_other_end(other.id, peer.id, connection, True)
+            network.close_other_end(other.id, peer.id, connection, orderly=True)
             return
         if adopting:
             peer.machine.adopt_network(welcome.network)
@@ -249,5 +254,5 @@ class Dials:
 
     def _fail(self, peer: SimulatedPeer, dial: Dial, delay_s: float, outcome: DialOutcome) -> None:
         """Tell the peer's machine after `delay_s` that its dial has failed."""
-        event = DialFailed(dial.target, outcome, outcome)
+        event = DialFailed(dial.target, outcome, reason=outcome)
         self._network.later(delay_s, peer.do, self._network.handle, peer, event)

@@ -88,16 +88,16 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
     history.happen()
     network = history.network
     groups = history.groups()
-    # Check the invariant each second. `correct_since` is the time of the last violation. Stop when
-    # the invariant has held for STAYS_S, or is still violated after the time limit.
-    ended = correct_since = network.now
+    # Check the invariant each second. Stop when it has held for STAYS_S, or is still violated after
+    # the time limit.
+    ended_at = last_violation_at = network.now
     flaw = ""
-    while network.now - correct_since < STAYS_S and correct_since - ended <= limit_s:
+    while network.now - last_violation_at < STAYS_S and last_violation_at - ended_at <= limit_s:
         network.run_for(1.0)
         if violation := next(filter(None, map(_describe_violation, groups)), ""):
             flaw = violation
-            correct_since = network.now
-    took_s = correct_since - ended
+            last_violation_at = network.now
+    took_s = last_violation_at - ended_at
     has_healed = took_s <= limit_s
     return Outcome(
         seed,
@@ -143,7 +143,7 @@ class History:
         # The share of members that are hidden, which means that others cannot dial them.
         self._hidden_share = rng.choice([0.0, 0.0, 0.3, 0.8])
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
-        self._hidden: set[int] = set()
+        self._hidden: set[int] = set()  # the members that are hidden for good
         self._records: dict[int, Record] = {}  # as each member's owner has configured it
         self._seeds: dict[int, tuple[str, ...]] = {}  # the addresses in each member's ticket
         # Whether members keep their tickets' addresses as seeds, which they dial again later.
@@ -197,6 +197,7 @@ class History:
         victims = self._some(running, spare=1)
         is_silent = self._rng.random() < 0.5
         if is_silent:
+            # A vanished machine must not refuse dials, even after the cuts end. So also hide it.
             self.network.cut_off(*victims)
             self.network.hidden |= {self.network.peers[number].id for number in victims}
         self.network.kill(*victims)
@@ -277,19 +278,21 @@ class History:
         network = self.network
         number = len(self._records)
         dialable = [peer.address for peer in network.up() if peer.id not in network.hidden]
-        if number and not dialable:
+        is_first = number == 0
+        if not is_first and not dialable:
             return None
         record = make_record(self._seed, number)
         # The first members are the relays. Member 0 is never hidden, so that others can join.
         if number < self._relay_count:
             record = replace(record, learner=False, chain=_relay_chain())
-        elif number and self._rng.random() < self._hidden_share:
+        elif not is_first and self._rng.random() < self._hidden_share:
             self._hidden.add(number)
             network.hidden.add(record.peer_id)
-            if self._rng.random() < 0.5:  # outbound only, rather than behind a router
+            # Half of the hidden members do not listen at all. The others are behind a router.
+            if self._rng.random() < 0.5:
                 record = replace(record, addresses=(NOWHERE,))
         self._records[number] = record
-        ticket = (self._rng.choice(dialable),) if number else ()
+        ticket = () if is_first else (self._rng.choice(dialable),)
         self._seeds[number] = ticket if self._has_seeds else ()
         peer = network.start(number, record, self._seeds[number])
         if ticket and not self._has_seeds:
@@ -308,7 +311,7 @@ class History:
         """Restart a member with a stored table and the next incarnation. Its address may change."""
         record = self._records[number]
         if number not in self._hidden:
-            self.network.hidden.discard(record.peer_id)
+            self.network.hidden.discard(record.peer_id)  # `_crash` may have hidden it
             if self._rng.random() < 0.3:
                 record = self._move(number)
         record = replace(record, incarnation=incarnation + 1)
@@ -368,6 +371,7 @@ def _describe_violation(group: list[SimulatedPeer]) -> str:
         live = set(table.live_ids())
         if live != ids:
             return f"{peer.number} lacks {len(ids - live)} and counts {len(live - ids)} too many"
+        # A table has a "fate" for each member that is not alive. A live fate is a suspicion.
         if any(fate.is_live for fate in table.fates.values()):
             return f"{peer.number} suspects a member"
     return "" if nx.is_connected(links_between(group)) else "the links are not connected"

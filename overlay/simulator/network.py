@@ -137,10 +137,11 @@ class SimulatedNetwork(Timeline):
             other = self._by_id[other_id]
             record = other.machine.table.me
             # A member announces relays if it cannot be dialled. The link needs a relay only if that
-            # holds for both ends. The end that comes first creates the connection for both.
+            # holds for both ends.
             relay = record.relays[0] if own_record.relays and record.relays else ""
+            # The end that comes first creates the connection for both.
             connection = other.connections.get(peer.id) or Connection(
-                min(peer.id, other_id), self.now, relay
+                dialler=min(peer.id, other_id), since=self.now, relay=relay
             )
             peer.connections[other_id] = connection
             # Pretend that the network has run quietly for a while, so that each end has already
@@ -148,11 +149,10 @@ class SimulatedNetwork(Timeline):
             is_dialled = connection.dialler == peer.id if relay else not record.relays
             target = other_id if is_dialled else ""
             digest = peer.machine.table.digest
-            # The last argument says that the other peer forwards connections.
-            event = LinkUp(record, digest, target, other.instance, connection.way, True)
+            event = LinkUp(record, digest, target, other.instance, connection.way, relays=True)
             effects = peer.machine.handle(event, self.now)
             if not own_record.relays:
-                peer.machine.reach.arrived(other_id)
+                peer.machine.reach.arrived(other_id)  # as if the other end had dialled this peer
             # The peer's other links open in this same loop, so its dials for them are dropped.
             self.perform(peer, [effect for effect in effects if type(effect) is not Dial])
 
@@ -174,7 +174,7 @@ class SimulatedNetwork(Timeline):
             for member in self.peers.values():
                 for other_id, connection in list(member.connections.items()):
                     if connection.relay == peer.id:
-                        self.close_other_end(member.id, other_id, connection, False)
+                        self.close_other_end(member.id, other_id, connection, orderly=False)
 
     def free_machines(self, *numbers: int) -> None:
         """Free the memory of killed peers."""
@@ -231,7 +231,7 @@ class SimulatedNetwork(Timeline):
     # Queries about the current state.
 
     def up(self) -> list[SimulatedPeer]:
-        """The running peers."""
+        """The peers whose processes run, and are not stopped."""
         return [peer for peer in self.peers.values() if peer.is_up]
 
     def peer(self, peer_id: str) -> SimulatedPeer:
@@ -345,7 +345,7 @@ class SimulatedNetwork(Timeline):
         elif isinstance(effect, CloseLink):
             connection = peer.connections.pop(effect.peer, None)
             if connection is not None:
-                self.close_other_end(effect.peer, peer.id, connection, True)
+                self.close_other_end(effect.peer, peer.id, connection, orderly=True)
         elif isinstance(effect, Found):
             peer.machine.adopt_network(peer.id)  # the peer founds a network; any unique id will do
 
@@ -390,5 +390,5 @@ class SimulatedNetwork(Timeline):
         older = peer.connections.get(other.id)
         peer.connections[other.id] = connection
         if older is not None:
-            self.close_other_end(other.id, peer.id, older, False)
+            self.close_other_end(other.id, peer.id, older, orderly=False)
         self.handle(peer, event)

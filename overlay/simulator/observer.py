@@ -58,25 +58,32 @@ class ObservedNetwork(SimulatedNetwork):
             return
         subject = report.data["peer"]
         learned = self.learned.get(subject)
-        if learned is not None:
-            if peer.id in self.survivors:
-                learned.append(self.now)
+        if learned is None:
+            self.deaths_said.append(self.now)
+            self._classify_death(peer, subject)
+        elif peer.id in self.survivors:  # the scenario has killed the subject, and times the news
+            learned.append(self.now)
+
+    def _classify_death(self, reporter: SimulatedPeer, subject: str) -> None:
+        """Add a reported death to `true_deaths` or `false_deaths`, if the member's process still
+        exists. The death is true if the member is stopped, excused or out of the reporter's reach.
+        """
+        member = self.peer(subject)
+        if not member.running:
             return
-        self.deaths_said.append(self.now)
-        other = self.peer(subject)
-        if other.running:
-            # The table's entry about the member's failure says which incarnation was declared dead.
-            fate = peer.machine.table.fate(subject)
-            current = other.machine.table.me.incarnation
-            reported = current if fate is None else fate.incarnation
-            death = (subject, reported)
-            is_healthy = other.is_up and subject not in self.excused
-            is_reachable = not self.is_cut(peer.id, subject) and peer.id not in self.cut_ids()
-            if not (is_healthy and is_reachable):
-                self.true_deaths.add(death)
-            # The member is healthy. The death is false, unless this is a late report of a true one.
-            elif reported == current or death not in self.true_deaths:
-                self.false_deaths.add(death)
+        # The table's entry about the member's failure says which incarnation was declared dead.
+        fate = reporter.machine.table.fate(subject)
+        current = member.machine.table.me.incarnation
+        reported = current if fate is None else fate.incarnation
+        death = (subject, reported)
+        is_healthy = member.is_up and subject not in self.excused
+        is_reachable = not self.is_cut(reporter.id, subject) and reporter.id not in self.cut_ids()
+        # A late report repeats a true death that the member has refuted since.
+        is_late_report = reported != current and death in self.true_deaths
+        if not (is_healthy and is_reachable):
+            self.true_deaths.add(death)
+        elif not is_late_report:
+            self.false_deaths.add(death)
 
     def sent(self, peer: SimulatedPeer, message: LinkMessage) -> None:
         kind = type(message).__name__
@@ -102,7 +109,7 @@ class ObservedNetwork(SimulatedNetwork):
         import networkx as nx
 
         members = [self.peer(peer) for peer in wanted]
-        full = all(
+        has_all_links = all(
             peer.connections.keys() >= wanted[peer.id]
             and all(
                 self.peer(o).connections.get(peer.id) is peer.connections[o]
@@ -111,7 +118,8 @@ class ObservedNetwork(SimulatedNetwork):
             for peer in members
         )
         # If all links are up, the rings are connected.
-        return full or nx.is_connected(self.links(members)), full
+        is_connected = has_all_links or nx.is_connected(self.links(members))
+        return is_connected, has_all_links
 
 
 def links_between(members: Iterable[SimulatedPeer]) -> nx.Graph:

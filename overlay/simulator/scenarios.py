@@ -62,12 +62,12 @@ class Run:
     make_record: Callable[[int], Record]
     measurements: Measurements = field(default_factory=dict)
 
-    def choose_affected(self, *, relays: bool = False) -> list[int]:
-        """Draw the numbers of the peers that will fail. With `relays`, draw only from the peers
-        that others can dial.
+    def choose_affected(self, *, only_dialable: bool = False) -> list[int]:
+        """Draw the numbers of the peers that will fail. With `only_dialable`, draw only from the
+        peers that others can dial, which serve as relays for the rest.
         """
         # A hidden peer is one that others cannot dial, as behind a NAT router.
-        hidden = self.network.hidden if relays else ()
+        hidden = self.network.hidden if only_dialable else ()
         numbers = sorted(n for n, peer in self.network.peers.items() if peer.id not in hidden)
         count = max(1, round(self.options.fraction * len(numbers)))
         # At least one of the candidates is spared.
@@ -115,7 +115,7 @@ def kill(run: Run) -> Measurements:
 
 def relays(run: Run) -> Measurements:
     """Some of the peers fail that others can dial; see --hidden."""
-    return _kill(run, run.choose_affected(relays=True))
+    return _kill(run, run.choose_affected(only_dialable=True))
 
 
 def _kill(run: Run, victims: list[int]) -> Measurements:
@@ -134,15 +134,19 @@ def _kill(run: Run, victims: list[int]) -> Measurements:
             for number in victims:
                 network.stop(number)
     network.survivors = {peer.id for peer in run.survivors()}
-    survivors = len(network.survivors)
+    survivor_count = len(network.survivors)
     # Also wait until every survivor has learned of every death.
     run.wait_until_whole(
-        began, also=lambda: all(len(times) >= survivors for times in network.learned.values())
+        began, also=lambda: all(len(times) >= survivor_count for times in network.learned.values())
     )
-    return run.measurements | _detection_times(list(network.learned.values()), began, survivors)
+    return run.measurements | _detection_times(
+        list(network.learned.values()), began, survivor_count
+    )
 
 
-def _detection_times(learned: list[array[float]], began: float, survivors: int) -> Measurements:
+def _detection_times(
+    learned: list[array[float]], began: float, survivor_count: int
+) -> Measurements:
     """Summarize how many seconds after `began` the survivors learned of the failures.
 
     `learned` has one array for each victim, with the time at which each survivor learned of its
@@ -152,10 +156,10 @@ def _detection_times(learned: list[array[float]], began: float, survivors: int) 
     spreads = [spread(times, began) for times in learned]
     firsts = sorted(s["first"] for s in spreads if s["first"] is not None)
     medians = sorted(s["median"] for s in spreads if s["median"] is not None)
-    complete = all(len(times) >= survivors for times in learned)
+    complete = all(len(times) >= survivor_count for times in learned)
     return {
         "victims": len(learned),
-        "survivors": survivors,
+        "survivors": survivor_count,
         "known_first_s": firsts[len(firsts) // 2] if firsts else None,
         "known_median_s": medians[len(medians) // 2] if medians else None,
         "known_last_s": max(s["last"] or 0.0 for s in spreads) if complete else None,
@@ -171,7 +175,7 @@ def churn(run: Run) -> Measurements:
     joined = []
     number = max(network.peers) + 1
     # The times of the next join and the next departure, in seconds after `began`.
-    next_join, next_leave = (_next(rng, rate) for rate in (options.joins, options.leaves))
+    next_join, next_leave = (_draw_wait_s(rng, rate) for rate in (options.joins, options.leaves))
     # Start times of new peers that not all others know yet.
     pending: dict[str, float] = {}
     # For each new peer, the seconds until all others knew it.
@@ -185,18 +189,21 @@ def churn(run: Run) -> Measurements:
             pending[peer.id] = network.now
             joined.append(peer.id)
             number += 1
-            next_join += _next(rng, options.joins)
-        # Remove the peers that are due: half leave in order, and half crash. Two always remain.
+            next_join += _draw_wait_s(rng, options.joins)
+        # Remove the peers that are due: half say goodbye, and half crash. Two always remain.
         while next_leave <= elapsed and len(network.up()) > 2:
             leaver = rng.choice(network.up())
             pending.pop(leaver.id, None)
-            (network.leave if rng.random() < 0.5 else network.kill)(leaver.number)
-            next_leave += _next(rng, options.leaves)
+            if rng.random() < 0.5:
+                network.leave(leaver.number)
+            else:
+                network.kill(leaver.number)
+            next_leave += _draw_wait_s(rng, options.leaves)
         network.run_for(CHECK_EVERY_S)
         waits += _remove_known(network, pending)
     # The joins and departures are over. Measure the recovery.
     ended = network.now
-    run.wait_until_whole(ended, also=lambda: _agree(network))
+    run.wait_until_whole(ended, also=lambda: _tables_agree(network))
     waits += _remove_known(network, pending)
     known = spread(waits, 0.0)
     return run.measurements | {
@@ -230,9 +237,9 @@ def partition(run: Run) -> Measurements:
     known = spread(network.deaths_said, began)
     ended = network.now
     network.heal()
-    run.wait_until_whole(ended, also=lambda: _agree(network))
+    run.wait_until_whole(ended, also=lambda: _tables_agree(network))
     # After a partition, the network counts as healed only when all tables agree again too.
-    agreed = network.now - ended if _agree(network) else None
+    agreed = network.now - ended if _tables_agree(network) else None
     return {
         **run.measurements,
         "healed_s": agreed,
@@ -265,6 +272,8 @@ def _interrupt_repeatedly(
     # interruption, and for AFTERMATH_S after it: if others declare it dead then, that is not
     # counted as a false death.
     ends = network.now + options.duration_s
+    # For each peer, how often an interruption has begun or ended.
+    changes: Counter[int] = Counter()
 
     def start_interruption(number: int) -> None:
         if network.now < ends:
@@ -284,8 +293,6 @@ def _interrupt_repeatedly(
         if changes[number] == changes_before and network.peers[number].is_up:
             network.excused.discard(network.peers[number].id)
 
-    # For each peer, how often an interruption has begun or ended.
-    changes: Counter[int] = Counter()
     affected = run.choose_affected()
     for number in affected:
         network.later(rng.expovariate(1 / options.up_s), start_interruption, number)
@@ -293,7 +300,7 @@ def _interrupt_repeatedly(
     # End the interruptions that still last, and measure the recovery.
     for number in affected:
         restore(number)
-    run.wait_until_whole(network.now, also=lambda: _agree(network))
+    run.wait_until_whole(network.now, also=lambda: _tables_agree(network))
     return {
         **run.measurements,
         # The number of affected peers, and how often one of them was rightly declared dead.
@@ -305,12 +312,12 @@ def _interrupt_repeatedly(
     }
 
 
-def _next(rng: Random, rate: float) -> float:
+def _draw_wait_s(rng: Random, rate: float) -> float:
     """Draw the seconds until the next event of a Poisson process with `rate` events per second."""
     return rng.expovariate(rate) if rate > 0 else float("inf")
 
 
-def _agree(network: ObservedNetwork) -> bool:
+def _tables_agree(network: ObservedNetwork) -> bool:
     """Return whether all running peers have the same table, in which exactly the running peers are
     alive and no member is suspect.
     """

@@ -54,9 +54,13 @@ def base_k(n: int, k: int) -> Schedule:
 
 
 def _base_graph(members: Members, base: int) -> list[Edges]:
-    """Algorithm 3: arrange the members in a table. The simple graph averages the rows, and a
-    hyper-hypercube the columns, whose size has no large prime factor. If the simple graph on all
-    members needs fewer rounds, use that instead."""
+    """The paper's algorithm 3: arrange the members in a table, and average first each row, and then
+    each column.
+
+    A row's length is the product of the size's prime factors above the base, so a row needs the
+    simple graph. A column's length has only small factors, so a hyper-hypercube will do. If the
+    simple graph on all members needs fewer rounds, use that instead.
+    """
     width = _without_small_factors(len(members), base)
     table = [members[start : start + width] for start in range(0, len(members), width)]
     rows = _in_parallel([_simple_graph(row, base) for row in table])
@@ -67,13 +71,14 @@ def _base_graph(members: Members, base: int) -> list[Edges]:
 def _simple_graph(members: Members, base: int) -> list[Edges]:
     """Algorithm 2. The largest block determines the number of rounds: it averages its members,
     sends once, and averages again."""
-    if _factors(len(members), base) is not None:
+    has_only_small_factors = _factors(len(members), base) is not None
+    if has_only_small_factors:
         return _hyper_hypercube(members, base)
     blocks = _blocks(members, base)
     # For each block: the rounds that average it before it sends, and those after it has sent.
     before = [_hyper_hypercube(_all_of(block), base) for block in blocks]
     after = [_in_parallel([_hyper_hypercube(part, base) for part in block]) for block in blocks]
-    # First, all blocks average their own members at the same time.
+    # First, all blocks average their own members at the same time. Block 0 is the largest.
     rounds = [
         [edge for averaging in before for edge in _cyclic(averaging, step)]
         for step in range(len(before[0]))
@@ -141,8 +146,11 @@ def _clique(members: Members) -> Edges:
 
 
 def _blocks(members: Members, base: int) -> list[Block]:
-    """One block for every nonzero digit a·baseᵖ of the number of members, the largest first; it has
-    a parts of baseᵖ members."""
+    """Split the members into blocks, one for each nonzero digit of their number, the largest first.
+
+    The digit d at the place baseᵖ gives a block of d parts, each with baseᵖ members. For example,
+    7 is 21 in base 3, which gives the blocks [[0, 1, 2], [3, 4, 5]] and [[6]].
+    """
     power = 1
     while power * base <= len(members):
         power *= base

@@ -119,6 +119,7 @@ class Expander:
 
     @property
     def is_local(self) -> bool:
+        # In a small network all members are neighbours, so each join or departure concerns all.
         return self._rings.is_large(self._count, self._is_member)
 
     def invalidate(self) -> None:
@@ -130,6 +131,7 @@ class Expander:
         return self._rings.neighbours(peer, self._count, self._is_member)
 
     def row(self, peer: str, number: int) -> Row:
+        # All weights are None, so the job's rule decides.
         return dict.fromkeys(sorted(self.links(peer)))
 
 
@@ -188,6 +190,7 @@ class Scheduled:
             try:
                 schedule = self._make_schedule(members)
             except GraphImpossible as error:
+                # The user's function has no graph for this number of members, so no member mixes.
                 self._problem = str(error)
                 schedule = from_edges(len(members), ())
             self._cached = members, positions, schedule
@@ -225,8 +228,11 @@ def exact(choice: Choice, usual: Topology, rings: Rings, is_member: IsMember) ->
     """
 
     def make_schedule(members: Sequence[str]) -> Schedule:
-        if choice.name != "static" and choice.own is None:
+        is_users_graph = choice.name == "static" or choice.own is not None
+        if not is_users_graph:
             return base_k(len(members), 1)
+        # Average along a spanning tree of the user's graph. The function lists the neighbours of a
+        # position.
         positions = {peer: position for position, peer in enumerate(members)}
         return spanning_tree(
             len(members),
@@ -294,9 +300,10 @@ def _static(
         second = positions[edge.other]
         # The edge as pairs (receiver, sender).
         directions = [(second, first)] if edge.one_way else [(second, first), (first, second)]
-        weight = edge.weight or 0.0
+        weight = edge.weight or 0.0  # an edge without a weight adds nothing to `totals`
         # Members choose their names freely: two may have the same name, and a name may be another
-        # member's id. Edges that become invalid in this way are skipped.
+        # member's id. Skip an edge that becomes invalid in this way: a loop, an edge that raises a
+        # receiver's weights above 1, or a duplicate.
         fits = all(totals.get(to, 0.0) + weight <= 1 + SUM_TOLERANCE for to, _ in directions)
         if first == second or not fits or not known.isdisjoint(directions):
             continue

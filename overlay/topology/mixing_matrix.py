@@ -192,7 +192,8 @@ def analyse(graph: nx.Graph, rule: Rule = "metropolis") -> Analysis:
     """All measures of one graph, with the spectral gap under one rule."""
     import networkx as nx
 
-    counts = list(degrees(graph)[0].values())
+    in_degrees, _ = degrees(graph)
+    counts = list(in_degrees.values())
     is_connected = nx.is_strongly_connected if graph.is_directed() else nx.is_connected
     connected = len(graph) > 0 and is_connected(graph)
     return Analysis(

@@ -9,8 +9,8 @@ section 3).
 
 Rules kept here:
 - the rings contain all known peers, and the caller's `is_member` selects the members: a departure
-  costs nothing here, and one set of rings serves for the graph of learners and for that of all
-  members;
+  costs nothing here, and one set of rings serves for the graph of the members that train and for
+  that of all members;
 - adding a peer costs O(log n) and a copy within a list; finding a neighbour costs O(log n) plus the
   number of non-members in between;
 - `fork` shares the rings until one side changes them (ten thousand simulated peers share one copy).
@@ -79,22 +79,25 @@ class Rings:
         nearby: set[str] = set()
         for ring, at in zip(self._rings[:count], self._indices_of(peer), strict=False):
             size = len(ring)
-            # Walk from the peer to the left, then to the right. Negative indices wrap around the
-            # ring.
+            # Walk from the peer to the left, then to the right. Both walks use negative indices to
+            # wrap around the ring: index `at + 1 - size` is the same entry as `at + 1`.
             for indices in (range(at - 1, at - size, -1), range(at + 1 - size, at)):
                 still_needed = places
                 for index in indices:
                     if is_member(other := ring[index][1]):
                         nearby.add(other)
-                        if not (still_needed := still_needed - 1):
+                        still_needed -= 1
+                        if still_needed == 0:
                             break
         nearby.discard(peer)
         # With enough different neighbours, the result stands. Otherwise the network may be small
         # enough for a full mesh, so count its members.
         if len(nearby) >= 2 * count and is_member(peer):
             return frozenset(nearby)  # also correct if these are all members
-        members = self._members_up_to(2 * count + 1, is_member)
-        return frozenset(nearby) if members is None else frozenset(members) - {peer}
+        all_members = self._members_up_to(2 * count + 1, is_member)
+        if all_members is None:  # too many for a full mesh
+            return frozenset(nearby)
+        return frozenset(all_members) - {peer}
 
     def up_to(
         self, peer: str, count: int, is_member: IsMember, passed: Container[str]
@@ -106,6 +109,7 @@ class Rings:
         members: set[str] = set()
         for ring, at in zip(self._rings[:count], self._indices_of(peer), strict=False):
             size = len(ring)
+            # To the left and to the right, as in `neighbours`.
             for indices in (range(at - 1, at - size, -1), range(at + 1 - size, at)):
                 for index in indices:
                     if is_member(other := ring[index][1]):
