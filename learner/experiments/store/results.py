@@ -19,6 +19,7 @@ Rules kept here:
 from __future__ import annotations
 
 import json
+import math
 import sqlite3
 import time
 from collections.abc import Iterable, Mapping
@@ -338,7 +339,7 @@ class Results:
         query = "SELECT round, name, value FROM measures WHERE run = ? ORDER BY round, peer"
         with closing(self._open()) as database:
             for round, name, value in database.execute(query, (run,)):
-                by_round.setdefault(round, {}).setdefault(name, []).append(value)
+                by_round.setdefault(round, {}).setdefault(name, []).append(_number(value))
         return by_round
 
     def surface(self, run: int, name: str, about: dict[str, Any]) -> int:
@@ -374,14 +375,7 @@ class Results:
         query = "SELECT i, j, loss, accuracy FROM points WHERE surface = ?"
         with closing(self._open()) as database:
             rows = database.execute(query, (surface,)).fetchall()
-        nan = float("nan")  # SQLite stores NaN as NULL
-        return {
-            (i, j): (
-                nan if loss is None else loss,
-                nan if accuracy_value is None else accuracy_value,
-            )
-            for i, j, loss, accuracy_value in rows
-        }
+        return {(i, j): (_number(loss), _number(accuracy)) for i, j, loss, accuracy in rows}
 
     def table(self, name: str) -> tuple[list[str], list[tuple[Any, ...]]]:
         """The columns and rows of a table, for other formats."""
@@ -393,6 +387,11 @@ class Results:
         database = sqlite3.connect(self.folder / "results.sqlite", timeout=60)
         database.row_factory = sqlite3.Row
         return database
+
+
+def _number(stored: float | None) -> float:
+    """Return a number from the database. SQLite stores NaN as NULL."""
+    return math.nan if stored is None else stored
 
 
 def _insert(database: sqlite3.Connection, table: str, values: dict[str, Any]) -> int:

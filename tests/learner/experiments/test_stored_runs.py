@@ -2,6 +2,7 @@
 
 import contextlib
 import csv
+import math
 import os
 import random
 import re
@@ -110,6 +111,18 @@ def test_each_stored_round_can_be_measured(file, call, tmp_path):
     assert list(measures) == [1, 2]
     assert measures[1]["update_norm"] != measures[2]["update_norm"]
     assert "in round 1" in call("show", 1)
+    call("report", "small")
+    assert "Measures over the rounds" in (tmp_path / "report.html").read_text()
+
+
+@pytest.mark.long
+def test_a_measure_that_a_model_lacks_is_left_out_of_the_report(file, call, tmp_path):
+    call("run", file, "--workers", 1, "--quiet")
+    results = Results(tmp_path / "lab-results")
+    for round in (1, 2):
+        results.add_measures(1, round, {"path_norm": [math.nan] * 3, "accuracy": [0.1, 0.2, 0.3]})
+    assert all(map(math.isnan, results.measures(1)[2]["path_norm"]))
+    assert "path_norm" in call("show", 1)
     call("report", "small")
     assert "Measures over the rounds" in (tmp_path / "report.html").read_text()
 
