@@ -46,7 +46,7 @@ demo: $(PROGRAM)
 
 # Two halves beside each other. Each worker of xdist would import all tests, and send every result.
 test: $(INSTALLED)
-	$(MAKE) --no-print-directory --jobs 3 --keep-going lint types test-first-half test-second-half
+	$(MAKE) --no-print-directory --jobs 3 --keep-going lint test-first-half test-second-half
 
 FIRST_HALF := $(addprefix tests/,cli examples gossipd learner overlay test_reference.py)
 test-first-half: $(INSTALLED)
@@ -59,6 +59,7 @@ lint: $(INSTALLED)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
+# Not a part of `make test`, because its first run takes a minute or two.
 types: $(INSTALLED)
 	$(BIN)/mypy
 
@@ -72,7 +73,7 @@ other-types: $(INSTALLED)
 javascript: $(JAVASCRIPT_TOOLS)
 	node .ci/javascript/check.js
 
-test-all: test test-simulations test-long test-system test-alone
+test-all: test types test-simulations test-long test-system test-alone
 
 # Their long tests only compute. They must have no limit in real time, because .ci/run gives them
 # only the CPU time that other stages leave.
