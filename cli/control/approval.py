@@ -19,7 +19,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from cli.control.command import SHORT, Arguments, chosen_run, present
 from cli.control.privacy import secure_sums
@@ -63,96 +64,59 @@ TO_DECLINE = "to tell the others no: gossipctl job decline"
 MEMBERS = f"{ASKS_MEMBERS} Type the letter here [y/N]:\n"
 
 
+@dataclass(frozen=True, slots=True)
+class _Flags:
+    """The flags of `gossipctl job approve`."""
+
+    members: str | None  # the members that are to count, separated by commas
+    is_full: bool  # show all details
+    least_records: int | None  # approve this lower threshold too
+    later: bool  # approve later versions too
+    yes: bool  # approve without a question
+    code_hash: str | None  # approve without a question, if the job's code has this hash
+
+    @classmethod
+    def of(cls, arguments: Arguments) -> _Flags:
+        """Read the flags. `gossipctl job join` approves too, and lacks most of them."""
+        return cls(
+            members=getattr(arguments, "members", None),
+            is_full=getattr(arguments, "full", False),
+            least_records=getattr(arguments, "least_records", None),
+            later=getattr(arguments, "later", False),
+            yes=getattr(arguments, "yes", False),
+            code_hash=getattr(arguments, "code", None),
+        )
+
+    @property
+    def skips_question(self) -> bool:
+        """Whether the flags give the owner's consent. Warnings then go to standard error."""
+        return bool(self.yes or self.code_hash)
+
+
 def approve_command(target: Target) -> str:
     """Return the command line that approves the job which `target` names."""
     return text_with_job("gossipctl job approve", target.job)
 
 
 def approve(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl job approve`: show the job, ask the owner, and send the approval.
-
-    `gossipctl job join` calls this too. It lacks most of the flags, so they are read with
-    `getattr`.
-    """
+    """Run `gossipctl job approve`: show the job, ask the owner, and send the approval."""
     answer = call(target, "job.show")
     if answer["job"] is None:
         present(lambda: answer, lambda _: "there is no job yet", arguments)
         return
-    if member_names := getattr(arguments, "members", None):
-        answer = _with_members(answer, member_names)
-    is_full = getattr(arguments, "full", False)
-    least_records = getattr(arguments, "least_records", None)
-    later = getattr(arguments, "later", False)
+    flags = _Flags.of(arguments)
+    if flags.members:
+        answer = _with_members(answer, flags.members)
 
-    # Step 1: stop if there is nothing to approve.
     # In an experiment (a series of runs), --later is useful even if this run is approved already.
-    extends_approval = later and bool(answer["job"].get("experiment", {}).get("number"))
-    if not (waits_for_owner(answer) or least_records or extends_approval):
-        if is_full and not arguments.json:
-            # Show the job's terms as they are, without the changes since an earlier version.
-            print(
-                _approval_text(target, answer | {"changes": None, "amendments": []}, is_full=True),
-                end="\n\n",
-            )
-        note = "the job needs no approval"
-        if later:
-            note += ", so --later has changed nothing; give it with the next approval"
-        if answer.get("outside"):
-            note = "this peer is not a site of this closed study; ask its founder to add it"
-        present(lambda: answer, lambda _: note, arguments)
+    extends_approval = flags.later and bool(answer["job"].get("experiment", {}).get("number"))
+    if not (waits_for_owner(answer) or flags.least_records or extends_approval):
+        _say_nothing_to_approve(target, answer, flags, arguments)
         return
 
-    # Step 2: collect the parameters of `job.approve` that follow from the job and the flags.
-    # With --yes or --code the owner sees no question, so warnings are printed instead.
-    is_unasked = getattr(arguments, "yes", False) or getattr(arguments, "code", None)
-    if is_unasked and (change := answer.get("data_change")):
-        print(f"ATTENTION: {printable(change['text'])}", file=sys.stderr)
-    # The approval names what was shown, so that it covers nothing that has changed since then.
-    params = {"run": answer["run"], **shown_members(answer), **shown_data(answer)}
-    # The job's request for a lower threshold, if any.
-    request = answer.get("lower_threshold")
-    if least_records:
-        params["least_records"] = least_records
-        if request and is_unasked:
-            print(f"ATTENTION: {printable(request['text'])}", file=sys.stderr)
-
-    # Step 3: get the owner's consent. `--code HASH` gives it for a job with that code, and `--yes`
-    # gives it without a question. Otherwise ask.
-    if code := getattr(arguments, "code", None):
-        params["code"] = code
-    elif not getattr(arguments, "yes", False):
-        # The code that comes with the job, if any.
-        job_code = answer.get("code") if answer["unapproved"] else None
-        if not sys.stdin.isatty():
-            # There is no terminal to ask in. Print the text without its last paragraph, which is
-            # the question, and name the flags that approve the job.
-            print(question(target, answer, is_full=is_full).rpartition("\n\n")[0])
-            how = f"--code {job_code['hash'][:16]}" if job_code else "--yes"
-            if request:
-                how += f"; to lower your threshold too, add --least-records {request['asked']}"
-            raise ControlError(
-                USAGE, f"--full shows all details; to approve it: {approve_command(target)} {how}"
-            )
-        reply = ask_owner(target, answer, input, is_full=is_full)
-        if reply not in (*YES, *LATER):
-            stays = text_with_job(what_stays(answer), target.job)
-            raise ControlError(REFUSED, f"not approved; {stays}")
-        later = later or reply in LATER
-        params |= what_was_read(answer)
-        if not least_records:
-            params |= ask_about_threshold(answer, input)
-
-    # Step 4: send the approval, and say what it covers.
-    if later:
-        params["later"] = True
-    sums = answer.get("sums")
-    names = [printable(member["name"]) for member in sums["members"]] if sums else []
-    success_text = f"approved; these members count: {', '.join(names)}" if names else "approved"
-    if request and "least_records" in params:
-        success_text += f"; the threshold {request['asked']} holds if all owners approve it"
-    elif request and answer["unapproved"]:
-        success_text += f"; your site keeps its threshold of {request['own']}"
-    if later and is_unasked and (growth := on_growth(answer)):
+    params = _get_consent(target, answer, flags)
+    success_text = _success_text(answer, lowers_threshold="least_records" in params)
+    if flags.later and flags.skips_question and (growth := on_growth(answer)):
         print(f"ATTENTION: This also approves later versions. {growth}", file=sys.stderr)
     present(
         lambda: call(target, "job.approve", params),
@@ -162,11 +126,86 @@ def approve(target: Target, arguments: Arguments) -> None:
         arguments,
     )
 
-    # Step 5: if the owner's data have changed again meanwhile, that needs another approval.
+    # If the owner's data have changed again meanwhile, that needs another approval.
     if with_further_change(target, answer):
-        if is_unasked:
+        if flags.skips_question:
             raise ControlError(REFUSED, text_with_job(CHANGED_MEANWHILE, target.job))
         approve(target, arguments)
+
+
+def _say_nothing_to_approve(
+    target: Target, answer: ShownJob, flags: _Flags, arguments: Arguments
+) -> None:
+    if flags.is_full and not arguments.json:
+        # Show the job's terms as they are, without the changes since an earlier version.
+        unchanged = answer | {"changes": None, "amendments": []}
+        print(_approval_text(target, unchanged, is_full=True), end="\n\n")
+    note = "the job needs no approval"
+    if flags.later:
+        note += ", so --later has changed nothing; give it with the next approval"
+    if answer.get("outside"):
+        note = "this peer is not a site of this closed study; ask its founder to add it"
+    present(lambda: answer, lambda _: note, arguments)
+
+
+def _get_consent(target: Target, answer: ShownJob, flags: _Flags) -> dict[str, Any]:
+    """Get the owner's consent, from the flags or by a question, and return the parameters of
+    `job.approve`. Raises ControlError if there is no consent.
+    """
+    if flags.skips_question and (change := answer.get("data_change")):
+        print(f"ATTENTION: {printable(change['text'])}", file=sys.stderr)
+    # The approval names what was shown, so that it covers nothing that has changed since then.
+    params: dict[str, Any] = {"run": answer["run"], **shown_members(answer), **shown_data(answer)}
+    if flags.least_records:
+        params["least_records"] = flags.least_records
+        if flags.skips_question and (request := answer.get("lower_threshold")):
+            print(f"ATTENTION: {printable(request['text'])}", file=sys.stderr)
+
+    later = flags.later
+    if flags.code_hash:
+        params["code"] = flags.code_hash
+    elif not flags.yes:
+        if not sys.stdin.isatty():
+            _stop_without_terminal(target, answer, is_full=flags.is_full)
+        reply = ask_owner(target, answer, input, is_full=flags.is_full)
+        if reply not in (*YES, *LATER):
+            stays = text_with_job(what_stays(answer), target.job)
+            raise ControlError(REFUSED, f"not approved; {stays}")
+        later = later or reply in LATER
+        params |= what_was_read(answer)
+        if not flags.least_records:
+            params |= ask_about_threshold(answer, input)
+    if later:
+        params["later"] = True
+    return params
+
+
+def _stop_without_terminal(target: Target, answer: ShownJob, *, is_full: bool) -> NoReturn:
+    """There is no terminal to ask in. Describe the job, and raise a ControlError that names the
+    flags which approve it.
+    """
+    # Leave out the last paragraph, which is the question.
+    print(question(target, answer, is_full=is_full).rpartition("\n\n")[0])
+    job_code = answer.get("code") if answer["unapproved"] else None
+    how = f"--code {job_code['hash'][:16]}" if job_code else "--yes"
+    if request := answer.get("lower_threshold"):
+        how += f"; to lower your threshold too, add --least-records {request['asked']}"
+    raise ControlError(
+        USAGE, f"--full shows all details; to approve it: {approve_command(target)} {how}"
+    )
+
+
+def _success_text(answer: ShownJob, *, lowers_threshold: bool) -> str:
+    """Say what the approval covers: which members count, and which threshold holds."""
+    sums = answer.get("sums")
+    names = [printable(member["name"]) for member in sums["members"]] if sums else []
+    text = f"approved; these members count: {', '.join(names)}" if names else "approved"
+    request = answer.get("lower_threshold")
+    if request and lowers_threshold:
+        text += f"; the threshold {request['asked']} holds if all owners approve it"
+    elif request and answer["unapproved"]:
+        text += f"; your site keeps its threshold of {request['own']}"
+    return text
 
 
 def with_further_change(target: Target, approved: ShownJob) -> ShownJob | None:
@@ -302,4 +341,7 @@ def consent(answer: ShownJob, status: NodeStatus) -> str:
 
 def _secure_sum_lines(sums: SecureSums | None) -> list[tuple[str, str]]:
     """Return table lines that say what secure aggregation hides, and among which members."""
-    return secure_sums(sums and sums | {"whom": sums["question"]})
+    if not sums:
+        return []
+    # `whom` names the members that count now. Show instead those that will count after an approval.
+    return secure_sums(sums | {"whom": sums["question"]})

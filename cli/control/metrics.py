@@ -78,8 +78,9 @@ def _metrics(target: Target, arguments: Arguments) -> None:
         raise ControlError(USAGE, "--metric chooses what --plot FILE draws; add that")
     if arguments.plot or arguments.csv or arguments.tensorboard or arguments.mlflow:
         also_without_daemon(_export)(target, arguments)
-    # Without a daemon nothing changes, and watching would lock the directory against a daemon.
     elif arguments.watch:
+        # Watching needs a daemon. Without one the metrics never change, and this command would keep
+        # the data directory locked, so that no daemon could start.
         _show(target, arguments)
     else:
         also_without_daemon(_show)(target, arguments)
@@ -104,17 +105,21 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
     from cli.control.metric_export import History
 
     listed = run_names.listed_runs(target)
-    # By the id to request, with '' for the current run: the run's description, if it is listed.
+    # The keys are the runs' ids, with '' for the current run. A value is the run's entry in
+    # `listed`, or None if it has none.
     chosen: dict[str, DescribedRun | None] = {}
     if arguments.all:
-        # A `row` of None marks a run that has not begun; runs without the key are included.
+        # `row` is the number of a script's run in `gossipctl job runs`, and None if that run has
+        # not begun. Runs of other jobs lack the key, and are all included.
         chosen = {run["run"]: run for run in listed if run.get("row", True)}
     elif not arguments.runs:
         chosen[""] = next((run for run in listed if run["is_current"]), None)
     for word in arguments.runs:
         run = run_names.find_run(listed, word)
-        # An id that the user has typed is kept, because it may name an earlier version of the run.
-        chosen[word if run is None or run_names.is_id(word) else run["run"]] = run
+        # A run may span several versions of the job, each with its own id. So keep an id that the
+        # user has typed, and translate only a number or a name.
+        run_id = word if run is None or run_names.is_id(word) else run["run"]
+        chosen[run_id] = run
     described = {key: run for key, run in chosen.items() if run is not None}
     labels = dict(zip(described, run_names.labels(list(described.values())), strict=True))
     return [
@@ -191,7 +196,8 @@ def _reported(row: StoredRound) -> str:
     of metrics, only AUROC is kept of them, because a line has no room for all.
     """
     figures = row.get("reported") or {}
-    if "log_loss" in figures:
+    has_full_set = "log_loss" in figures
+    if has_full_set:
         figures = {name: v for name, v in figures.items() if name == "auroc" or name not in METRICS}
     return reported({"reported": figures})
 

@@ -26,15 +26,16 @@ MAIN_METRICS = ("auroc", "r2", "c_index")
 # This sign follows the state of a run that has warnings.
 MARK = "*"
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
-MAX_NOTES = 5  # the most notes on incomplete runs, and the most names in a cell
+MAX_NOTES = 5  # the most notes on incomplete runs
+MAX_NAMES = 5  # the most names of owners in a cell
 
 
 def run_table(runs: Sequence[DescribedRun]) -> str:
     """Format the table of runs and the notes below it. Each run must have the key `row`, and the
-    oldest must come first.
+    oldest must come first. `row` is None for a current run that has not trained at this peer yet.
     """
-    rows = [run for run in runs if run["row"] is not None]
-    parts = [_table(rows), "\n".join(_notes(rows))] if rows else ["no run has trained here yet"]
+    begun = [run for run in runs if run["row"] is not None]
+    parts = [_table(begun), "\n".join(_notes(begun))] if begun else ["no run has trained here yet"]
     for run in runs:
         if run["row"] is None:
             name = f" {run['name']!r}" if run["name"] else ""
@@ -100,7 +101,7 @@ def _scoring_owners(run: DescribedRun) -> str | None:
     names = sorted(owner["name"] for owner in run["owners"] if owner["metrics"])
     if len(names) == len(run["owners"]):
         return f"all {len(names)}"
-    return ", ".join(names) if len(names) <= MAX_NOTES else f"{len(names)} of {len(run['owners'])}"
+    return ", ".join(names) if len(names) <= MAX_NAMES else f"{len(names)} of {len(run['owners'])}"
 
 
 def _metric(run: DescribedRun, name: str) -> str | None:

@@ -75,19 +75,8 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
     # settings are read from the first run of the way "gossipd", if that way was trained.
     first = results[0]
     gossip = by_way.get("gossipd", [first])[0]
-    # Collect the runs' notes without duplicates, and add two warnings about the seeds.
     notes = list(dict.fromkeys(note for result in results for note in result.notes))
-    # The first warning: each way that had several seeds gave the same metrics with all of them.
-    repeated = [runs for runs in succeeded.values() if len(runs) > 1]
-    if repeated and all(run.metrics == runs[0].metrics for runs in repeated for run in runs):
-        notes.append(SAME_FOR_ALL_SEEDS)
-    # The second warning: the number of steps depends on the seed. `run.steps` has one number for
-    # each owner, and the runs of the way "alone" are compared by their largest number.
-    if (
-        len({max(run.steps) for runs in succeeded.values() for run in runs if run.way == "alone"})
-        > 1
-    ):
-        notes.append(UNEQUAL_SEEDS)
+    notes += _warnings_about_seeds(succeeded)
     return {
         "script": request.file,
         "peers": len(first.steps),
@@ -115,6 +104,19 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
         "curves": {way: _curve(runs) for way, runs in succeeded.items()},
         "notes": notes,
     }
+
+
+def _warnings_about_seeds(runs_by_way: Mapping[str, Sequence[Result]]) -> list[str]:
+    """Warn if the seed has no effect on the metrics, or if it changes the number of steps."""
+    warnings = []
+    repeated = [runs for runs in runs_by_way.values() if len(runs) > 1]
+    if repeated and all(run.metrics == runs[0].metrics for runs in repeated for run in runs):
+        warnings.append(SAME_FOR_ALL_SEEDS)
+    # `run.steps` has one number for each owner. A run's length is the largest of them.
+    lengths = {max(run.steps) for run in runs_by_way.get("alone", ())}
+    if len(lengths) > 1:
+        warnings.append(UNEQUAL_SEEDS)
+    return warnings
 
 
 def _by_name(of_runs: Iterable[Mapping[str, float]]) -> dict[str, list[float]]:

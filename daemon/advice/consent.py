@@ -204,45 +204,8 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     web page.
     """
     job = answer["job"]
-    training = job["training"]
-    privacy = job["privacy"]
-    # How long a round trains: a fixed time, some passes over the data, or some steps.
-    if training.get("round_s"):
-        work_per_round = f"{training['round_s']:g} s"
-    elif training["local_epochs"]:
-        work_per_round = f"{training['local_epochs']} passes"
-    else:
-        work_per_round = counted(training["local_steps"], "step")
-        if training.get("passes"):
-            work_per_round += " or more"
     author = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
-    # What differential privacy guarantees. It protects single records, so it protects a patient
-    # with several records less.
-    privacy_guarantee = f"ε = {privacy['epsilon']:g}, δ = {privacy['delta']:g} for each record"
-    if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
-        privacy_guarantee += (
-            ", not for each patient or group: with n records, one has up to n times that"
-        )
-    # What leaves this machine. Each later case replaces the earlier text.
-    sends = f"the model after each round, to neighbours (now {neighbours})"
-    is_closed = job.get("study", {}).get("closed")
-    if is_closed:
-        sends = "the model after each round, to sites of the study"
-    elif answer.get("has_plan"):
-        sends += ", or on slow lines to all members"
-    if sums := answer.get("sums"):
-        whom = "the study's sites" if is_closed else "all members"
-        sends = f"your update after each round, masked, in slices to {whom}"
-    # What is trained. A study that computes only statistics has no model.
-    model = "a model for tables" if job["model"]["name"] == "table" else job["model"]["name"]
-    trains = f"{model}, {training['rounds']} rounds of {work_per_round}"
-    if has_no_model := job.get("statistics", {}).get("only"):
-        trains = "no model"
-        sends = "your part of the totals, to the study's sites"
-    # What the owner is told if the job has no differential privacy.
-    no_privacy_text = OPEN if on_page else f"{OPEN} (gossipd manual privacy)"
-    if sums or has_no_model:
-        no_privacy_text = SUM_ONLY
+    has_no_model = _is_statistics_only(job)
     max_columns = sys.maxsize if on_page else MAX_COLUMNS
     numbered_totals = enumerate(answer.get("totals", ()))
     return {
@@ -253,7 +216,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
             ("changed", _changes_since_approval(answer)),
         ],
         "What is done with your data": [
-            ("trains", trains),
+            ("trains", _what_is_trained(job)),
             ("starts from", None if has_no_model else _starting_weights(answer)),
             *_base_lines(answer.get("base")),
             ("on", answer["private_data"] or job["data"]["source"]),
@@ -263,14 +226,14 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
             ("without", lacking(answer)),
         ],
         "What leaves this machine": [
-            ("sends", sends),
+            ("sends", _what_is_sent(answer, neighbours)),
             ("and", GRADIENTS if sends_gradients(job) else None),
             ("tells", None if has_no_model else _what_counts_reveal(job)),
             ("names", OPTIMIZER if job["model"]["name"] == "script" and not has_no_model else None),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
         ],
         "How your records are protected": [
-            ("privacy", privacy_guarantee if privacy["mechanism"] != "none" else no_privacy_text),
+            ("privacy", _privacy_guarantee(answer, on_page=on_page)),
             ("budget", answer.get("budget")),
         ],
         "What the totals over all sites reveal": [
@@ -281,9 +244,64 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     }
 
 
+def _is_statistics_only(job: dict[str, Any]) -> bool:
+    """Whether the job is a study that computes only statistics, and trains no model."""
+    return bool(job.get("statistics", {}).get("only"))
+
+
+def _what_is_trained(job: dict[str, Any]) -> str:
+    """Name the model, the number of rounds, and how long each round trains."""
+    if _is_statistics_only(job):
+        return "no model"
+    training = job["training"]
+    if training.get("round_s"):
+        work_per_round = f"{training['round_s']:g} s"
+    elif training["local_epochs"]:
+        work_per_round = f"{training['local_epochs']} passes"
+    else:
+        work_per_round = counted(training["local_steps"], "step")
+        if training.get("passes"):
+            work_per_round += " or more"
+    model = "a model for tables" if job["model"]["name"] == "table" else job["model"]["name"]
+    return f"{model}, {training['rounds']} rounds of {work_per_round}"
+
+
+def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
+    """Say what leaves this machine, and who gets it."""
+    job = answer["job"]
+    if _is_statistics_only(job):
+        return "your part of the totals, to the study's sites"
+    is_closed = job.get("study", {}).get("closed")
+    if answer.get("sums"):
+        whom = "the study's sites" if is_closed else "all members"
+        return f"your update after each round, masked, in slices to {whom}"
+    if is_closed:
+        return "the model after each round, to sites of the study"
+    text = f"the model after each round, to neighbours (now {neighbours})"
+    # A *plan* is the way of exchanging models that gossipd chooses for slow connections.
+    if answer.get("has_plan"):
+        text += ", or on slow lines to all members"
+    return text
+
+
+def _privacy_guarantee(answer: ShownJob, *, on_page: bool) -> str:
+    """Say what differential privacy guarantees, or what it means that the job has none."""
+    job = answer["job"]
+    privacy = job["privacy"]
+    if privacy["mechanism"] == "none":
+        if answer.get("sums") or _is_statistics_only(job):
+            return SUM_ONLY
+        return OPEN if on_page else f"{OPEN} (gossipd manual privacy)"
+    text = f"ε = {privacy['epsilon']:g}, δ = {privacy['delta']:g} for each record"
+    # ε is a bound for one record, so a patient with several records is protected less.
+    if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
+        text += ", not for each patient or group: with n records, one has up to n times that"
+    return text
+
+
 def sends_gradients(job: dict[str, Any]) -> bool:
     """Whether the messages of a job's rounds have mean gradients besides the model."""
-    return job["algorithm"].get("name") == SCAFFOLD and not job.get("statistics", {}).get("only")
+    return job["algorithm"].get("name") == SCAFFOLD and not _is_statistics_only(job)
 
 
 def _starting_weights(answer: ShownJob) -> str | None:
@@ -323,7 +341,10 @@ def _what_counts_reveal(job: dict[str, Any]) -> str | None:
 
 
 def _column_lines(columns: dict[str, dict[str, Any]], most: int, unmeasured: list[str]) -> Lines:
-    """List the columns that the model predicts, and at most `most` of its inputs."""
+    """List the columns that the model predicts, and at most `most` of its inputs. Leave out the
+    `unmeasured` inputs, which this owner's data lack.
+    """
+    # The model does not read the UNSEEN kinds of columns.
     used = {name: column for name, column in columns.items() if column.get("kind") not in UNSEEN}
     predicted = [name for name, column in used.items() if column.get("predict")]
     input_names = [name for name in used if name not in predicted and name not in unmeasured]
@@ -347,17 +368,16 @@ def lacking(answer: ShownJob) -> str | None:
     regression_terms = statistics.get("terms") or [
         name for name, kind in inputs.items() if kind in KINDS
     ]
-    if not (
-        missing_names := [
-            n for n in answer.get("unmeasured", ()) if n in inputs or n in regression_terms
-        ]
-    ):
+    # `unmeasured` has the columns that this owner's data lack.
+    missing_names = [
+        name for name in answer.get("unmeasured", ()) if name in inputs or name in regression_terms
+    ]
+    if not missing_names:
         return None
-    lacks_regression_term = statistics.get("regression", "none") != "none" and not {
-        *missing_names
-    }.isdisjoint(regression_terms)
+    has_regression = statistics.get("regression", "none") != "none"
+    lacks_regression_term = any(name in regression_terms for name in missing_names)
     text = f"{', '.join(missing_names)}: not measured here"
-    if lacks_regression_term:
+    if has_regression and lacks_regression_term:
         text += f", so {without_complete_rows(is_secure=bool(answer.get('sums')))}"
     return text
 
@@ -366,6 +386,7 @@ def _changes_since_approval(answer: ShownJob) -> str | None:
     """Say what has changed since the owner's last approval in this network; None if there was no
     such approval.
     """
+    # *Amendments* are a study's changes, already worded for an owner.
     if amendments := answer.get("amendments"):
         return " ".join(amendments)
     changes = answer.get("changes")

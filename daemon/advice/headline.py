@@ -166,11 +166,10 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     # 4. Only findings about versions can be left in `serious`. A member with an old version may
     #    stay for the whole run, so such a finding must not hide another warning about the running
     #    training.
-    if serious and not (
-        progress.state is State.TRAINING and _job_headline(job).tone == "attention"
-    ):
-        return serious[0].message.prefixed("versions: ")
-    return None
+    if not serious:
+        return None
+    has_other_warning = progress.state is State.TRAINING and _job_headline(job).tone == "attention"
+    return None if has_other_warning else serious[0].message.prefixed("versions: ")
 
 
 def _job_headline(job: LocalJob) -> Headline:
@@ -199,12 +198,17 @@ def _job_headline(job: LocalJob) -> Headline:
     # The study's statistics have something to report.
     if answer := study_headline(job):
         return answer
-    if progress.status.reason_code == NO_BASE:
+    if progress.status.reason_code == NO_BASE:  # this peer lacks the pretrained model
         return Headline("attention", as_sentences(training(job).message))
     delay = hold_up(job)
     if delay is not None and delay.state == "problem" and progress.state is not State.PAUSED:
         return Headline("attention", as_sentences(delay.message))
-    # Nothing special holds the job up, so describe its state.
+    return _state_headline(job)
+
+
+def _state_headline(job: LocalJob) -> Headline:
+    """Describe the state of a job that nothing special holds up."""
+    progress = job.local.progress
     reason = as_sentence(progress.reason)
     match progress.state:
         case State.TRAINING:

@@ -69,6 +69,7 @@ def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
     yield from data_cautions(job)
     yield from _base_findings(job)
     yield from collapsed(job)
+    # The message about the last update that was held back as harmful.
     if outlier := job.local.progress.health.outlier:
         yield Finding("updates", "note", outlier)
     yield from no_better(job)
@@ -111,7 +112,9 @@ def failing_learner(progress: Progress) -> Finding | None:
 def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
     """Yield the problems of the other jobs that this peer trains."""
     for other in node.catalogue.trained():
-        for finding in _training_findings(node, other) if other is not job else ():
+        if other is job:
+            continue
+        for finding in _training_findings(node, other):
             if finding.state == "problem":
                 yield replace(in_job(finding, other), subject="other jobs")
 
@@ -172,7 +175,8 @@ def training(job: LocalJob) -> Finding:
         return failing
     if (members_finding := unapproved_members(job)) is not None:
         return members_finding
-    if progress.state.needs_repair or progress.status.reason_code == NO_BASE:
+    lacks_base = progress.status.reason_code == NO_BASE
+    if progress.state.needs_repair or lacks_base:
         return Finding("training", "problem", progress.reason)
     state: Severity = (
         "note"
@@ -249,13 +253,13 @@ def collapsed(job: LocalJob) -> Iterator[Finding]:
     """
     progress = job.local.progress
     drops = progress.health.drops
-    if drops is None:
+    if drops is None:  # no model is loaded, so read the drops that were stored
         drops = decode_drops(job.local.store.get(DROPS_KEY), progress.run)
     # The newest metrics may show a recovery without any round, after an import of a model.
     newest = metrics_of(progress.results.metrics)
-    if lasting_drops := [
-        drop for drop in drops if drop.lasts_at(newest.get(drop.name, drop.after))
-    ]:
+    # If a metric has no newer value, the value right after its drop still holds.
+    lasting_drops = [drop for drop in drops if drop.lasts_at(newest.get(drop.name, drop.after))]
+    if lasting_drops:
         yield Finding("model", "problem", collapse_warning(lasting_drops))
 
 
@@ -263,6 +267,7 @@ def no_better(job: LocalJob) -> Iterator[Finding]:
     """Yield a finding if the model does not beat a baseline that ignores the inputs."""
     progress = job.local.progress
     if progress.shortfall:
+        # The model is either clearly "behind" the baseline, or the comparison is "unclear".
         state: Severity = "problem" if progress.standing == "behind" else "note"
         yield Finding("model", state, progress.shortfall)
 

@@ -128,7 +128,7 @@ def _incompatible_neighbour(job: LocalJob) -> Message | None:
                 ),
                 page=f"{name} trains on other columns than this site, or in another order.",
             )
-        if not own_state.has_body_of(state):
+        if not own_state.has_body_of(state):  # the *body* is the model's frozen weights
             return Message(
                 f"{name} has other frozen weights than this peer.",
                 Remedy(
@@ -209,7 +209,7 @@ def waiting(job: LocalJob) -> Headline:
             page="; ".join(other.message.page for other in others) + ".",
         )
         return Headline("attention", waits.with_remedies(details))
-    for _, obstacle in secure_sums.obstacles(job):
+    for _, obstacle in secure_sums.obstacles(job):  # only the first one is shown
         return Headline("attention", waits.with_remedies(as_sentence(as_sentences(obstacle))))
     if missing <= 0:
         return Headline("quiet", waits)

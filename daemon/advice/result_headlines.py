@@ -3,11 +3,14 @@ and what the study has found.
 
 A study's *totals* are exact sums over all sites. A *collapse* is a sharp drop of the model's
 metrics. `progress.standing` compares the model with the constant answer, a baseline that ignores
-the inputs, and `progress.shortfall` is the message if the model does not beat it.
+the inputs: it is 'ahead', 'unclear', 'behind', 'not yet' (too early to judge), or '' (not
+compared). `progress.shortfall` is the message if the model does not beat that baseline, and
+`progress.health.worse` is the message if it has got worse during the run.
 
 Terms:
 - a *study* is a job that lists the institutions that take part, its *sites*;
 - *held-out* records are used for evaluation, and not for training;
+- `job.extension` computes a study's totals and its result;
 - the *merge* is the averaging after the last round, which gives all peers the same model;
 - `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
@@ -41,25 +44,30 @@ def study_headline(job: LocalJob) -> Headline | None:
     progress = job.local.progress
     if job.posted is None or progress.state not in (State.FINISHED, State.WAITING):
         return None
+    # How far the totals are: 'not yet', 'waiting' (for other sites), 'computing', 'done', 'failed',
+    # or 'none' if the job has no totals.
     stage = job.extension.stage()
-    trains = job.posted.job.trains
+    trains = job.posted.job.trains  # false for a study that computes only statistics
     if trains and (progress.state is State.WAITING or stage.state == "none"):
         return None
+    # The *verdict* is the result in a few sentences. Without one, or if a user's script computes
+    # the statistics, only say how far the computation is.
     verdict = job.extension.verdict()
     if verdict is None or job.posted.job.statistics.script:
         message = as_sentences(stage.reason)
         if trains:
             message = message.prefixed("Training is finished. ")
         return Headline("attention" if stage.state in ("waiting", "failed") else "quiet", message)
-    # The study's cross-validation evaluates other models than the final model. So it must not hide
-    # a warning about the final model, or an early end.
-    is_usual_end = not (progress.health.worse or progress.ending.last_round)
+    # The verdict replaces the headline about the final model only if it has metrics of a model
+    # (`judges_model`). Those may come from the other models of a cross-validation, so the verdict
+    # must not hide a warning about the final model, or an early end.
+    is_usual_end = not (progress.health.worse or _has_ended_early(progress))
     if trains and not (verdict.judges_model and is_usual_end):
         model_headline = finished(job)
         return Headline(model_headline.tone, model_headline.message.with_remedies(ALL_FIGURES))
     remedies = [ALL_FIGURES, SAVE] if trains else [ALL_FIGURES]
-    beyond = str(beyond_totals(job))
-    return Headline(verdict.tone, verdict.message.with_remedies(beyond, *remedies))
+    uncounted_sites = str(beyond_totals(job))
+    return Headline(verdict.tone, verdict.message.with_remedies(uncounted_sites, *remedies))
 
 
 def beyond_totals(job: LocalJob) -> Message:
@@ -67,12 +75,15 @@ def beyond_totals(job: LocalJob) -> Message:
     study's totals. It is empty if there are none.
     """
     counted_sites = job.posted.job.study.expected if job.posted else ()
+    # The run's `record` lists the sites that have signed that they trained the model.
     trained = job.record.current().sites
+    # Any member can take any name. So in a network with certificates, a member stands for a counted
+    # site only if it is certified for that site.
     has_no_certificates = not job.local.overlay.members.me.chain
     others = [
-        part.name
-        for part in trained
-        if part.name not in counted_sites or not (part.is_certified or has_no_certificates)
+        site.name
+        for site in trained
+        if site.name not in counted_sites or not (site.is_certified or has_no_certificates)
     ]
     if not others:
         return Message()
@@ -87,6 +98,7 @@ def finished(job: LocalJob) -> Headline:
     model_headline = _with_other_models(job, _model_headline(progress))
     if model_headline.tone != "good" or not (job.posted and job.posted.job.study.sites):
         return model_headline
+    # In a study, add how the model does on this site's own held-out records.
     sentences = " ".join([model_headline.sentence, *job.extension.own_figure()])
     return Headline(model_headline.tone, Message(sentences, *model_headline.message.remedies))
 
@@ -98,9 +110,17 @@ def after_collapse(collapse: Message, progress: Progress) -> Message:
     if progress.state is State.FINISHED:
         collapse = collapse.prefixed("Training is finished, but ")
     message = as_sentences(collapse)
-    if progress.results.best is None or progress.results.not_chosen:
-        return message
-    return message.with_remedies(BEST_IS_KEPT)
+    return message.with_remedies(BEST_IS_KEPT) if _has_best_model(progress) else message
+
+
+def _has_best_model(progress: Progress) -> bool:
+    """Whether this peer keeps a best model. `not_chosen` is the reason if it chooses none."""
+    return progress.results.best is not None and not progress.results.not_chosen
+
+
+def _has_ended_early(progress: Progress) -> bool:
+    """Whether the peers have agreed on an early end. Otherwise `ending.last_round` is 0."""
+    return bool(progress.ending.last_round)
 
 
 def other_models(job: LocalJob) -> Remedy:
@@ -114,9 +134,11 @@ def _with_other_models(job: LocalJob, usual: Headline) -> Headline:
     """
     if usual.tone != "good" or job.posted is None:
         return Headline(usual.tone, usual.message.with_remedies(other_models(job)))
-    text = usual.message
-    message = Message(text.text, other_models(job), *text.remedies, page=text.page)
+    # After good news, the comparison comes before the remedies.
+    news = usual.message
+    message = Message(news.text, other_models(job), *news.remedies, page=news.page)
     settings = job.posted.job
+    # Some settings, such as a robust rule, do not give equal models, so that is no failure.
     may_differ = why_models_differ(settings, is_merged=job.local.ends_with_merge(settings))
     comparison = job.final_models.compare()
     has_failed = comparison is not None and comparison.different and not may_differ
@@ -124,16 +146,17 @@ def _with_other_models(job: LocalJob, usual: Headline) -> Headline:
 
 
 def _model_headline(progress: Progress) -> Headline:
-    has_best = progress.results.best is not None and not progress.results.not_chosen
-    # Join the warning into one text, so that the current and the earlier metric are in the same
-    # sentence.
+    """Judge the finished model: it has a flaw, its training has ended early, or all is well."""
+    has_best = _has_best_model(progress)
+    # `str` joins the warning's text and remedies into one text, so that the current and the earlier
+    # metric are in the same sentence.
     if flaw := progress.shortfall or Message(str(progress.health.worse)):
         message = as_sentences(flaw.prefixed("Training is finished, but "))
         if progress.health.worse and has_best:
             message = message.with_remedies(BEST_IS_KEPT)
         is_unclear = progress.shortfall and progress.standing != "behind"
         return Headline("quiet" if is_unclear else "attention", message)
-    if progress.ending.last_round and progress.results.best is not None and has_best:
+    if _has_ended_early(progress) and progress.results.best is not None and has_best:
         best = Remedy(f"{BEST} It is of round {progress.results.best['round']}.", page="")
         return Headline("good", Message(f"Training has ended early: {progress.reason}.", best))
     remedies = [SAVE]

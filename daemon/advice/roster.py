@@ -36,7 +36,9 @@ def awaited_sites(job: LocalJob) -> Message | None:
     if progress.start.has_begun or not sites:
         return None
     sentence = f"The study waits for {in_words(sites)}."
-    if me.chain and me.learner and all(site.peer != me.peer_id for site in progress.start.roster):
+    is_certified = bool(me.chain)  # its chain of certificates; empty in a network without them
+    # This peer is set up to train (`learner`), but no site of the roster has it as its peer.
+    if is_certified and me.learner and all(s.peer != me.peer_id for s in progress.start.roster):
         return Message(sentence, NO_SITE)
     # Prefer a site whose owner has to act to a site that only needs a moment.
     first = next((site for site in sites if remedy_for(site)), sites[0])
@@ -44,8 +46,9 @@ def awaited_sites(job: LocalJob) -> Message | None:
     if first.detail:
         detail = first.detail.prefixed(f"{first.name}: ")
         remedies.append(Remedy(f"{detail}.", page=f"{detail.for_page()}."))
-    remedies.append(remedy_for(first, is_certified=bool(me.chain)))
-    if not progress.author and could_begin(job, sites):
+    remedies.append(remedy_for(first, is_certified=is_certified))
+    is_author = not progress.author
+    if is_author and could_begin(job, sites):
         remedies.append(WITHOUT)
     return Message(sentence, *remedies)
 
@@ -78,6 +81,8 @@ def not_awaited(job: LocalJob) -> set[str]:
     if study is None or not study.sites:
         return set()
     sites = job.local.sites
+    # These are the members that have withdrawn, unless the study still expects their sites. In a
+    # closed study, they are also all members that belong to none of its sites.
     peers = progress.withdrawals.keys() - sites.members_of_all(study.expected)
     if study.closed:
         members = {member.record.peer_id for member in job.local.overlay.members.members()}
@@ -96,6 +101,7 @@ def could_begin(job: LocalJob, without: list[Site]) -> bool:
     posted = job.posted
     if posted is None or any(site.peer == me or site.state in MOMENTARY for site in without):
         return False
+    # `expected` are the study's sites, except those that were left out earlier.
     return len(posted.job.study.expected) - len(without) >= min_sites(posted.job)
 
 
