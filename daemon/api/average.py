@@ -105,11 +105,13 @@ async def serve(
         async with auditor.recorded("average", "", audited, AUDIT):
             parts = await _compute_response(node, parameters, body, receive)
     except RpcError as error:
+        # The client may still be sending its tensors. NotAdmitted is how the server refuses a
+        # request whose body was not read.
         if not body.has_ended:
             raise NotAdmitted(REFUSED, _refusal(error), is_json=True) from None
         await reply(send, REFUSED, _refusal(error), "application/json")
     else:
-        if parts:
+        if parts:  # empty if the client has disconnected
             await body.answer(parts, send)
 
 
@@ -166,7 +168,11 @@ async def _compute_response(
     parts: list[Payload] = []
 
     async def fill(values: memoryview) -> None:
+        """Read the tensors into the memory that `average` has allocated for them. This is called
+        when `layout` and `nursery` below are set.
+        """
         await body.read_values([values[place] for place in layout.places_in_file_order])
+        # Watching for a disconnect reads from the same connection, so it can begin only now.
         nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
 
     with _reporting_failure(node, parameters.key):
@@ -227,8 +233,9 @@ async def _request(node: Node, parameters: Parameters) -> Request:
         if not parameters.weight:
             text = "a member with the weight 0 hides no other member in a masked average"
             raise AverageFailed("invalid", text, "give a positive weight")
-        min_peers = max(min_peers, len(peers))
+        min_peers = max(min_peers, len(peers))  # a masked average needs all named members
     if peers is not None:
+        # Blocks and names are read from this peer's state in the network's first job.
         local = node.catalogue.first.local
         if len(peers) < min_peers:
             text = f"min_peers is {min_peers}, but peers= admits only {len(peers)}, with this peer"
@@ -270,7 +277,8 @@ async def _resolve_members(
             except NameRefused as error:
                 reason = str(error)
                 candidates = error.candidates
-            await node.catalogue.news()
+            await node.catalogue.news()  # waits for a change, such as a new member
+    # The time is over. `candidates` are the members that fit an ambiguous name.
     remedy = "" if candidates else "gossipctl wait can wait until all have joined"
     raise AverageFailed("invalid", reason, remedy, candidates)
 

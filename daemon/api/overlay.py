@@ -7,7 +7,9 @@ Terms:
 - a *robust rule* is a way of averaging that limits the influence of Byzantine peers;
 - a member's *record* is its signed description, with its name, addresses and certificate chain;
 - a *site* is an institution, and a job's *roster* lists the sites that take part;
-- `node` is the running daemon, and `job` is the training job that the client means.
+- `node` is the running daemon, and `job` is the training job that the client means. `node.overlay`
+  has the whole network, and `job.local.overlay` is that job's view of it;
+- `node.signer` is None in a network without certificates, whose links are *plain* (unencrypted).
 """
 
 from __future__ import annotations
@@ -146,7 +148,10 @@ def _member(
     overlay = node.overlay
     record = member.record
     has_known_links = record.peer_id in overlay.links or record.peer_id == overlay.my_id
+    # The state of its training, as a neighbour has reported it.
     state = job.local.view.state(record.peer_id)
+    # The member's record in this job says whether it trains (`learner`), and on which part of a
+    # shared data set. There, parts count from 0, and -1 means none.
     job_record = job.local.overlay.members.get(record.peer_id) or record
     certificate = _certificate(record)
     return {
@@ -184,7 +189,7 @@ def _trains(job: LocalJob, member: Member) -> str:
     elif (reported := job.local.view.state(peer)) is not None:
         # Use `state` and not `life`, which would show a stalled member as stopped.
         state = reported.state
-    else:
+    else:  # only neighbours report their states, so assume that the member trains
         state = State.TRAINING
     if state == State.TRAINING:
         return "yes"
@@ -218,29 +223,31 @@ async def topology(
         raise RpcError(Code.BAD_GRAPH, message)
     if not 0 <= round < 2**53:
         raise RpcError(Code.BAD_GRAPH, f"{round} is not a round: they start at 1")
-    number = round or job.local.progress.position.round + 1
+    round_number = round or job.local.progress.position.round + 1
     posted = job.posted
-    rule = posted.job.gossip.mixing if posted is not None else "metropolis"
+    weights_rule = posted.job.gossip.mixing if posted is not None else "metropolis"
+    # A graph may change from round to round, and repeats after `period` rounds. A round's *phase*
+    # is its index within the period. The spectral gap of a whole period is computed only for small
+    # graphs.
     period = job_graph.topology.period if which == "mixing" else 1
-    at = (number - 1) % period
-    # A graph may change from round to round, and repeats after `period` rounds. The spectral gap of
-    # a whole period is computed only for small graphs.
-    steps = range(period) if len(overlay_graph.members()) <= MAX_DENSE else (at,)
-    rounds = [
-        rows_of(job_graph, step + 1) if which == "mixing" else _links(overlay_graph)
-        for step in steps
+    wanted_phase = (round_number - 1) % period
+    phases = range(period) if len(overlay_graph.members()) <= MAX_DENSE else (wanted_phase,)
+    graphs = [
+        rows_of(job_graph, phase + 1) if which == "mixing" else _links(overlay_graph)
+        for phase in phases
     ]
-    figures = await _report(node, rounds, steps.index(at), rule, job_graph.me)
+    figures = await _report(node, graphs, phases.index(wanted_phase), weights_rule, job_graph.me)
+    # `weights` has this peer's partners. The robust rule sees only those that are not blocked.
     unblocked = sum(not job.local.trust.blocks(peer) for peer in figures["weights"])
     table = node.overlay.table
     choice = job_graph.choice
-    names = {p: job.local.sites.name_in(record) for p in rounds[0] if (record := table.get(p))}
+    names = {p: job.local.sites.name_in(record) for p in graphs[0] if (record := table.get(p))}
     return {
         "peer": job_graph.me,
         "graph": which,
         "topology": choice.name if which == "mixing" else "expander",
         "degree": choice.degree if which == "mixing" else 2 * MEMBERSHIP_RINGS,
-        "round": number,
+        "round": round_number,
         **figures,
         "period": period,
         "robust": _robust(posted.job.robust, unblocked) if posted else None,
@@ -256,6 +263,7 @@ def _links(graph: Neighbourhood) -> Rows:
 
 
 async def _report(node: Node, rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
+    """Call `run_graph_report`, one call at a time and with a time limit. Raises RpcError."""
     if missing := " ".join(name for name in GRAPH_LIBRARIES if find_spec(name) is None):
         message = f"this daemon lacks libraries for graphs; install them: pip install {missing}"
         raise RpcError(Code.BAD_GRAPH, message)
@@ -330,6 +338,8 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
         raise RpcError(Code.BAD_ADDRESS, str(error)) from None
     is_same_network = ticket.network == node.credentials.network
     is_revoked = node.is_revoked(node.overlay.my_id)
+    # A member with a valid certificate needs only the ticket's addresses. But if a job has a
+    # roster, the ticket may also certify this member for a site.
     if is_same_network and not needs_ticket(node.credentials, is_revoked=is_revoked):
         if node.site_tickets.listed():
             return await _join_as_site(node, ticket)
@@ -351,8 +361,7 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
             )
         )
     try:
-        tcp = Tcp(loopback_only=bool(node.config.lie.attack))
-        await take_ticket(ticket, node.store, node.credentials, tcp, is_revoked=is_revoked)
+        await take_ticket(ticket, node.store, node.credentials, _tcp(node), is_revoked=is_revoked)
     except Denied as error:
         raise _not_joined(f"the ticket is refused: {error}", why=error.kind) from None
     except IssuerAway as error:
@@ -360,9 +369,17 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
         raise _not_joined(message, outcome="unreachable", why="away") from None
     except Unreachable as error:
         raise _not_joined(str(error), outcome="unreachable") from None
+    # The daemon builds a new `Node` with the new certificate: the successor.
     node.restart()
     successor = await node.successor()
     return {"peer": await successor.first_neighbour(), "network": ticket.network}
+
+
+def _tcp(node: Node) -> Tcp:
+    """Return the transport for redeeming a ticket. A peer that simulates an attack (`lie.attack`)
+    may connect only within this machine.
+    """
+    return Tcp(loopback_only=bool(node.config.lie.attack))
 
 
 async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
@@ -376,9 +393,8 @@ async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
     warning = "the ticket is for no site"
     try:
         async with node.certificate_lock:
-            enrolled = await enrol(
-                Tcp(loopback_only=bool(node.config.lie.attack)), ticket, credentials.key
-            )
+            enrolled = await enrol(_tcp(node), ticket, credentials.key)
+            # Take the new certificate only if it names a site that this peer does not have yet.
             if read_chain(enrolled.chain).site not in ("", credentials.site):
                 credentials.renew(enrolled.chain)
                 node.use_certificate()

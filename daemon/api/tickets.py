@@ -118,22 +118,10 @@ async def make_ticket(
             site_warnings.append(node.site_tickets.check(site))
         except InvitationRefused as error:
             raise refused(Message.of(error)) from None
-    # Step 2: without relays, the newcomer must dial a member, so open this peer's port if
-    # necessary. That restarts the node, and the new node has its own registrar.
-    needs_port = not relay_addresses(node.overlay.table)
-    if needs_port and node.overlay.address == NOWHERE and not node.config.overlay.outbound_only:
-        # A daemon that `gossipd open` has started does not listen yet.
-        await node.listen_for_others("*" if remote else "127.0.0.1")
-        node = await node.successor()
-        registrar = _registrar(node)
-    elif (
-        needs_port
-        and remote
-        and node.overlay.address != NOWHERE
-        and is_loopback(split_address(node.overlay.address)[0])
-    ):
-        # The ticket is for another machine, but this daemon listens only on loopback.
-        node = await _listen_for_others(node)
+    # Step 2: without relays, the newcomer must dial a member, so this peer needs a port. Opening
+    # one restarts the node, and the new node has its own registrar.
+    if not relay_addresses(node.overlay.table):
+        node = await _with_open_port(node, remote=remote)
         registrar = _registrar(node)
     # Step 3: make the ticket.
     addresses, warning = await _addresses_and_warning(node)
@@ -190,6 +178,22 @@ def _registrar(node: Node) -> Registrar:
     if node.registrar is None:
         raise refused(PLAIN)
     return node.registrar
+
+
+async def _with_open_port(node: Node, *, remote: bool) -> Node:
+    """Open a port for a newcomer if necessary, and return the node that runs afterwards. `remote`
+    says that the newcomer is on another machine. Raises RpcError.
+    """
+    address = node.overlay.address
+    if address == NOWHERE:
+        if node.config.overlay.outbound_only:
+            return node
+        # A daemon that `gossipd open` has started does not listen yet.
+        await node.listen_for_others("*" if remote else "127.0.0.1")
+        return await node.successor()
+    if remote and is_loopback(split_address(address)[0]):
+        return await _listen_for_others(node)
+    return node
 
 
 async def _listen_for_others(node: Node) -> Node:

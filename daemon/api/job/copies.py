@@ -57,7 +57,8 @@ class Copy:
 
     - `description`: what the folder is, in words for the owner.
     - `action`: what the audit log calls its deletion.
-    - `needed_by`, `chosen_for`: ids of jobs, as in `daemon.application.Upload`.
+    - `needed_by`: for an upload, the ids of the jobs that will need it.
+    - `chosen_for`: for an upload, the ids of the jobs for which the owner is choosing it right now.
     """
 
     folder: Path
@@ -88,6 +89,7 @@ class Copies:
 
 def find_copies(node: Node, job: LocalJob) -> Copies:
     """Sort the copies into those that can be deleted and those that stay."""
+    # `posted` is a job's submitted version, and `catalogue.shown()` lists only submitted jobs.
     drafts = [other for other in node.catalogue.jobs() if other.posted is None]
     other_jobs = [
         other
@@ -103,20 +105,19 @@ def find_copies(node: Node, job: LocalJob) -> Copies:
             f" Delete it yourself: {', '.join(map(str, damaged))}"
         )
     hashes = record_hashes.files_by_job(node.config.data_dir)
-    using_jobs = []
-    for (
-        other
-    ) in other_jobs:  # their hashes stay, although their records may be about the same people
+    # The hashes of the other jobs stay, although their records may be about the same people.
+    jobs_with_hashes = []
+    for other in other_jobs:
         if hashes.pop(other.id, None):
-            using_jobs.append(_name_of(other))
-    if using_jobs:
-        stays.append(f"For {', '.join(using_jobs)}: {HASHES}.")
+            jobs_with_hashes.append(_name_of(other))
+    if jobs_with_hashes:
+        stays.append(f"For {', '.join(jobs_with_hashes)}: {HASHES}.")
     deletable = []
     for copy in _all_copies(node):
         using_jobs = [_name_of(other) for other in other_jobs if _needs(node, other, copy)]
         if not using_jobs:
             deletable.append(copy)
-        elif _uses(job, copy):
+        elif _uses(job, copy):  # mention only the copies that this job has used too
             stays.append(f"For {', '.join(using_jobs)}: {copy.description}.")
     return Copies(deletable, [path for paths in hashes.values() for path in paths], stays)
 
@@ -149,12 +150,16 @@ def _delete_hashes(node: Node, files: list[Path]) -> None:
     """Delete the hashes from the databases, and then their files. The files go last, so that after
     a failure the next attempt still finds them and tries again.
     """
+    # Hashes of the records that the owner has approved are also in the databases, as *digests*
+    # (sums of hashes).
     if any(path.parent.name == record_hashes.APPROVED_RECORDS for path in files):
         data_dir = node.config.data_dir
+        # `last_group` names the sites of a job's last totals. Both changes delete the digests;
+        # `note_deletion` also makes the next totals wait for the owner's approval.
         has_sent_totals = any(job.extension.last_group() for job in node.catalogue.jobs())
         change = record_hashes.note_deletion if has_sent_totals else record_hashes.delete_digests
         node.store.change(change)
-        node.store.rewrite()
+        node.store.rewrite()  # deleted values stay in the database's file until it is rewritten
         # Also clean the other databases: the kept copies, and the data directory's own if no daemon
         # runs. In that case `node.store` is only a temporary copy (`daemon.reader`).
         for folder in (data_dir, *(copy.folder for copy in kept_copies(data_dir))):

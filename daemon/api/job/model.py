@@ -63,6 +63,7 @@ from overlay.identity.ids import short
 
 if TYPE_CHECKING:
     from daemon.job.training.run import Run
+    from learner.job.settings import Job
 
 # The longest wait for a learner that is starting. It is shorter than a client's timeout.
 LEARNER_START_S = 20.0
@@ -131,6 +132,8 @@ async def export(
         exported["size_bytes"] = await trio.to_thread.run_sync(seal, target, record, signer)
     if not best or last_complete:
         return exported
+    # The best model was wanted, but the last one was written if there is none. Say which model the
+    # file has, and why this peer has chosen no best model.
     reason = job.local.progress.results.not_chosen if run == job.run else ""
     notes = await trio.to_thread.run_sync(
         lambda: about_export(target, wanted=BEST, not_chosen=reason)
@@ -175,28 +178,36 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
     """Write a run's last model to `target`: from the running learner if that has it, and otherwise
     from the run's checkpoint.
     """
-    has_final_learner = run == job.run and job.local.progress.is_ready
-    if not (has_final_learner and job.local.progress.state.is_finished):
+    progress = job.local.progress
+    # A finished learner that is still loaded (`is_ready`) has the final model. Otherwise the run's
+    # checkpoint may lack that model; `make_final` then repairs it, or raises.
+    learner_has_final_model = run == job.run and progress.is_ready and progress.state.is_finished
+    if not learner_has_final_model:
         await make_final(job, run)
     if (saved := await _saved_run_to_read(job, run)) is not None:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
-    if job.local.contribution.tally is None and job.local.progress.state.is_halted:
-        other_runs = [
-            saved_run.run
-            for saved_run in await StoredRuns(job).all()
-            if saved_run.newest is not None
-        ]
-        if other_runs:
-            remedy = Remedy(
-                f"Name one of its runs ({', '.join(other_runs)}): gossipctl model export FILE RUN",
-                page="Wait until it has trained",
-            )
-            message = Message(f"this site has no model of the current run {run}.", remedy)
-            raise RpcError(Code.NOT_TRAINING, message)
+    # The `tally` counts this peer's training in the current run, once a learner has loaded it.
+    was_never_loaded = job.local.contribution.tally is None
+    if was_never_loaded and job.local.progress.state.is_halted:
+        await _refuse_if_other_runs(job, run)
     with _learner_errors(), _file_errors():
         written = await (await _current_run(job)).export_model(target)
     return {"path": written.path, "size_bytes": written.size_bytes}
+
+
+async def _refuse_if_other_runs(job: LocalJob, run: str) -> None:
+    """The current `run` has no model here, and no learner will start. If other runs have a
+    checkpoint, raise an RpcError that names them.
+    """
+    other_runs = [saved.run for saved in await StoredRuns(job).all() if saved.newest is not None]
+    if other_runs:
+        remedy = Remedy(
+            f"Name one of its runs ({', '.join(other_runs)}): gossipctl model export FILE RUN",
+            page="Wait until it has trained",
+        )
+        message = Message(f"this site has no model of the current run {run}.", remedy)
+        raise RpcError(Code.NOT_TRAINING, message)
 
 
 async def _saved_run_to_read(job: LocalJob, run: str) -> SavedRun | None:
@@ -208,6 +219,7 @@ async def _saved_run_to_read(job: LocalJob, run: str) -> SavedRun | None:
     try:
         await _current_run(job)
     except NotTraining:
+        # No learner runs. Unless one is starting, use the run's `newest` checkpoint, if it has any.
         if job.local.progress.state is not State.STARTING:
             saved = await StoredRuns(job).find(job.run)
             return saved if saved is not None and saved.newest is not None else None
@@ -271,10 +283,11 @@ async def _gather(
     own_rounds: list[int] = []  # the rounds whose models were written
     for number in range(moments):
         snapshot, model = await run.ask(Snapshot(), SnapshotTaken)
-        if snapshot.round in own_rounds:
+        if snapshot.round in own_rounds:  # no further round was completed
             break
         own_rounds.append(snapshot.round)
         await _write(folder / f"own.{number:03}", model)
+        # Wait for the next round, except after the last model.
         with trio.move_on_after(NEXT_ROUND_S if number + 1 < moments else 0):
             while (
                 local.progress.position.round <= snapshot.round
@@ -293,10 +306,28 @@ async def _gather(
         with contextlib.suppress(FileNotFoundError):
             original = checkpoint_dir(job.config.data_dir, run.run) / name
             await trio.to_thread.run_sync(shutil.copy, original, folder / name)
-    complete_job = await job.attachments.whole(posted.job, lambda reason: None)
-    complete_job = complete_job.prepared_by(local.progress.data.preparation).frozen_by(
-        local.progress.model.freezing
-    )
+    await _write_about(job, posted.job, run, folder, names)
+    return {
+        "own": own_rounds,
+        "neighbours": sorted(names.values()),
+        "fetched_bytes": sum(len(donation.model) for donation in fetched.values()),
+        "seconds": time.monotonic() - began,
+    }
+
+
+async def _write_about(
+    job: LocalJob, settings: Job, run: Run, folder: Path, names: dict[str, str]
+) -> None:
+    """Write about.json, from which another process loads the same data and model as the learner.
+    `names` has the name of each neighbour whose model is in the folder, by id.
+    """
+    local = job.local
+    # A submitted job may have hashes in place of its columns and code. Put these back, and add the
+    # versions of the rules by which this run prepares its data and freezes weights.
+    complete_job = await job.attachments.whole(settings, lambda reason: None)
+    complete_job = complete_job.prepared_by(local.progress.data.preparation)
+    complete_job = complete_job.frozen_by(local.progress.model.freezing)
+    # What the sandbox lets the job's code access.
     reach = reach_of(job.config, complete_job, folder)
     about = {
         "job": await trio.to_thread.run_sync(complete_job.to_json),
@@ -316,12 +347,6 @@ async def _gather(
         "not_prevented": list(not_prevented()),
     }
     await _write(folder / "about.json", json.dumps(about).encode())
-    return {
-        "own": own_rounds,
-        "neighbours": sorted(names.values()),
-        "fetched_bytes": sum(len(donation.model) for donation in fetched.values()),
-        "seconds": time.monotonic() - began,
-    }
 
 
 @method(
@@ -360,6 +385,7 @@ async def import_file(
 
 
 async def _ask(job: LocalJob, command: Any, answer: Any) -> Any:
+    """Send a command to the learner, and return its reply, which has the type `answer`."""
     with _learner_errors():
         reply, _ = await (await _current_run(job)).ask(command, answer)
     return reply

@@ -291,22 +291,17 @@ async def approve(
     approved_members = None if unseen else _members_to_approve(job, members)
     # If the job is approved already, and neither `later` nor `least_records` asks for more, only
     # the members for secure sums change.
-    if posted.job.privacy.secure_aggregation and not (
-        job.board.unapproved or later or least_records
-    ):
+    changes_only_members = not (job.board.unapproved or later or least_records)
+    if posted.job.privacy.secure_aggregation and changes_only_members:
         await job.spreader.approve_members(posted, approved_members)
         return {"run": run, "approved": True}
-    # The caller must give the beginning of the code's hash, to show which code the owner has read.
-    if (brought := await _describe_code(job, posted.job, None)) is not None:
-        if brought["text"] is None:
-            raise refused("no neighbour has given the job's code yet; try again in a minute")
-        if len(code) < MIN_HASH or not brought["hash"].startswith(code):
-            raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
+    await _check_code_was_read(job, posted.job, code)
     # A *standing* approval also covers later jobs. It is kept if the owner was asked only because
     # the records have changed.
     asks_only_for_data = run in job.board.changed_records and job.board.is_standing(posted)
-    stays_standing = asks_only_for_data and bool(job.board.approval.kind)
-    # Likewise, keep a lower `least_records` that the owner has approved for this run.
+    stays_standing = asks_only_for_data and job.board.approval.covers_later_jobs
+    # Likewise, keep a lower `least_records` that the owner has approved for this run. `lowered_for`
+    # names the run of such an approval.
     stays_lowered = job.board.approval.lowered_for == run and not job.board.unapproved
     lowers = bool(least_records) or stays_lowered
     await job.spreader.approve(
@@ -325,6 +320,19 @@ async def approve(
     if warning := unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
     return answer
+
+
+async def _check_code_was_read(job: LocalJob, settings: Job, hash_start: str) -> None:
+    """If the job brings code, raise RpcError unless its hash begins with `hash_start`. With that,
+    the caller shows which code the owner has read.
+    """
+    brought = await _describe_code(job, settings, None)
+    if brought is None:
+        return
+    if brought["text"] is None:
+        raise refused("no neighbour has given the job's code yet; try again in a minute")
+    if len(hash_start) < MIN_HASH or not brought["hash"].startswith(hash_start):
+        raise refused(READ_FIRST.format(**brought, start=brought["hash"][:MIN_HASH]))
 
 
 def _members_to_approve(job: LocalJob, members: list[str] | None) -> frozenset[str]:
@@ -488,7 +496,8 @@ def check_company(job: LocalJob, settings: Job) -> None:
         return
     keeper = job.approval_keeper
     # Count the study's sites. For another job, count the members that could take part.
-    if (count := len(settings.study.expected or keeper.possible() | keeper.older())) < MIN_MEMBERS:
+    count = len(settings.study.expected or keeper.possible() | keeper.older())
+    if count < MIN_MEMBERS:
         message = Message(
             f"secure aggregation needs at least {MIN_MEMBERS} members, and {count} can train now:"
             " of two, each could subtract its own update from the sum.",

@@ -11,7 +11,13 @@ Terms:
 - a *study* is a job that lists the institutions that take part, its *sites*. That list is its
   *roster*;
 - a job is *posted* when it has been submitted to the network;
-- a *secure sum* adds the updates of a group of members, so that nobody sees a single update.
+- a *secure sum* adds the updates of a group of members, so that nobody sees a single update;
+- an *experiment* is a series of runs of a user's training script. Only a job that belongs to one
+  has an `experiment.number` above 0.
+
+`study.sites` is the roster as the job's settings have it, `study.without` are the sites that the
+study begins without, and `study.expected` are the others. `progress.start.roster` has each site's
+present state. `job` is the `LocalJob` that runs a job at this peer, and `settings` is its `Job`.
 
 Rules kept here:
 - a repeat gets another seed. So it is a new training, even if it continues from the last model, and
@@ -92,11 +98,13 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
     study = settings.study
     if not study.sites:
         raise job_invalid(NO_ROSTER)
+    # Once the sites have exchanged the keys that mask their totals, none of them can drop out.
     if progress.start.has_begun or job.extension.has_fixed_group:
         raise refused(HAS_BEGUN)
-    names = (
-        _on_roster(without, study) if without else [s.name for s in missing(progress.start.roster)]
-    )
+    if without:
+        names = _on_roster(without, study)
+    else:
+        names = [site.name for site in missing(progress.start.roster)]
     if not set(names) - set(study.without):
         raise refused(
             Message(
@@ -107,12 +115,16 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
     changed = _for_sites(settings, replace(study, without=left_out))
     # With too few sites, the totals are sent without the random masks that hide each site's part.
     loses_masks = has_plain_totals(changed) and not has_plain_totals(settings)
+    # Owners are asked again for a lower `min_peers`, for totals without masks, and for totals over
+    # other sites than the last time, because the difference could reveal one site's part.
     asks_again = (
         changed.training != settings.training or loses_masks or job.board.changes_group(changed)
     )
-    # Submit a script's run as a copy, so that it keeps the algorithm that the script has got.
+    # With `algorithm_keys=None`, a script's job counts as a copy of the posted job and not as a new
+    # job file. So it keeps the algorithm that gossipd has chosen for the script.
     if changed.experiment.number:
         changed = replace(changed, algorithm_keys=None)
+    # If the owner has ordered the current run with `job.repeat`, the new version is a repeat too.
     is_repeat = job.board.approval.repeat_of_owner == job.run
     result = await _post(job, changed, is_repeat=is_repeat)
     return {**result, "without": list(left_out), "asks_again": asks_again}
@@ -138,7 +150,8 @@ async def repeat(
     local = job.local
     settings = posted.job
     study = posted.job.study
-    # This is a job for scripts. All its runs begin anew when the script is started again.
+    # In an experiment, go back to the *template*, the job as its author wrote it. All runs then
+    # begin anew when the script is started again.
     if settings.experiment.number:
         if continues:
             raise refused(NO_LAST_MODEL)
@@ -149,18 +162,15 @@ async def repeat(
     is_fresh = settings.training.start == "fresh" or posted.version == 1
     if continues and roster and not local.progress.start.has_begun and is_fresh:
         raise refused(NO_MODEL)
-    live = local.closed_group.whole.members.live()
-    learners = [record.peer_id for record in live if record.learner]
-    learners = [peer for peer in learners if peer not in local.progress.withdrawals]
-    named_sites = {*map(site_name, add or ())}
-    joined = {*map(local.sites.of, learners)} - {""}
-    excluded = excluded_sites(job) - named_sites
-    if study.closed:
-        joined -= excluded - {*map(site_name, without or ())}
-    new_sites = sorted((joined | named_sites) - {*study.sites}) if study.sites else []
-    dropped = {site.name for site in roster if site.state in GONE} - named_sites
+
+    trainers = _live_trainers(job)
+    added_by_name = {*map(site_name, add or ())}
+    dropped_by_name = {*map(site_name, without or ())}
+    new_sites = _new_sites(job, study, trainers, add=added_by_name, without=dropped_by_name)
+    dropped = {site.name for site in roster if site.state in GONE} - added_by_name
     dropped.update(_on_roster(without or [], replace(study, sites=(*study.sites, *new_sites))))
     sites = tuple(site for site in (*study.sites, *new_sites) if site not in dropped)
+
     if study.sites:
         settings = _for_sites(settings, replace(study, sites=sites, without=()))
         # A continued model must keep its shape, so only a fresh model gets one intercept for each
@@ -168,22 +178,51 @@ async def repeat(
         if settings.model.site_intercepts and not continues:
             settings = replace(settings, model=replace(settings.model, site_intercepts=sites))
     else:
-        settings = _for_peers(settings, len(learners))
+        settings = _for_peers(settings, len(trainers))
     training = replace(settings.training, start="continue" if continues else "fresh")
     settings = replace(settings, seed=next_seed(posted.run), training=training)
     result = await _post(job, settings, is_repeat=True)
-    exclude_sites(job, map(site_name, without or ()), but=named_sites)
+    exclude_sites(job, dropped_by_name, but=added_by_name)
     return {
         **result,
         "continues": continues,
         "closed": study.closed,
         "added": [site for site in new_sites if site in sites],
         "dropped": [site for site in study.sites if site in dropped],
-        "still_members": sorted(dropped & {*map(local.sites.of, learners)}),
+        "still_members": sorted(dropped & {*map(local.sites.of, trainers)}),
         "away": [
             site.name for site in roster if site.name in sites and site.state is Standing.AWAY
         ],
     }
+
+
+def _live_trainers(job: LocalJob) -> list[str]:
+    """Return the ids of the live members that can train, and have not withdrawn from the job."""
+    local = job.local
+    # `whole` also has the members outside a closed study, which a repeat may add to it.
+    live = local.closed_group.whole.members.live()
+    return [
+        member.peer_id
+        for member in live
+        if member.learner and member.peer_id not in local.progress.withdrawals
+    ]
+
+
+def _new_sites(
+    job: LocalJob, study: Study, trainers: list[str], *, add: set[str], without: set[str]
+) -> list[str]:
+    """Return the sites that a repeat adds to the roster: those of `trainers`, and those in `add`.
+    A job without a roster gets none.
+    """
+    # `sites.of` gives '' for a member that is certified for no site.
+    joined = {*map(job.local.sites.of, trainers)} - {""}
+    excluded = excluded_sites(job) - add
+    # A site that the owner has dropped from a closed study does not return by itself. If the owner
+    # names it in `without` again, list it all the same, so that the name is accepted. The caller
+    # then drops it.
+    if study.closed:
+        joined -= excluded - without
+    return sorted((joined | add) - {*study.sites}) if study.sites else []
 
 
 def next_seed(run: str) -> int:
@@ -264,13 +303,14 @@ def _on_roster(typed: list[str], study: Study) -> list[str]:
     return names
 
 
-def _for_sites(job: Job, study: Study) -> Job:
-    """Return the job with the roster of `study`, and with a `min_peers` that fits it. Raises
+def _for_sites(settings: Job, study: Study) -> Job:
+    """Return the settings with the roster of `study`, and with a `min_peers` that fits it. Raises
     RpcError if the roster is too short or too long.
     """
     count = len(study.expected)
-    before = len(job.study.expected)
-    if count < (least := min_sites(job) if before > 1 else 1):
+    count_before = len(settings.study.expected)
+    least = min_sites(settings) if count_before > 1 else 1
+    if count < least:
         too_few = f"needs at least {least} sites, and {count} would be left."
         remedy = Remedy(
             "Invite another one (gossipctl invite --site NAME), or change the job and submit it"
@@ -280,21 +320,23 @@ def _for_sites(job: Job, study: Study) -> Job:
         raise refused(Message(f"the job {too_few}", remedy, page=f"the study {too_few}"))
     if problems := check_study(study, "job"):
         raise job_invalid(str(problems[0]))
-    old_min_peers = job.training.min_peers
+    old_min_peers = settings.training.min_peers
     # A job with secure sums that needed all its sites goes on needing all of them.
-    needs_all = job.privacy.secure_aggregation and old_min_peers >= before
+    needs_all = settings.privacy.secure_aggregation and old_min_peers >= count_before
     min_peers = min(count, MAX_MEMBERS) if needs_all else min(old_min_peers, count)
-    return replace(job, study=study, training=replace(job.training, min_peers=min_peers))
+    return replace(settings, study=study, training=replace(settings.training, min_peers=min_peers))
 
 
-def _for_peers(job: Job, count: int) -> Job:
-    """Return a job that has no roster with a `min_peers` that fits the `count` peers that can train
-    now.
+def _for_peers(settings: Job, count: int) -> Job:
+    """For a job that has no roster, return the settings with a `min_peers` that fits the `count`
+    peers that can train now.
     """
-    min_peers = min(job.training.min_peers, max(count, min_sites(job)))
-    if job.privacy.secure_aggregation and whole_rounds(job, count):
+    min_peers = min(settings.training.min_peers, max(count, min_sites(settings)))
+    # If each round uses all records (`whole_rounds`), a peer's update stays about the same. Two
+    # sums that differ by that peer would reveal it, so every sum needs all peers.
+    if settings.privacy.secure_aggregation and whole_rounds(settings, count):
         min_peers = max(min_peers, min(count, MAX_MEMBERS))
-    return replace(job, training=replace(job.training, min_peers=min_peers))
+    return replace(settings, training=replace(settings.training, min_peers=min_peers))
 
 
 async def _post(job: LocalJob, settings: Job, *, is_repeat: bool) -> ResubmittedJob:
