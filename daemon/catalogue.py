@@ -9,7 +9,7 @@ Theory of operation. All members know all jobs, and pass them on. Members that t
 say so (`participation`), and want links to their partners in its mixing graph. Everything else,
 from the approval to the last round, is the same `LocalJob` for each.
 
-Only this module and `daemon.job.added_group` know how the first job differs: its messages are not
+This module and `daemon.job.added_group` handle how the first job differs: its messages are not
 wrapped in an envelope with the job's id, and its keys in the store have no prefix. The member table
 says who trains it, and its notices also carry the topics that concern the whole network.
 
@@ -110,7 +110,7 @@ class _Added:
     """
 
     job: LocalJob
-    peer: AddedPeer
+    peer: AddedPeer  # this peer's state in the job; `peer.group` is the job's view of the overlay
     terms: Terms
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
@@ -269,11 +269,11 @@ class Catalogue:
             nursery.start_soon(keep_record, job, self._application)
             nursery.start_soon(self._application.follow, job)
 
-    def _open(self, job: str, terms: Terms) -> _Added:
-        """Build the added job with the id `job`, without running it yet."""
-        group = AddedGroup(self._overlay, job, self._participation)
+    def _open(self, job_id: str, terms: Terms) -> _Added:
+        """Build an added job, without running it yet."""
+        group = AddedGroup(self._overlay, job_id, self._participation)
         peer = AddedPeer(group, self._store, self._local)
-        config = _config_of(self._config, job, terms)
+        config = _config_of(self._config, job_id, terms)
         start_learner = self._start_learner(config)
         local_job = LocalJob(
             peer,
@@ -379,7 +379,7 @@ class Catalogue:
             await before.job.save()
             before.scope.cancel()
             await before.ended.wait()
-            self._places.want(job.id, None)
+            self._places.want(job.id, None)  # the old job no longer needs a turn to run a learner
             await self._begin(added)
         # Mark that the owner has left, so that a restore from an older snapshot is detected.
         if not terms.joined:
@@ -405,6 +405,7 @@ class Catalogue:
         """
         job = added.job
         self._added[job.id] = added
+        # A `Part` says that this peer trains the job, and None says that it does not.
         self._participation.announce(job.id, Part() if job.config.learner.enabled else None)
         assert self._nursery is not None
         self._nursery.start_soon(self._run, added)
@@ -464,25 +465,25 @@ class Catalogue:
         elif isinstance(inner, JobOffer):
             self._accept_new_job(peer, note.job, inner)
 
-    def _ask_for(self, peer: str, job: str) -> None:
-        self._overlay.send_note(peer, NOTES.encode(InJob(job, NOTES.encode(JobRequest()))))
+    def _ask_for(self, peer: str, job_id: str) -> None:
+        self._overlay.send_note(peer, NOTES.encode(InJob(job_id, NOTES.encode(JobRequest()))))
 
-    def _accept_new_job(self, peer: str, job: str, offer: JobOffer) -> None:
+    def _accept_new_job(self, peer: str, job_id: str, offer: JobOffer) -> None:
         """Keep a new job, if its author may submit it."""
         if len(self._added) >= MAX_KNOWN:
             return
-        added = self._open(job, Terms())
+        added = self._open(job_id, Terms())
         # The job's own code checks the offer, and posts the job only if it is valid and authorised.
         added.job.dispatcher.on_note(peer, offer)
         if added.job.posted is None:
             return
-        self._added[job] = added
+        self._added[job_id] = added
         self._local.remember(self._terms_to_store())
-        self._local.report("job.added", {"job": job, "name": added.job.name})
+        self._local.report("job.added", {"job": job_id, "name": added.job.name})
         if self._nursery is not None:
             self._nursery.start_soon(self._run, added)
         # This request makes the neighbour send the members' notices about the job.
-        self._ask_for(peer, job)
+        self._ask_for(peer, job_id)
 
     def linked(self, peer: str) -> None:
         """Greet a neighbour in all jobs, because a link to it has come up."""
@@ -514,9 +515,8 @@ class Catalogue:
         if is_piece(want):
             return await provide_piece([job.base for job in self.shown()], peer, want)
         if want.stream != ATTACHMENTS:
-            return await next((job for job in jobs if job.run == want.scope), self.first).provide(
-                peer, want
-            )
+            job_of_run = next((job for job in jobs if job.run == want.scope), self.first)
+            return await job_of_run.provide(peer, want)
         # An attachment (a job's long column descriptions or code) is requested by its hash, so try
         # each job.
         for job in jobs[:-1]:
@@ -534,8 +534,9 @@ def has_revoked_author(job: LocalJob) -> bool:
 def _is_shown(job: LocalJob) -> bool:
     """Whether an added job is listed.
 
-    Orders of a revoked member do not count any more. But a job that such a member has removed does
-    not return because of the revocation.
+    A job is removed by an *order*, a member's command to all peers. The orders of a revoked member
+    do not count any more. But a job that such a member has removed does not return because of the
+    revocation.
     """
     if job.posted is None:
         return False
@@ -544,9 +545,9 @@ def _is_shown(job: LocalJob) -> bool:
     return not (job.is_removed or job.board.is_void)
 
 
-def _config_of(config: Config, job: str, terms: Terms) -> Config:
+def _config_of(config: Config, job_id: str, terms: Terms) -> Config:
     """The configuration for one added job: a folder of its own, and the owner's terms."""
-    folder = config.data_dir / "jobs" / job
+    folder = config.data_dir / "jobs" / job_id
     if terms.joined:
         folder.mkdir(parents=True, exist_ok=True)
     # The data come from the terms, or else from the first job's settings. Settings that were chosen
@@ -573,6 +574,6 @@ def _config_of(config: Config, job: str, terms: Terms) -> Config:
         control=control,
         learner=learner,
         data=replace(data, dir=str(config.datasets)),
-        job=job,
+        job=job_id,
         priority=terms.priority,
     )

@@ -7,6 +7,10 @@ is a small message between members. A *kept* mean stays at a member so that othe
 later (`kept_means`). A call *admits* the members that may be in its mean. The *users* are the
 members that have called `average` lately.
 
+The argument `key` of the methods is always the digest of a key. `partners` knows the users, keeps
+links to them and sends notes. `arithmetic` computes with the tensors in a child process. `policy`
+returns the limits that this peer's owner has set.
+
 Rules kept here:
 - the means of a key are numbered. A member that calls for a mean that is over is told the number of
   the next mean, so a key can be used again. These numbers are lost with a restart;
@@ -120,7 +124,8 @@ class Averages:
             raise AverageFailed("busy", text, "fetch one after the other")
         self._check_users()
         key = digest(lookup.key)
-        # The last mean that this peer knows of: from its own calls, or the one that it keeps.
+        # The number of the last mean that this peer knows of: from its own calls, or from the mean
+        # that it keeps. The `version` of a kept mean is its number.
         own_kept_mean = self._kept.own(key)
         number = max(
             self._used.get(key, UsedKey()).number, own_kept_mean.version if own_kept_mean else 0
@@ -184,6 +189,7 @@ class Averages:
         if checking.cancelled_caught:
             text = f"this daemon has not checked the tensors within {request.timeout_s:g} s"
             raise AverageFailed("timeout", text, "raise the timeout")
+        # `after` is the number of the mean from which the caller's values come.
         if request.after is not None and request.after < used_key.number:
             raise outdated(request, used_key.number)
 
@@ -215,7 +221,10 @@ class Averages:
             self._paced_until = max(self._paced_until, began) + duration_s
 
     def _use(self, key: str, peers: frozenset[str] | None, *, is_call: bool) -> UsedKey:
-        """Return what is remembered about a key, and mark the key as the most recently used."""
+        """Return what is remembered about a key, and mark the key as the most recently used.
+
+        `peers` are the admitted members. A call replaces the remembered ones, and a fetch does not.
+        """
         used_key = self._used.pop(key, None) or UsedKey(peers=peers)
         if is_call:
             used_key.peers = peers
@@ -258,6 +267,8 @@ class Averages:
             return
         if used_key is None:
             return
+        # The member's call negotiates the group for a mean (`callers`). A note's `number` is that
+        # of the mean which its sender's call follows.
         if isinstance(note, AverageStep | AverageAgain):
             used_key.on_note(peer, note, has_call=note.key in self._calls)
             # The member calls for a mean that is over, so tell it the current number.
@@ -270,7 +281,9 @@ class Averages:
         """Update the open calls after a change of the links. `relinked` is a member with a new
         link, which gets their notes again.
         """
-        if relinked:  # that member may have restarted, or have withdrawn its offers meanwhile
+        # Forget that member's *offers* to sum with the last group again. It may have restarted, or
+        # have withdrawn them meanwhile.
+        if relinked:
             for used_key in self._used.values():
                 used_key.offers.pop(relinked, None)
         for call in self._calls.values():
@@ -284,6 +297,7 @@ class Averages:
         A request with `want.ahead` may arrive before this peer's call. It then waits for the call,
         or until the member cancels it.
         """
+        # `want.scope` says which mean the data belong to. For a kept mean it is "SCOPE#key".
         if want.stream == KEPT:
             return await self._kept.give(peer, want.scope.removeprefix(f"{SCOPE}#"))
         while True:

@@ -59,7 +59,8 @@ class Call:
     """This peer's part in the next mean of a key.
 
     `last_number` is the number of the last mean that this peer knows of. `exponents` come from
-    `check_values`.
+    `check_values`, and bound this peer's values. `request.after` is the number of the mean from
+    which these values come, or None if the caller has not said that.
     """
 
     def __init__(
@@ -81,7 +82,7 @@ class Call:
         self._exponents = exponents
         self.request = request
         # If the caller's `after` is higher than the last number that this peer knows, it may be
-        # wrong. So it is remembered only if it leads to a mean.
+        # wrong. So `last_number` does not take it over until this call has a mean.
         after = used.number if request.after is None else request.after
         self._number = after + 1  # the number of this call's mean
         self.last_number = used.number
@@ -91,7 +92,7 @@ class Call:
         self._served = Served()  # the shares and slices that this peer gives to the others
         # The groups of this call's attempts, by their digests.
         self._attempts: dict[str, Mask] = {}
-        self._summed = ""  # the digest of the mean's group
+        self._mean_group = ""  # the digest of the mean's group
         # The members whose data were missing when the last attempt ended.
         self._awaited: Iterable[str] = ()
         self.mean: Mean | None = None
@@ -118,7 +119,7 @@ class Call:
                         await on_mean(self.mean)
                     # Tell the others that this peer has the mean, and go on serving blobs until
                     # they have it too. If the deadline ends that wait, the call still succeeds.
-                    callers.leave(summed=self._summed)
+                    callers.leave(summed=self._mean_group)
                     await callers.until(lambda: not self._still_summing())
                     nursery.cancel_scope.cancel()
             if self.mean is None:
@@ -134,7 +135,8 @@ class Call:
             blob = await self._served.find(peer, want)
         elif self.mean is not None and peer in self.mean.weights:
             data = await trio.to_thread.run_sync(b"".join, self.mean.parts)
-            blob = Blob(1, self._summed, 0, data)
+            # A blob's field `layout` has the group's digest here, which `_fetch_mean` checks.
+            blob = Blob(1, self._mean_group, 0, data)
         else:
             raise FetchFailed("you are in no mean of this peer with that key")
         if self._local.trust.blocks(peer):
@@ -153,6 +155,9 @@ class Call:
         # Without masks, the public key is used only to name the transfers.
         secret = X25519PrivateKey.generate()
         public_key = secret.public_key().public_bytes_raw()
+        # `Incoming` fetches the others' shares and slices. It is made for the rounds of a training
+        # run, so this mean poses as round 1 of a run. The group's size is not known yet, so it gets
+        # the length of a slice for each possible size.
         incoming = Incoming(
             self._local,
             nursery,
@@ -180,21 +185,27 @@ class Call:
             self._awaited = incoming.awaited().awaited
             incoming.close()
             self._served.end_sum()
+        self._on_failed_sum(mask)
+        await trio.sleep(RETRY_S)
 
-        # The sum has failed. A masked sum is not repeated, so the call fails, unless another member
-        # has the mean. Otherwise report the cause, and `run` tries again.
+    def _on_failed_sum(self, mask: Mask) -> None:
+        """Report why the sum of a group has failed, before `run` tries again.
+
+        A masked sum is not repeated, so raise AverageFailed, unless another member has the mean.
+        """
+        callers = self.callers
         given_up = callers.given_up
         assert given_up is not None
         if given_up.cause is events.Cause.GAVE_UP and (lost := callers.lost(mask.members)):
             # Another member gave up first, but the real cause is a lost member.
             given_up = events.GiveUp(events.Cause.GONE, lost)
+        # A cause's value is its text, with {} for the members to blame.
         reason = given_up.cause.value.replace("{}", self._names(given_up.peers))
         if self.request.is_masked and not callers.is_over:
             remedy = "a masked average is not repeated with fewer members; call again with all"
             raise AverageFailed("lost", reason, remedy, given_up.peers)
         data = {"key": self.request.key, "reason": reason, "peers": list(given_up.peers)}
         self._local.report("average.retry", data)
-        await trio.sleep(RETRY_S)
 
     async def _sum(
         self, mask: Mask, secret: X25519PrivateKey, incoming: Incoming
@@ -240,8 +251,9 @@ class Call:
         """
         callers = self.callers
         donors = callers.agreement.donors
-        # A *donor* is a member that has the mean. Its `joint.digest` names the group of that mean.
-        # If none of this call's attempts had that group, this peer is not in the mean.
+        # A *donor* is a member that has the mean. Its `standing` is the last state that it has
+        # reported, in which `joint.digest` names the group of that mean. If none of this call's
+        # attempts had that group, this peer is not in the mean.
         standing = callers.agreement.members[donors[0]].standing if donors else None
         mask = self._attempts.get(standing.joint.digest) if standing else None
         if mask is None:
@@ -269,7 +281,7 @@ class Call:
         weights = {peer: ready.weight for peer, ready in mask.members.items()}
         self.mean = Mean(parts, weights, self._number, self.callers.audience(weights))
         self.last_number = self._number
-        self._summed = mask.group
+        self._mean_group = mask.group
 
     def _still_summing(self) -> set[str]:
         """Return the other members of the mean that do not have it yet, and are still calling."""
@@ -304,15 +316,16 @@ class Call:
 
     def _late(self, peers: set[str]) -> AverageFailed:
         """Return the error for a mean that `peers` have completed without this peer."""
-        # None of these members took part in this call, so the caller's `after` is simply outdated.
-        if self.request.after is not None and not peers & self.callers.ever_called:
+        shared_this_call = bool(peers & self.callers.ever_called)
+        # If none of these members took part in this call, the caller's `after` is simply outdated.
+        if self.request.after is not None and not shared_this_call:
             return outdated(self.request, self.last_number, peers)
         text = (
             f"this call is late: the mean with the key {self.request.key!r} is already complete at"
             f" {self._names(peers)}"
         )
         remedy = "call again for its next mean, or give all a higher min_peers or grace"
-        if peers & self.callers.ever_called:
+        if shared_this_call:
             text = f"{self._names(peers)} made the mean {self.request.key!r} without this peer"
             remedy = "its sum had begun, or the members differ in min_peers, peers= or their blocks"
         if len(self.callers.ever_called) >= MAX_MEMBERS:
@@ -325,11 +338,11 @@ class Call:
         callers = self.callers
         others = callers.others()
         remedy = "raise the timeout"
-        # Stage 3: a group was agreed, but its transfers were not complete.
+        # A group was agreed, but its transfers were not complete.
         if callers.mask is not None and callers.given_up is None and self._awaited:
             peers = set(self._awaited)
             reason = f"the data of {self._names(peers)} have not arrived"
-        # Stage 1: too few members have called.
+        # Too few members have called.
         elif len(others) + 1 < request.min_peers:
             gave_up = callers.ever_called - others
             peers = callers.absent() | gave_up
@@ -345,7 +358,7 @@ class Call:
                 remedy = "all must give the same after=; see: gossipd manual average"
             if too_old := [*filter(self._partners.is_too_old, peers)]:
                 remedy = f"gossipd must be upgraded at {self._names(too_old)}"
-        # Stage 2: enough members have called, but they have not agreed on a group.
+        # Enough members have called, but they have not agreed on a group.
         else:
             peers = set(others)
             reason = f"no group was agreed with {self._names(peers) or 'other members'}"

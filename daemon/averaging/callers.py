@@ -15,6 +15,11 @@ Terms:
 - the *grace period* is the time for which a call waits for further callers;
 - a call *admits* the members that may be in its mean.
 
+The agreement is a state machine: `handle` gives it events, and performs its effects. It sends two
+kinds of notes. `GroupTerms` says which members the sender hears from and approves. `SumState` (a
+member's `standing`) says how far the sender is; it has `ready` once the sender's values wait for a
+group.
+
 There is a shortcut. A call that expects only the kept group (`used_key`) sends one note to each
 member: its *offer* to sum with that group again (`AverageAgain`). This is not the agreement's event
 `Offered`, which says that this peer's values are ready. A member that has the offers of all begins
@@ -71,8 +76,8 @@ def digest(value: object) -> str:
 class Callers:
     """One call's view of the other callers.
 
-    `mask` and `given_up` hold the agreement's decision about this peer's last offer: the group to
-    sum with, or why the attempt is over. Both are None until it has decided.
+    `mask` and `given_up` hold the agreement's decision about this peer's current attempt: the group
+    to sum with, or why the attempt is over. Both are None until it has decided.
     """
 
     def __init__(
@@ -83,17 +88,17 @@ class Callers:
         self._request = request
         self._used = used  # what this peer remembers about the key from earlier calls
         self._me = partners.overlay.my_id
-        self._key = digest(request.key)  # notes carry this digest in place of the key
-        self._number = after  # notes identify a mean by the number of means before it
+        self._key_digest = digest(request.key)  # notes carry this digest in place of the key
+        self._after = after  # notes identify a mean by the number of means before it
         # The members of the previous mean; None if this peer was not in it.
         self._last_group = used.group if after == used.number else None
         # The agreement's name for this mean, and a random number that identifies this call in it.
-        self._run = digest((self._key, self._number))
+        self._run = digest((self._key_digest, self._after))
         self._session = secrets.randbits(53)
         self._description = describe(request, layout)
-        self._layout = digest(self._description)  # equal at all callers whose tensors fit
+        self._layout_digest = digest(self._description)  # equal at all callers whose tensors fit
         # The members that this call admits, as its notes list them; None admits all.
-        self._peers = None if request.peers is None else tuple(sorted(request.peers))[:MAX_NAMED]
+        self._admitted = None if request.peers is None else tuple(sorted(request.peers))[:MAX_NAMED]
         # The agreement sums only with approved members. Here, each admitted member is approved as
         # soon as it calls with the same layout.
         self._approved = ApprovedMembers(frozenset({self._me}), request.min_peers)
@@ -112,7 +117,7 @@ class Callers:
         self._offer: AverageAgain | None = None  # this peer's open offer to the kept group
         # The members that have got only this peer's offer, and no note of the agreement.
         self._uninformed: set[str] = set()
-        self._named: dict[str, Named] = {}  # by member: whom its call admits
+        self._admitted_by: dict[str, Named] = {}  # by member: whom its call admits
         self._deadline = math.inf  # the Trio time at which the call times out
         self._is_open = False  # True from `begin` to `leave`
         self._has_gathered = False  # only the first attempt waits for callers (`_gather`)
@@ -137,17 +142,18 @@ class Callers:
         group = self._last_group or frozenset()
         others = group - {self._me}
         can_offer = others <= self._linked and all(map(self._partners.keeps_groups, others))
+        # `_used.callers` are the members that have called since the last group was agreed.
         has_newcomers = bool((self._used.callers & self._linked) - group)
         if len(group) >= self._request.min_peers and can_offer and not has_newcomers:
             self.kept_group = tuple(sorted(group))
-        else:
+        else:  # begin the agreement
             self.handle(events.TakesPart(True))
 
     async def agree(self, ready: Ready) -> events.Mask | None:
-        """Offer this peer's values, and return the agreed group.
+        """Announce that this peer's values are ready, and return the agreed group.
 
-        Returns None if the mean is over, or if the offer was withdrawn. Raises AverageFailed if a
-        caller has another layout.
+        Returns None if the mean is over, or if the shortcut or the agreement was given up. Raises
+        AverageFailed if a caller has another layout.
         """
         tries_shortcut = bool(self.kept_group)
         if tries_shortcut:
@@ -162,7 +168,7 @@ class Callers:
             self.handle(events.Offered(Joint(), ready))
             await self.until(lambda: self.mask or self.given_up or self.is_over)
         if self.mask is None:
-            self.handle(events.Holds(Joint()))  # this takes the offer back
+            self.handle(events.Holds(Joint()))  # tells the agreement that no values are ready
         return self.mask
 
     async def _gather(self) -> None:
@@ -213,7 +219,7 @@ class Callers:
         # Step 2: if the shortcut has succeeded, the group is chosen. Otherwise give it up.
         if self.mask is not None:
             return
-        self._withdraw()
+        self._give_up_shortcut()
         if mismatch := self.mismatch():
             raise mismatch
         # Step 3: give the callers time to link with each other, so that all get into the group.
@@ -224,14 +230,14 @@ class Callers:
         """Send the offer to the kept group. The other members get it too, so that two groups with
         one key find each other."""
         self._offer = AverageAgain(
-            self._key,
-            self._number,
-            self._layout,
+            self._key_digest,
+            self._after,
+            self._layout_digest,
             group=digest(self.kept_group),
             session=self._session,
             smallest=self._request.min_peers,
             ready=ready,
-            peers=self._peers,
+            peers=self._admitted,
         )
         for peer in filter(self._partners.keeps_groups, sorted(self._linked)):
             self._send(peer, self._offer)
@@ -247,7 +253,7 @@ class Callers:
         for offer in self._used.offers.values():
             differs = offer.group != own_offer.group or offer.layout != own_offer.layout
             if offer.number == own_offer.number and differs:
-                self._withdraw()
+                self._give_up_shortcut()
                 return
         offers = self._offers()
         # Wait until exactly the other members of the kept group have made their offers.
@@ -262,7 +268,7 @@ class Callers:
             terms = GroupTerms(self._run, offer.session, group, group, (), offer.smallest)
             standing = SumState(self._run, Joint(), ready=offer.ready, members=offer.group)
             new_events += [events.Received(peer, terms), events.Received(peer, standing)]
-            self._named[peer] = offer.peers
+            self._admitted_by[peer] = offer.peers
             del self._used.offers[peer]
         self._offer = None
         self.kept_group = ()
@@ -270,7 +276,7 @@ class Callers:
         self._unsent.clear()  # the offer has already said the same as these notes
         self._uninformed = set(offers)
 
-    def _withdraw(self) -> None:
+    def _give_up_shortcut(self) -> None:
         """Give the kept group up for this call, and begin the agreement."""
         if self.kept_group:
             self._offer = None
@@ -344,7 +350,7 @@ class Callers:
         A member whose release does not say whom it admits is taken to admit only the group.
         """
         members = frozenset(group)
-        named = [self._named.get(peer, members) for peer in members - {self._me}]
+        named = [self._admitted_by.get(peer, members) for peer in members - {self._me}]
         limits = [frozenset(peers) for peers in (self._request.peers, *named) if peers is not None]
         return frozenset.intersection(*limits) if limits else None
 
@@ -358,7 +364,8 @@ class Callers:
         return {
             peer: offer
             for peer, offer in self._used.offers.items()
-            if (offer.number, offer.layout) == (self._number, self._layout) and peer in self._linked
+            if (offer.number, offer.layout) == (self._after, self._layout_digest)
+            and peer in self._linked
         }
 
     def _awaited(self) -> set[str]:
@@ -384,12 +391,12 @@ class Callers:
 
     # Events.
 
-    def handle(self, *steps: events.Event) -> None:
+    def handle(self, *new_events: events.Event) -> None:
         """Give the agreement some events, and perform its effects."""
-        if any(isinstance(event, events.Offered) for event in steps):
+        if any(isinstance(event, events.Offered) for event in new_events):  # a new attempt
             self.mask = None
             self.given_up = None
-        for effect in self.agreement.handle_all(steps, trio.current_time()):
+        for effect in self.agreement.handle_all(new_events, trio.current_time()):
             match effect:
                 # A note for all members. It replaces an unsent note of the same kind.
                 case events.Send(note, None) if self._is_open:
@@ -422,7 +429,7 @@ class Callers:
             if partners.local.trust.blocks(peer) or not partners.overlay.members.is_live(peer):
                 new_events.append(events.Gone(peer))
         if new_events:
-            self._withdraw()
+            self._give_up_shortcut()
             self.handle(*new_events)
         self.wake()
 
@@ -432,19 +439,19 @@ class Callers:
             return
         # The member says that this call's mean has been computed already.
         if isinstance(note, AverageOver):
-            if note.number > self._number:
+            if note.number > self._after:
                 self.last_numbers[peer] = note.number
         # The member calls for an earlier or a later mean of this key.
-        elif note.number != self._number:
+        elif note.number != self._after:
             self.other_numbers[peer] = note.number + 1
             if peer in self._used.callers and peer not in self.kept_group:
-                self._withdraw()  # that member will call again
+                self._give_up_shortcut()  # that member will call again
         # The member tries the shortcut. `UsedKey` has already stored its offer.
         elif isinstance(note, AverageAgain):
             self._on_offer(peer)
         # The member runs the full agreement or has another layout, so the shortcut is over.
         else:
-            self._withdraw()
+            self._give_up_shortcut()
             self._on_step(peer, note)
         self.wake()
 
@@ -455,8 +462,8 @@ class Callers:
         if self._offer is not None and peer in self.kept_group:
             self._compare_offers()
         else:  # this peer's notes make the member withdraw its offer
-            self._withdraw()
-            self.handle(events.Linked(peer))
+            self._give_up_shortcut()
+            self.handle(events.Linked(peer))  # the agreement answers this by sending its notes
 
     def _on_step(self, peer: str, note: AverageStep | AverageDiffers) -> None:
         """Handle a member's note of the full agreement (`AverageStep`), or its description of a
@@ -470,7 +477,7 @@ class Callers:
             return
         # A step has only the digest of the layout. Send this peer's full description; the member
         # answers with its own.
-        if note.layout != self._layout:
+        if note.layout != self._layout_digest:
             if note.is_calling:
                 self._send_description(peer)
             return
@@ -481,7 +488,7 @@ class Callers:
             self._approved = replace(self._approved, members=self._approved.members | {peer})
             new_events.append(events.Approved(self._approved))
         if note.is_calling and self._partners.keeps_groups(peer):
-            self._named[peer] = note.peers
+            self._admitted_by[peer] = note.peers
         # That member may have withdrawn its offer, so it needs this peer's notes.
         if note.is_calling and peer in self._uninformed:
             self._uninformed.remove(peer)
@@ -493,10 +500,10 @@ class Callers:
         """Send the waiting notes. Only the newest note of each kind is sent, because it replaces
         the earlier notes.
         """
-        step = partial(AverageStep, self._key, self._number, self._layout)
+        step = partial(AverageStep, self._key_digest, self._after, self._layout_digest)
         for peer in sorted(self._unsent.keys() & self._linked):
             for kind, note in self._unsent[peer].items():
-                self._send(peer, step(note, self._peers if kind is GroupTerms else None))
+                self._send(peer, step(note, self._admitted if kind is GroupTerms else None))
         self._unsent.clear()
 
     def _send(self, peer: str, note: CallNote) -> None:
@@ -504,5 +511,5 @@ class Callers:
         self._partners.send(peer, note)
 
     def _send_description(self, peer: str) -> None:
-        note = AverageDiffers(self._key, self._number, shortened(self._description))
+        note = AverageDiffers(self._key_digest, self._after, shortened(self._description))
         self._partners.send(peer, note)

@@ -128,8 +128,8 @@ class LastMean:
                 await self._changed.park()
 
     async def _ask(self) -> None:
-        """Ask all members, and wait for their answers. Once any mean is known, missing answers are
-        waited for at most LINKING_S.
+        """Ask all members, and wait for their answers. Once any mean is known, the wait ends at the
+        latest `_patience_s` after its start.
         """
         self._question = secrets.randbits(53)
         self._asked = set()
@@ -138,9 +138,8 @@ class LastMean:
         with trio.CancelScope() as scope:
             while unanswered := self._not_answered():
                 # Ask each member once, as soon as there is a link to it.
-                for peer in sorted(
-                    (unanswered & self._partners.overlay.links.keys()) - self._asked
-                ):
+                linked = unanswered & self._partners.overlay.links.keys()
+                for peer in sorted(linked - self._asked):
                     self._asked.add(peer)
                     self._partners.send(peer, AverageQuestion(self._key, self._question))
                 if self._highest_number():
@@ -167,6 +166,7 @@ class LastMean:
 
     def _keepers(self) -> list[str]:
         """Return the members that offer the last mean, in a random order to share the load."""
+        # `answer.kept` is the number of the mean that the member keeps, and 0 if it keeps none.
         number = max(1, self.number)
         keepers = [peer for peer, answer in self._answers.items() if answer.kept >= number]
         return sorted(keepers, key=lambda peer: digest((self._question, peer)))
@@ -191,7 +191,7 @@ class LastMean:
             offer, file = await overlay.fetch(peer, f"{SCOPE}#{self._key}", KEPT, 0, check=check)
         except FetchFailed:
             # A mean that is too large ends the whole attempt, because every keeper has the same.
-            self._policy.check_size(max(sizes, default=0))
+            self._policy.check_size(max(sizes, default=0))  # raises AverageFailed in that case
             raise
         # The owner may have blocked the member during the download.
         if not self._partners.admitted([peer], self._lookup.peers):

@@ -111,7 +111,7 @@ def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
 def _check_texts(matching: dict[str, Any], key: str, source: str) -> list[Problem]:
     """Check the tables of a matching that the section [data] itself does not have."""
     problems = []
-    for part in SEEN:
+    for part in SEEN:  # the tables "headings" and "units"
         if not all(isinstance(text, str) for text in matching.get(part, {}).values()):
             problems.append(Problem(source, f"{key}.{part}", "can only have texts, in quotes"))
     choices = {"decimal": (".", ","), "dates": ("day first", "month first")}
@@ -128,8 +128,8 @@ def check_merged(config: Config, source: str) -> list[Problem]:
     """
     problems = _check_control(config.control, source)
     # A peer that only dials others (`outbound_only`) cannot have these settings.
-    for key in ("listen", "advertise", "insecure") if config.overlay.outbound_only else ():
-        if getattr(config.overlay, key):
+    for key in ("listen", "advertise", "insecure"):
+        if config.overlay.outbound_only and getattr(config.overlay, key):
             hint = "leave it out, or start with --no-outbound-only"
             problems.append(Problem(source, f"overlay.{key}", "contradicts outbound_only", hint))
     if config.lie.accomplices and not config.lie.attack:
@@ -156,17 +156,18 @@ def check_merged(config: Config, source: str) -> list[Problem]:
     return problems
 
 
-def _check_plain(config: Config, beyond: list[str], source: str) -> list[Problem]:
+def _check_plain(config: Config, remote_addresses: list[str], source: str) -> list[Problem]:
     """Return a problem if plain (unencrypted) links are combined with an address of another
-    machine, or with a ticket. `beyond` has the configured addresses that are not loopback.
+    machine, or with a ticket. `remote_addresses` are the configured ones that are not loopback.
     """
     hint = "leave overlay.insecure (--insecure) out: links are then encrypted"
     listen = config.overlay.listen
     if listen and not _is_loopback(listen):
-        beyond = [listen, *beyond]
+        remote_addresses = [listen, *remote_addresses]
     problems = []
-    if beyond:
-        message = f"plain links are only for this machine, but {', '.join(beyond)} is not loopback"
+    if remote_addresses:
+        listed = ", ".join(remote_addresses)
+        message = f"plain links are only for this machine, but {listed} is not loopback"
         problems.append(Problem(source, "overlay.insecure", message, hint))
     if any(map(is_ticket, config.overlay.join)):
         message = "tickets are only for networks with encrypted links"

@@ -104,8 +104,8 @@ def config_of(
     for _, table in layers:
         _merge(merged, table)
     # Complete the name of the training data: ward.csv becomes csv:ward.csv.
-    if source := merged.get("data", {}).get("source"):
-        merged["data"]["source"] = source_of(source)
+    if training_data := merged.get("data", {}).get("source"):
+        merged["data"]["source"] = source_of(training_data)
     config = parse(Config, merged, source="configuration", check=check_merged)
     return dataclasses.replace(config, file=str(path.absolute()))
 
@@ -164,21 +164,21 @@ def read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[st
     return table
 
 
-def _from_text(text: str, hint: str) -> Any:
-    """Parse the value of a variable, as shells, .env files and container tools write it. `hint` is
-    the setting's type. A value that cannot be parsed stays text, and is reported by the later
-    check.
+def _from_text(text: str, type_name: str) -> Any:
+    """Parse the value of a variable, as shells, .env files and container tools write it.
+    `type_name` is the setting's type. A value that cannot be parsed stays text, and is reported by
+    the later check.
     """
     text = text.strip()
     # Remove enclosing quotes, which some tools pass on.
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
         text = text[1:-1]
-    if hint == "str":
+    if type_name == "str":
         return text
     # The items of a list are separated by commas or spaces.
-    if hint.startswith("tuple"):
+    if type_name.startswith("tuple"):
         return [item for item in re.split(r"[,\s]+", text) if item]
-    if hint == "bool":
+    if type_name == "bool":
         return {**dict.fromkeys(YES, True), **dict.fromkeys(NO, False)}.get(text.lower(), text)
     try:
         # Numbers and tables are written as in TOML.
@@ -209,16 +209,16 @@ def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:
     """Return the old configuration with the new values of the RELOADED keys, and a list of the
     other keys that have changed. Those need a restart.
     """
+    updated = old
     for dotted in RELOADED:
-        section, key = dotted.split(".")
-        changed = dataclasses.replace(
-            getattr(old, section), **{key: getattr(getattr(new, section), key)}
-        )
-        old = dataclasses.replace(old, **{section: changed})
-    # `old` now has the reloaded values, so each remaining difference needs a restart.
-    before = dataclasses.asdict(old)
+        section_name, key = dotted.split(".")
+        new_value = getattr(getattr(new, section_name), key)
+        new_section = dataclasses.replace(getattr(updated, section_name), **{key: new_value})
+        updated = dataclasses.replace(updated, **{section_name: new_section})
+    # Each remaining difference needs a restart.
+    before = dataclasses.asdict(updated)
     after = dataclasses.asdict(new)
-    return old, [
+    return updated, [
         f"{section.name}.{key}"
         for section in settable(Config)
         for key, value in before[section.name].items()
