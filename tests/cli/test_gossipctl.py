@@ -180,6 +180,13 @@ def test_privacy_says_in_words_what_leaks_and_what_is_left(ctl, answers, data_di
     assert (code, "--new-data" in err) == (2, True)
 
 
+def test_a_declared_epsilon_counts_as_spent_without_a_limit_too(ctl, answers, data_dir):
+    shown = answers.results["privacy.show"]
+    answers.results["privacy.show"] = shown | {"owner": shown["owner"] | {"epsilon": 0.0}}
+    _, out, _ = ctl("--data-dir", data_dir, "privacy")
+    assert "no limit (privacy.epsilon); spent: 1.50" in out
+
+
 @pytest.mark.parametrize(
     "flag",
     ["--epsilon -1", "--epsilon 0", "--epsilon nan", "--records 0", "--delta 1", "--steps 0"],
