@@ -10,12 +10,16 @@ The database's `user_version` is the version of the whole directory. Rules kept 
 - every step can be repeated, and the version is written last. If the daemon is killed during a
   migration, its next start completes it.
 
-Version 0: all directories before they had a version. A run's name contained the digest of its job
-as the program wrote it, which changed with every new setting. Version 1: a run's name contains the
-digest of its job as it was posted. Version 2: a job needs the owner's approval; one that was there
-before has it. Version 3: each notice has a row of its own; before, a job had one list of them.
-Version 4: checkpoints have format 2 (`learner.metadata.checkpoint_contents`). Those of format 1
-stay readable, so it needs no conversion.
+The versions:
+- 0: all directories before they had a version. A run's name contained the digest of its job as the
+  program wrote it, which changed with every new setting;
+- 1: a run's name contains the digest of its job as it was submitted;
+- 2: a job needs the owner's approval. The job that was there before gets it;
+- 3: each notice has a row of its own. Before, a job had one list of them;
+- 4: checkpoints have format 2 (`learner.metadata.checkpoint_contents`). Those of format 1 stay
+  readable, so nothing is converted.
+
+The store's key "job_offer" has the network's current job, with its version number and its text.
 """
 
 from __future__ import annotations

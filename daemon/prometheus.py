@@ -88,6 +88,7 @@ def _accuracy(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
 
 
 def _refused(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
+    """Count the neighbours' models that were refused, by cause."""
     counts: dict[tuple[str, ...], Value] = {}
     for (_, cause), count in _refused_by_peer(job).items():
         counts[cause,] = (counts.get((cause,)) or 0) + (count or 0)
@@ -212,10 +213,10 @@ def _hide_resting(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
     """Return the metric LAST_ROUND, changed so that it is NaN for the jobs that expect no rounds
     while another job does.
 
-    This is for the alert GossipdNoRound of release 0396abb, which does not know the label
-    `job_name`. That alert fires if any job expects rounds and any job's last round is old. If the
-    first job has no last round, it uses the start of the process. NaN keeps the series of a resting
-    job, and never counts as old.
+    This is for owners who still use the Prometheus alert GossipdNoRound of release 0396abb, which
+    does not know the label `job_name`. That alert fires if any job expects rounds and any job's
+    last round is old, so a resting job would set it off. Leaving out the value would not help: for
+    a first job without one, the alert uses the start of the process. NaN never counts as old.
     """
     if not any(job.local.progress.state.expects_rounds for job in jobs):
         return LAST_ROUND

@@ -61,8 +61,8 @@ SET_BACK = (
 
 
 class Snapshots:
-    """Implements the callbacks of `Timeline` for all jobs of a peer. `count` is how often the peer
-    was set back since its start.
+    """Sends the marks and handles unknown words, for all jobs of a peer. The jobs call it through
+    the interface `Timeline`. `count` is how often the peer was set back since its start.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class Snapshots:
         self._is_mark_due = bool(store.get(MARK_DUE))
         # The time of a detected restore that could not be written to the store yet; 0 if there is
         # none.
-        self._unstored_at = 0.0
+        self._pending_restore_at = 0.0
         self.count = 0
 
     def mark(self) -> None:
@@ -125,10 +125,10 @@ class Snapshots:
         """Treat this peer as restored, unless the word (signed at the Unix time `signed_at`) is
         older than the last restore.
         """
-        if signed_at <= max(stale_at(self._store), self._unstored_at):
+        if signed_at <= max(stale_at(self._store), self._pending_restore_at):
             return
         # A snapshot may have set the clock back too.
-        self._unstored_at = max(time.time(), signed_at)
+        self._pending_restore_at = max(time.time(), signed_at)
         self._distrust_store()
         for job in self._jobs():
             job.on_set_back()
@@ -138,29 +138,32 @@ class Snapshots:
         self._jobs()[0].local.report("store.set_back", {"reason": reason})
 
     def _distrust_store(self) -> None:
+        """Drop the API tokens, tickets and approvals, and store the time of the pending restore. If
+        the disk fails, the restore stays pending, and `run` tries again.
+        """
         # Go on if the file of tokens is damaged, because it must still be deleted.
         with contextlib.suppress(OSError):
             for token in named_tokens.NamedTokens(self._data_dir).every():
                 self._on_token_revoked(NAMED + token.name)
         try:
             remove(self._data_dir / named_tokens.FILE)
-            self._store.change(lambda db: distrust_running(db, self._unstored_at))
+            self._store.change(lambda db: distrust_running(db, self._pending_restore_at))
         except (OSError, StoreFailed) as error:
             log.error("old tickets and tokens may still count; check the disk: %s", error)
             return
-        self._unstored_at = 0.0
+        self._pending_restore_at = 0.0
         self.count += 1
 
     async def run(self) -> None:
         """Send the marks, and complete a restore that has failed, until cancelled."""
         first = self._jobs()[0]
         while True:
-            if self._unstored_at:
+            if self._pending_restore_at:
                 self._distrust_store()
             if self._is_mark_due and self._send_mark():
                 self._is_mark_due = False
                 first.local.remember({MARK_DUE: ""})
                 await trio.sleep(PAUSE_S)
                 continue
-            with trio.move_on_after(RETRY_S if self._unstored_at else math.inf):
+            with trio.move_on_after(RETRY_S if self._pending_restore_at else math.inf):
                 await first.local.news()

@@ -33,7 +33,7 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
     """
     settings = drafted or (job.posted.job if job.posted else None)
     new_run = "" if drafted else job.run
-    limit = job.config.privacy.epsilon
+    limit = job.config.privacy.epsilon  # the owner's limit for all jobs; 0 for no limit
     if settings is None or not settings.privacy.active:
         return NO_MESSAGE
     store = job.local.store
@@ -41,16 +41,16 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
     # the owner has *declared* an ε, for example after a restore from a backup.
     earlier_runs = {steps.run for steps in store.private_steps()} - {new_run}
     declared_elsewhere = {
-        run: spent for run, spent in declared(store).items() if spent and run != new_run
+        run: epsilon for run, epsilon in declared(store).items() if epsilon and run != new_run
     }
-    count = len(earlier_runs | declared_elsewhere.keys())
+    earlier_count = len(earlier_runs | declared_elsewhere.keys())
     limit_text = ""
     if limit:
         limit_text = (
             f"your limit for all jobs with these sites is ε = {limit:g}: beyond it, this site takes"
             " no steps; studies that you joined or began separately, or deleted, are not counted"
         )
-    if not count:
+    if not earlier_count:
         return Message(limit_text)
     # Give an upper bound of the total if every ε is known. Otherwise say where to find the total.
     total: Remedy | str
@@ -61,8 +61,8 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
         bound = spent + sum(declared_elsewhere.values()) + settings.privacy.epsilon
         total = f"the total is then at most ε = {bound:g}, and the runs' δ add up too"
     return Message(
-        f"this is a new budget, which adds to that of {counted(count, 'earlier run')} on your"
-        " records",
+        f"this is a new budget, which adds to that of {counted(earlier_count, 'earlier run')} on"
+        " your records",
         total,
         limit_text,
     )
@@ -94,7 +94,8 @@ def unlimited(job: LocalJob) -> Message | None:
     posted = job.posted
     if posted is None or not posted.job.privacy.active or job.config.privacy.epsilon:
         return None
-    # A job that trains on a public data set needs no warning.
+    # A job that trains on a public data set needs no warning. `private_data` is about the owner's
+    # own data, not about differential privacy. A user's training script may read any data.
     if not (board.private_data(posted.job) or posted.job.trains_script):
         return None
     # No warning if the owner is asked about each version. `approval.kind` is set if the owner has

@@ -43,7 +43,7 @@ from gossipd.system import processes, shell
 from learner.job.reasons import APPROVAL
 
 LOOK_S = 10.0  # the time between two checks
-LASTS_S = 60.0
+LASTS_S = 60.0  # a problem that ends sooner is not reported
 LIMIT_S = 60.0  # the time limit for one run of the command
 APPROVE, LEFT_OUT, CUT_OFF, WORSE, CERTIFICATE = OCCASIONS
 
@@ -54,28 +54,37 @@ Occasion = tuple[str, str]  # one of OCCASIONS, and the name of its job or ''
 def occasions(node: Node) -> Iterator[tuple[Occasion, Finding]]:
     """Yield each occasion that needs the owner now, with the finding that describes it."""
     jobs = node.catalogue.trained() or [node.catalogue.usual()]
+    # This peer was revoked, or another daemon runs with this peer's key.
     if (identity_problem := exclusion(node) or duplicate(node)) is not None:
         yield (LEFT_OUT, ""), identity_problem
     if exclusion(node) is None:
         for job in jobs:
-            for occasion, finding in _occasions_of_job(job):
-                yield (occasion, job.name), in_job(finding, job) if len(jobs) > 1 else finding
+            for kind, finding in _occasions_of_job(job):
+                # With several jobs, the finding has to say which job it is about.
+                yield (kind, job.name), in_job(finding, job) if len(jobs) > 1 else finding
+    # This peer has lost all others. The first job that says so is enough.
     if (separated := next(filter(None, map(cut_off, jobs)), None)) is not None:
         yield (CUT_OFF, ""), Finding("network", "problem", separated.message)
-    if node.signer is not None and (expiry := certificate(node)).state == "problem":
+    has_certificate = node.signer is not None
+    if has_certificate and (expiry := certificate(node)).state == "problem":
         yield (CERTIFICATE, ""), expiry
 
 
 def _occasions_of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
+    """Yield the kind and the finding of each problem of one job: at most one about its training,
+    and one about its model's quality.
+    """
     progress = job.local.progress
     if (problem := training(job)).state == "problem":
-        is_asked = progress.status.reason_code == APPROVAL or problem == unapproved_members(job)
-        yield APPROVE if is_asked else LEFT_OUT, problem
+        # The owner may have to approve the job itself, or members for its secure aggregation.
+        is_job_unapproved = progress.status.reason_code == APPROVAL
+        needs_approval = is_job_unapproved or problem == unapproved_members(job)
+        yield APPROVE if needs_approval else LEFT_OUT, problem
     if collapse := next(collapsed(job), None):
         yield WORSE, collapse
-    elif progress.standing == "behind":
+    elif progress.standing == "behind":  # the model loses against a constant prediction
         yield WORSE, next(no_better(job))
-    elif progress.health.worse:
+    elif progress.health.worse:  # a message that says how much the model has got worse
         yield WORSE, Finding("training", "problem", Message(str(progress.health.worse)))
 
 
@@ -92,10 +101,10 @@ async def call_owner(node: Node) -> None:
         wanted_kinds = node.config.node.notify_about
         for occasion, finding in current.items():
             has_lasted = now - first_seen_at[occasion] >= LASTS_S
-            (kind, job) = occasion
+            kind, job_name = occasion
             if command and has_lasted and kind in wanted_kinds and occasion not in notified:
                 notified.add(occasion)
-                await _call(node, command, kind, finding, job)
+                await _call(node, command, kind, finding, job_name)
         await trio.sleep(LOOK_S)
 
 
@@ -107,6 +116,7 @@ async def _call(node: Node, command: str, occasion: str, finding: Finding, job: 
         "network": node.overlay.network_id, "data_dir": str(node.config.data_dir),
         "job": job, "at": time.time(),
     }  # fmt: skip
+    # The failure to report. This text stays if the time limit cancels the block.
     reason = f"it did not end within {LIMIT_S:g} s"
     with trio.move_on_after(LIMIT_S):
         try:

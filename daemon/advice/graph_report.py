@@ -77,10 +77,13 @@ def _weight_function(graph: nx.Graph, by: Rule) -> Callable[[str, str], float]:
     if by == "explicit":
         return lambda receiver, sender: float(graph.edges[sender, receiver]["weight"])
     in_degrees, out_degrees = degrees(graph)
-    rule = metropolis_row if by == "metropolis" else uniform_row
-    return lambda receiver, sender: rule(in_degrees[receiver], {sender: out_degrees[sender]})[
-        sender
-    ]
+    row_by_rule = metropolis_row if by == "metropolis" else uniform_row
+
+    def weight_of(receiver: str, sender: str) -> float:
+        row = row_by_rule(in_degrees[receiver], {sender: out_degrees[sender]})
+        return row[sender]
+
+    return weight_of
 
 
 def _period_gap(rounds: list[Rows], rule: str) -> float | None:

@@ -29,12 +29,16 @@ def left_out_of_model(job: LocalJob) -> Message | None:
     has_model = progress.state.is_finished
     if not has_model and not progress.state.is_halted:
         return None
+    # A halted peer has no final model, so it uses the evidence that the others have sent. That has
+    # no hash until the run has ended at one of them.
     record = job.record.current() if has_model else job.record.of_others()
     if not record.model_sha256:
         return None
     opening = "Training is finished" if has_model else "The others have finished"
+    # `progress.author` is the author's name, or '' if this peer has submitted the job.
+    is_author = not progress.author
+    # A peer in the state OFF is not meant to train. `is_in_model` returns None if it cannot tell.
     if progress.state is not State.OFF and is_in_model(job, record) is False:
-        # `progress.author` is the author's name, or '' if this peer has submitted the job.
         who = progress.author or "You"
         message = Message(
             f"{opening}, but this site's records are not in the model.",
@@ -43,7 +47,7 @@ def left_out_of_model(job: LocalJob) -> Message | None:
                 page=f"{who} can repeat the study with all sites that are ready.",
             ),
         )
-    elif not progress.author and (names := _missed(job, record)):
+    elif is_author and (names := _missed(job, record)):
         site_names = ", ".join(names[:NAMED])
         if len(names) > NAMED:
             site_names += f" and {len(names) - NAMED} more"
@@ -69,8 +73,8 @@ def _missed(job: LocalJob, record: Record) -> list[str]:
     were repeated.
     """
     not_expected = not_awaited(job) | job.local.progress.withdrawals.keys()
-    names = {job.local.name_of(peer) for peer in not_expected}
-    return [name for name in not_in_model(job, record) if name not in names]
+    not_expected_names = {job.local.name_of(peer) for peer in not_expected}
+    return [name for name in not_in_model(job, record) if name not in not_expected_names]
 
 
 def _only_inherited(job: LocalJob, record: Record) -> list[str]:
@@ -80,7 +84,10 @@ def _only_inherited(job: LocalJob, record: Record) -> list[str]:
     site.
     """
     local = job.local
+    # A *part* is one site's contribution. `record.sites` has the parts of this run, and
+    # `record.inherited` those of earlier runs.
     trained = {part.key for part in record.sites}
+    # Claim nothing if sites may have trained without being named in the record.
     if not trained or unrecorded(record.gaps):
         return []
     me = local.overlay.my_id

@@ -11,8 +11,7 @@ Terms:
 
 A job's `id` is empty for the first job, and its `posted` is the submitted version. An *order* is a
 command to all peers, from a member that may submit jobs. `page=` gives a message's wording for the
-peer's web page. In `Terms(True, …)`, the first value says that this peer trains the job; `Terms()`
-leaves it.
+peer's web page.
 """
 
 from __future__ import annotations
@@ -57,8 +56,9 @@ async def add(
     parsed = await checked_job(node.config, job, toml)
     # Refuse a job with secure aggregation that has too few members.
     check_company(node.catalogue.first, parsed)
+    terms = Terms(joined=True, data=data, script=script, priority=priority)
     try:
-        added = await node.catalogue.add(parsed, Terms(True, data, script, priority))
+        added = await node.catalogue.add(parsed, terms)
     except (NotAnAuthor, JobRejected) as error:
         raise refused(Message.of(error)) from None
     # Record the new run in the audit log.
@@ -85,7 +85,8 @@ async def join(
     priority: Priority = 0,
 ) -> JobMembership:
     """Train a job of job.list, by its name or id. It may wait for the owner's approval."""
-    return await _take_part(node, name, Terms(True, data, script, priority))
+    terms = Terms(joined=True, data=data, script=script, priority=priority)
+    return await _take_part(node, name, terms)
 
 
 @method(
@@ -98,7 +99,7 @@ async def leave(node: Node, /, name: JobName) -> JobMembership:
     """Train a job of job.list no longer. Its model and its approval stay, and the others go on."""
     # If this peer was in a secure sum, later sums without it could reveal its update.
     is_exposed = named(node, name).approval_keeper.summed()
-    answer = await _take_part(node, name, Terms())
+    answer = await _take_part(node, name, Terms(joined=False))
     if is_exposed:
         answer["warning"] = LEAVING
     return answer

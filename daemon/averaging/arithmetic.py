@@ -49,14 +49,15 @@ class Arithmetic:
     def __init__(self, start_learner: StartLearner) -> None:
         self._start_learner = start_learner
         self._send, self._orders = trio.open_memory_channel[_Order](0)
-        self._current: _Order | None = None
+        self._current: _Order | None = None  # the order that was received and is not done yet
         self._has_process = False
         self.pool = Pool()
 
     async def compute(self, command: MeanCommand, *payload: Payload) -> tuple[MeanStepDone, Buffer]:
         """Return the reply to a command, and its payload. Raises AverageFailed."""
-        # Skip the process for a check that obviously passes, but only if the process is running. So
-        # a call's first check starts the process, and no member has to wait for that later.
+        # Some commands only check that the values are valid. For a small payload, `passes_plainly`
+        # can do that here. This shortcut is taken only while the process runs: so the first check
+        # of an `average` starts the process, and the other members need not wait for that later.
         if self._has_process and passes_plainly(command, payload):
             await trio.lowlevel.checkpoint_if_cancelled()
             return MeanStepDone(), bytearray()
@@ -78,6 +79,7 @@ class Arithmetic:
             self._current = await self._orders.receive()
             try:
                 with self.pool.opened():
+                    # The arguments give the name of the learner's run, and ask for no sandbox.
                     async with self._start_learner(lambda: SCOPE, None) as learner:
                         await self._serve(learner)
             except (LearnerDied, LearnerFailed) as error:

@@ -66,7 +66,7 @@ class KeptMeans:
         self.drop(key)  # drop the old mean only now, so that a member always finds a mean
         while self._means and self._size_bytes + len(data) > self._policy().max_bytes:
             self.drop(next(iter(self._means)))
-        file = Blob(mean.number, key, 0, data)
+        file = Blob(version=mean.number, layout=key, weight=0, data=data)
         is_named = request.peers is not None
         self._means[key] = _Kept(request.key, file, mean.audience, request.is_masked, is_named)
         self._size_bytes += len(data)

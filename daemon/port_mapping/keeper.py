@@ -1,8 +1,9 @@
 """Keeps a port forwarding (a *mapping*) open on the home router, if other peers cannot connect to
 this peer without one. `protocols` talks to the router.
 
-This peer's *observers* are the members that watch whether it is alive. The peer is *hidden* if most
-of them cannot dial it. The *owner* is the person who runs this peer.
+This peer's *observers* are the members that watch whether it is alive. The peer is *hidden* if at
+least half of them cannot dial it. `Overlay.is_hidden` says so, and is None until an observer has
+tried. The *owner* is the person who runs this peer.
 
 Rules kept here:
 - the router is asked only if the owner allows it (`overlay.map_port`), and only when this peer is
@@ -63,8 +64,8 @@ class PortMapping:
         self.problem = ""
         self._overlay = overlay
         self._is_allowed = is_allowed
-        self._wanted = trio.Event()
-        self._tried = trio.Event()
+        self._wanted = trio.Event()  # set while `ask` has requested a mapping
+        self._tried = trio.Event()  # set when the last try has succeeded or failed
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -88,12 +89,13 @@ class PortMapping:
 
         `announce` is called whenever `addresses` may have changed, and tells the other members.
         """
-        wait_s = AGAIN_S
-        external_port = 0
+        wait_s = AGAIN_S  # the pause after a try; shorter while a lost mapping is being restored
+        external_port = 0  # that of the last mapping; 0 before the first
         while True:
             with trio.move_on_after(CHECK_S):
                 await self._wanted.wait()
-            if not (self._overlay.is_hidden or self._wanted.is_set()) or not self._is_allowed():
+            is_needed = self._overlay.is_hidden or self._wanted.is_set()
+            if not is_needed or not self._is_allowed():
                 self._wanted = trio.Event()
                 continue
             router = default_router()
@@ -110,9 +112,11 @@ class PortMapping:
                 self.problem = str(error)
                 log.debug("no port is open on the router: %s", error)
                 wait_s = SOON_S if isinstance(error, PortLost) else min(2 * wait_s, AGAIN_S)
+            # A request of `ask` holds through the quick retries, and ends with the long pause.
             if wait_s == AGAIN_S:
                 self._wanted = trio.Event()
             self._tried.set()
+            # The pause ends early if this machine moves to another router's network.
             await _wait_while(partial(_is_current_router, router), wait_s)
 
     async def _hold(self, mapping: Mapping, announce: Callable[[], None]) -> None:

@@ -173,9 +173,8 @@ async def _wait_for_network(
     if not new_identity.chain:
         new_identity.found()  # make a self-signed certificate, because TLS needs some certificate
     # The secret is derived from the key, so that a restart shows the same code.
-    secret = hashlib.sha256(b"gossipd relay code" + to_pem(new_identity.key)).digest()[
-        :SECRET_BYTES
-    ]
+    key_digest = hashlib.sha256(b"gossipd relay code" + to_pem(new_identity.key)).digest()
+    secret = key_digest[:SECRET_BYTES]
 
     def keep(offer: Adopt) -> None:
         """Store the certificate that an issuer offers, in place of the former network."""
@@ -214,9 +213,10 @@ async def _serve_network(
     store.put({"incarnation": str(incarnation), "name": given_name})
     name = given_name or f"relay-{credentials.peer_id[:4]}"
     async with open_overlay(
-        # The relay's member entry. It has no addresses yet, and `False` says that it does not
-        # train.
-        Record(credentials.peer_id, name, (), incarnation, False, -1),
+        # The relay's member entry. It has no addresses yet, does not train, and has no data.
+        Record(
+            credentials.peer_id, name, addresses=(), incarnation=incarnation, learner=False, part=-1
+        ),
         partial(
             RelayNode, credentials=credentials, keeper=keeper, signer=signer, transport=transport
         ),

@@ -137,8 +137,8 @@ class StoredRuns:
                 ' set learner.code = "ask"'
             )
         evaluation = await self._ask(saved)
-        # Tell the caller whether the data are the same as during training. The run's tally has a
-        # digest of those.
+        # Tell the caller whether the data are the same as during training. The *tally*, this peer's
+        # account of its training in the run, has a digest of those.
         store = self._job.local.store
         fingerprint = evaluation.pop("fingerprint")
         tally = read_tally(store, saved.run)

@@ -175,7 +175,7 @@ def _unpack_database(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) 
     _unpack(tar, member, unfinished)
     with contextlib.closing(sqlite3.connect(unfinished)) as db, db:
         distrusted = distrust(db, (*TABLES, FILES))
-        # Only a relay stores its network's profile.
+        # Only a relay stores its network's profile (the time constants of failure detection).
         is_relay = db.execute("SELECT 1 FROM meta WHERE key = 'profile'").fetchone() is not None
     replace(unfinished, path)
     return Restored(distrusted, is_relay)

@@ -45,6 +45,7 @@ from gossipd.api.privacy import (
 )
 
 MAX_ENTRIES = 10_000
+DAY_S = 86_400
 
 
 @method("privacy.show", read_only=True)
@@ -60,7 +61,7 @@ async def show(job: LocalJob, /) -> PrivacyStatus:
     by_run = await store.in_thread(declared, store)
     settings = None if posted is None else posted.job
     # What has entered the run's model without being covered by ε, such as an imported model.
-    causes = [] if posted is None else await store.in_thread(uncounted, store, posted.run)
+    uncounted_causes = [] if posted is None else await store.in_thread(uncounted, store, posted.run)
     return {
         "meter": json.loads(meter) if meter else None,
         "run": None if posted is None else posted.run,
@@ -71,8 +72,8 @@ async def show(job: LocalJob, /) -> PrivacyStatus:
         "declared": sum(by_run.values()),
         "declared_by_run": by_run,
         "restored": bool(restored),
-        "declared_by_script": job.is_declared_by_script or SCRIPT in causes,
-        "uncounted": causes,
+        "declared_by_script": job.is_declared_by_script or SCRIPT in uncounted_causes,
+        "uncounted": uncounted_causes,
         # A warning about runs of earlier releases whose ε did not hold.
         "failed_epsilon": notice(await store.in_thread(failed_runs, store, job.config.data_dir)),
         "samples": job.local.progress.data.samples,
@@ -94,7 +95,8 @@ async def sent(
     bounded = max(0, min(limit, MAX_ENTRIES))
     now = time.time()
     # The entries are stored by the hour, so `since` counts hours from the Unix epoch.
-    since = int((now - min(max(days, 0.0), now / 86400) * 86400) // HOUR_S)
+    days_back = min(max(days, 0.0), now / DAY_S)
+    since = int((now - days_back * DAY_S) // HOUR_S)
     # Write the entries that are still in memory, so that the store has all of them.
     await node.catalogue.sent.write()
     entries = await store.in_thread(store.sent, since, bounded)
@@ -109,10 +111,10 @@ async def sent(
     for entry in entries:
         member_entry = members.get(entry.peer)
         # An invited person who was shown the job before joining is listed by the invitation ticket.
-        stranger = entry.peer if entry.peer.startswith(TICKET) else ""
+        ticket_label = entry.peer if entry.peer.startswith(TICKET) else ""
         # Prefer the name of the site (institution) that the peer has or once had.
         name = sites.ever_of(entry.peer) or (
-            stranger if member_entry is None else sites.name_in(member_entry)
+            ticket_label if member_entry is None else sites.name_in(member_entry)
         )
         rows.append({**entry.to_json(name), "job": job_name_by_run.get(entry.run, "")})
     return {"sent": rows}
@@ -145,8 +147,8 @@ async def confirm(
     run = "" if posted is None else posted.run
     by_run = await store.in_thread(declared, store)
     by_run[run] = by_run.get(run, 0.0) + epsilon
-    # It is not known which run has spent this ε. So list each approved run, because its budget may
-    # be used up.
+    # The ε is booked on the current run, but any approved run may have spent it. So each approved
+    # run gets an entry too, of 0, which marks that its budget may be used up.
     if epsilon:
         for known_job in node.catalogue.jobs():
             if known_job.board.approval.run:
@@ -169,7 +171,8 @@ async def reset(node: Node, /) -> PrivacyReset:
             " data, reset, and gossipctl train start"
         )
         raise refused(message)
-    # This call stores the runs whose ε did not hold, so that they stay known after the reset.
+    # `failed_runs` finds the runs whose ε did not hold from the counted steps, and stores their
+    # names. Call it before the steps are forgotten, so that the warning stays.
     await store.in_thread(failed_runs, store, node.config.data_dir)
     await store.in_thread(store.forget_private_steps, {DECLARED: "{}", EPSILON_UNKNOWN: ""})
     node.report("privacy.reset", {})

@@ -89,6 +89,7 @@ class PartialFile:
         begins again.
         """
         if self._hash(0, self.size) == self.sha256:
+            # The right file shows which ranges of the earlier, wrong copies differed from it.
             doubted = self._doubted
             self._doubted = []
             wrong = {
@@ -96,17 +97,17 @@ class PartialFile:
             }
             return Checked(True, frozenset(wrong))
         senders = frozenset(part.sender for part in self._ranges)
-        if len(senders) > 1:
-            ranges_with_sender = [part for part in self._ranges if part.sender != EARLIER]
-            self._doubted += [
-                replace(part, sha256=self._hash(part.begin, part.end))
-                for part in ranges_with_sender
-            ]
-            del self._doubted[:-MAX_DOUBTED]
+        if len(senders) <= 1:
+            self._empty()
+            return Checked(False, wrong=senders - {EARLIER})
+        # Any of the senders may be the cause, so keep the hashes of their ranges for later.
+        ranges_with_sender = [part for part in self._ranges if part.sender != EARLIER]
+        self._doubted += [
+            replace(part, sha256=self._hash(part.begin, part.end)) for part in ranges_with_sender
+        ]
+        del self._doubted[:-MAX_DOUBTED]
         self._empty()
-        if len(senders) > 1:
-            return Checked(False, doubted=senders - {EARLIER})
-        return Checked(False, wrong=senders - {EARLIER})
+        return Checked(False, doubted=senders - {EARLIER})
 
     def _empty(self) -> None:
         self.path.write_bytes(b"")

@@ -66,6 +66,7 @@ class Asker:
         began = trio.current_time()
 
         def check(offer: Offer) -> None:
+            """Check the size that the neighbour announces before the bytes, and start timing."""
             nonlocal began
             if offer.size_bytes != length:
                 raise FetchFailed(f"it offers {offer.size_bytes} bytes in place of {length}")
@@ -75,7 +76,7 @@ class Asker:
         with trio.move_on_after(OFFER_S) as waiting:
             stream = f"{STREAM} {length}"
             _, data = await self._overlay.fetch(self._peer, sha256, stream, offset, check=check)
-            if length == self._length:
+            if length == self._length:  # a file's short last piece says little about the speed
                 self._length = next_length(length, trio.current_time() - began)
             return data
         raise FetchFailed(f"it has not answered for {OFFER_S:.0f} s")
@@ -112,7 +113,7 @@ async def read_piece(file: Path, size: int, want: Want) -> Blob:
     # The same piece always gets the same name, so that an interrupted transfer can resume over a
     # new link.
     name = hashlib.sha256(f"{want.scope} {want.version} {length}".encode()).digest()[:16]
-    return Blob(0, "", 0, data, name)
+    return Blob(version=0, layout="", weight=0, data=data, name=name)
 
 
 class Turns:
@@ -120,6 +121,7 @@ class Turns:
 
     def __init__(self) -> None:
         self._queue = trio.StrictFIFOLock()
+        # The current turn: whose it is, when it ends at the latest, and the event that ends it.
         self._peer = ""
         self._until = float("-inf")
         self._done = trio.Event()

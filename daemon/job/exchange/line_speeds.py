@@ -37,7 +37,8 @@ def line_time_s(transfers: Iterable[Transfer]) -> float:
     For the period of each transfer, divide its duration by the number of messages that all
     transfers together carried in it. The smallest result counts.
     """
-    # The rate of each transfer, in messages per second.
+    # The rate of each transfer, in messages per second. A transfer has received `fraction` of its
+    # message between the times `began_s` and `progress_s`.
     rates = [
         (transfer, transfer.fraction / (transfer.progress_s - transfer.began_s))
         for transfer in transfers
@@ -46,19 +47,17 @@ def line_time_s(transfers: Iterable[Transfer]) -> float:
 
     def carried(span: Transfer) -> float:
         """Return how many messages arrived during one transfer, if each came at a steady rate."""
-        return sum(
-            rate
-            * max(
-                0,
-                min(transfer.progress_s, span.progress_s) - max(transfer.began_s, span.began_s),
-            )
-            for transfer, rate in rates
-        )
+        return sum(rate * _overlap_s(transfer, span) for transfer, rate in rates)
 
     return min(
         ((transfer.progress_s - transfer.began_s) / carried(transfer) for transfer, _ in rates),
         default=0.0,
     )
+
+
+def _overlap_s(one: Transfer, other: Transfer) -> float:
+    """Return for how long two transfers were both receiving."""
+    return max(0, min(one.progress_s, other.progress_s) - max(one.began_s, other.began_s))
 
 
 class LineSpeeds:
@@ -104,6 +103,8 @@ class LineSpeeds:
         senders are slow or busy.
         """
         fastest_s = min(self._announced_s.values(), default=time_s)
+        # This is the limit by which a round judges a transfer: a multiple of the fastest time, plus
+        # this peer's local work.
         return time_s > max_duration_s([fastest_s], min(self._work_s, default=0.0))
 
     def count_slow(self, peers: Collection[str]) -> int:

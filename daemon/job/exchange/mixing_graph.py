@@ -32,7 +32,7 @@ def topology_of(gossip: Gossip, *, may_call: bool = True) -> Choice:
     false), the graph is empty.
     """
     if gossip.own_graph and not may_call:
-        return Choice("static")
+        return Choice("static")  # a graph of listed edges, and none is listed
     edges = (parse_edge(text) for text in gossip.edges)
     return Choice(
         gossip.topology,

@@ -1,13 +1,13 @@
 """Scores a round's model by the metric that the job names in `training.best_by`. The scores are
 used to choose the best model of a training run, and for early stopping (`training.patience`).
 
-The constants OTHER and SAME say on which records a model is chosen: on *other* records than those
-that report its metrics, or on the *same* ones.
-
 Choosing and reporting on the same records would make the result look too good. So the *held-out*
 (evaluation) records are split where possible: one half *chooses* the model, and the other half
-reports its metrics (`learner.metadata.model_figures`). A *script* is a user's own training program.
-This module does no I/O.
+reports its metrics (`learner.metadata.model_figures`).
+
+The constants OTHER and SAME say on which records a model is chosen: on *other* records than those
+that report its metrics, or on the *same* ones. A *script* is a user's own training program. This
+module does no I/O.
 """
 
 from __future__ import annotations
@@ -63,10 +63,12 @@ class Choice:
         if choosing is not None:
             if self.name in choosing:
                 self.on = OTHER
+            elif choosing:  # the half was evaluated, but not by this metric
+                self.on = SAME
             else:
-                self.on = SAME if choosing else ""
+                self.on = ""
         elif result.test_loss is not None or result.accuracy_after is not None:
-            self.on = SAME
+            self.on = SAME  # the round was evaluated without a split
         return self.on != before
 
     def score(self, result: RoundResult, on: str = "") -> float | None:

@@ -46,14 +46,15 @@ class Evaluator:
     ) -> None:
         self._local = local
         self._learner = learner
+        # Schedules the evaluations, from the time that training and evaluating take.
         self._evaluations = Evaluations(settings, configured.test_samples, trio.current_time())
         self._is_due = False
-        self._judges = False  # whether a neighbour is judged in this round
+        self._is_judging = False  # whether a neighbour is judged in this round
         # This round's evaluations, before and after the mixing.
         self._results: list[Evaluated] = []
         self._turn = 0  # selects the neighbour that is judged next
-        self._next_at = -math.inf  # the earliest time at which a neighbour is judged again
-        local.influence.clear()
+        self._next_judging_at = -math.inf  # the earliest time at which a neighbour is judged again
+        local.influence.clear()  # it has the last `Judged` of each neighbour, by peer id
 
     def begin(self, number: int, done: LocalDone, *, span: int = 1) -> None:
         """Decide whether to evaluate, after the local training of the `span` rounds that end with
@@ -79,8 +80,10 @@ class Evaluator:
 
     def whom_to_judge(self, senders: Collection[str]) -> str:
         """Return the sender whose model is judged in this round; '' for none."""
-        self._judges = self._is_due and bool(senders) and trio.current_time() >= self._next_at
-        if not self._judges:
+        self._is_judging = (
+            self._is_due and bool(senders) and trio.current_time() >= self._next_judging_at
+        )
+        if not self._is_judging:
             return ""
         self._turn += 1
         return sorted(senders)[self._turn % len(senders)]
@@ -93,10 +96,11 @@ class Evaluator:
             return
         self._results.append(await self.evaluate())
         took_s = sum(result.seconds for result in self._results)
-        if self._judges:
+        if self._is_judging:
             judged, _ = await self._learner.call(Judge(), Judged)
             took_s += judged.seconds
-            self._next_at = trio.current_time() + judged.seconds / SHARE
+            # Pause so long that judging takes at most the fraction SHARE of the time.
+            self._next_judging_at = trio.current_time() + judged.seconds / SHARE
             if judged.peer:
                 self._local.influence[judged.peer] = judged
         self._evaluations.took(took_s, trio.current_time())

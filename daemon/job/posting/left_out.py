@@ -50,6 +50,7 @@ class LeftOut:
         """Return the members from `slow` whose reason is a connection that is too slow
         for a round.
         """
+        # A member's notice may have several codes, separated by "|".
         codes = self._notices.read(SLOW, self._local.progress.run)
         return {peer for peer in self.slow() if reasons.SLOW_LINE in codes.get(peer, "").split("|")}
 
@@ -85,6 +86,7 @@ class LeftOut:
         posted = self._board.posted
         if progress.state is State.PAUSED and self._local.paused:
             return reasons.PAUSED
+        # In a stall, training makes no progress. `is_skipped` says that the others go on meanwhile.
         if (stall := progress.health.stall) is not None:
             return reasons.SKIPPED if stall.is_skipped else reasons.STALLED
         if progress.status.reason_code:  # the training tasks have set a specific reason

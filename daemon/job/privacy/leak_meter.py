@@ -41,18 +41,21 @@ class LeakMeter:
         self._local = local
         self._learner = learner
         self._run = run
-        trains = not job.trains_script and job.algorithm.name != "consensus"
-        self._is_possible = trains and configured.test_samples > 0
+        # The attack needs a model that the learner itself trains, and held-out records to compare
+        # with. The algorithm "consensus" only averages.
+        learner_trains = not job.trains_script and job.algorithm.name != "consensus"
+        self._is_possible = learner_trains and configured.test_samples > 0
         self._omits_gradients = job.algorithm.name == SCAFFOLD
+        # How long the last measurement took, and when it ended.
         self._cost_s = 0.0
-        self._last_s = trio.current_time()
+        self._measured_at = trio.current_time()
 
     def is_due(self, number: int) -> bool:
         """Whether to measure round `number`."""
-        since_last_s = trio.current_time() - self._last_s
+        since_last_s = trio.current_time() - self._measured_at
         return (
             self._is_possible
-            and not number % EVERY_ROUNDS
+            and number % EVERY_ROUNDS == 0
             and since_last_s * MAX_TIME_SHARE >= self._cost_s
         )
 
@@ -68,12 +71,12 @@ class LeakMeter:
         """Attack the averaged model too, and store the result."""
         began = trio.current_time()
         attack, _ = await self._learner.call(Attack(is_mixed=True), Attacked)
-        self._last_s = trio.current_time()
-        self._cost_s += self._last_s - began
+        self._measured_at = trio.current_time()
+        self._cost_s += self._measured_at - began
+        # `right` is the attack's AUC, or None if there was nothing to compare. `error` is its
+        # standard error. `members` and `others` count the training and held-out records tested.
         if attack.right is None:
             return
-        # `right` is the attack's AUC and `error` its uncertainty. `members` and `others` count the
-        # training and held-out records that were tested.
         result = {
             "run": self._run,
             "round": number,

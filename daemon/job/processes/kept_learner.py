@@ -38,8 +38,10 @@ StartLearner = Callable[[Callable[[], str], Reach | None], AbstractAsyncContextM
 
 def may_share_learner(job: Job, following: Job) -> bool:
     """Whether the learner of `job` may be reused for the `following` job."""
+    # `local_names` lists the code and files of this machine that a job uses.
     runs_code = job.local_names() or following.local_names()
-    return job.trains_script and following.experiment.number > 0 and not runs_code
+    is_in_experiment = following.experiment.number > 0
+    return job.trains_script and is_in_experiment and not runs_code
 
 
 class _HeldLearner:
@@ -65,7 +67,8 @@ class _HeldLearner:
         payload: Sequence[Payload] = (),
         between: Between | None = None,
     ) -> tuple[R, Buffer]:
-        # The count is not lowered if the call is cancelled, or if the learner dies.
+        # The count is not lowered if the call is cancelled, or if the learner dies. LearnerFailed
+        # is an answer: the learner has reported an error, and is ready for the next command.
         self.open_commands += 1
         try:
             reply = await self._learner.call(command, answer, payload, between)
@@ -114,7 +117,7 @@ class LearnerKeeper:
         try:
             yield held
         finally:
-            posted = self._board.posted
+            posted = self._board.posted  # the network's newest job, with its run
             is_followed = (
                 posted is not None and posted.run != run and may_share_learner(job, posted.job)
             )

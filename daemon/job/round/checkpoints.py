@@ -54,6 +54,7 @@ class Checkpoints:
         `completed` is the number of completed rounds, or None in the middle of a round. `span` is
         how many rounds were completed together since the last call at a round's end.
         """
+        # Whether one of the last `span` rounds is a multiple of `checkpoint_every`.
         is_wanted = completed is not None and completed % self._job.training.checkpoint_every < span
         return is_wanted or self._is_postponed or trio.current_time() > self._due_at
 
@@ -80,7 +81,9 @@ class Checkpoints:
         began = trio.current_time()
         self._due_at = began + MAX_LOST_S
         self._is_postponed = False
-        if self._job.trains_script and not progress.position.round + progress.position.earlier:
+        # `earlier` counts the rounds in which earlier runs have trained this model.
+        trained_rounds = progress.position.round + progress.position.earlier
+        if self._job.trains_script and trained_rounds == 0:
             return
         # Store the metrics of the last rounds soon, because a run that resumes from this checkpoint
         # does not repeat them.

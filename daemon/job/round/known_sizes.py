@@ -38,7 +38,7 @@ class KnownSizes:
         self._local = local
         self._job = job
         # True until the first round has waited, and only if the job's sites share their sizes.
-        self._is_first = are_announced(job)
+        self._must_wait = are_announced(job)
 
     async def before_round(self, work: Work) -> None:
         """Before the first round, wait for the sizes of the members that are about to train.
@@ -48,28 +48,32 @@ class KnownSizes:
         """
         local = self._local
         job = self._job
+        # A script that gives no size counts as having at most one record.
         if weighs_records(job) and job.trains_script and local.progress.data.samples <= 1:
             has_median = job.algorithm.name == SCAFFOLD  # see `learner.job.sizes.counted`
             weight_in_words = "the median of the peers that do" if has_median else "one"
             await work.warn(UNCOUNTED, NO_SAMPLES.format(weight_in_words))
         began = trio.current_time()
-        while self._is_first and self._lacks_sizes():
+        while self._must_wait and self._lacks_sizes():
+            # `sizes.claims` has the announced sizes, by peer id.
             has_too_few_sizes = len(local.sizes.claims) < job.training.min_peers
-            with trio.move_on_at(
-                began + (NEEDED_S if has_too_few_sizes else NOTICE_SPREAD_S)
-            ) as waiting:
+            patience_s = NEEDED_S if has_too_few_sizes else NOTICE_SPREAD_S
+            with trio.move_on_at(began + patience_s) as waiting:
                 await local.changed()
             if waiting.cancelled_caught:
                 break
-        self._is_first = False
+        self._must_wait = False
 
     def _lacks_sizes(self) -> bool:
         """Whether a member that is about to train has not announced its size yet."""
         local = self._local
         overlay = self._local.overlay
         learners = {record.peer_id for record in overlay.members.live() if record.learner}
+        without_size = learners - local.sizes.claims.keys() - local.members.left_out
+        # Only neighbours tell this peer whether they are ready to train. A member without a link is
+        # assumed to be ready.
         return any(
             not local.trust.blocks(peer)
             and (peer not in overlay.links or local.view.is_ready(peer))
-            for peer in learners - local.sizes.claims.keys() - local.members.left_out
+            for peer in without_size
         )

@@ -15,7 +15,7 @@ Rules kept here:
 - blocked and revoked members do not count, nor does a notice with an invalid pace;
 - partners hear a new pace before they get the model of that round. Members further away may hear it
   a round later, and use the earlier pace until then;
-- if a script's round was cut short, its number of steps is not announced;
+- the steps of a script's first round, or of a round that was cut short, are not announced;
 - a job with fixed steps announces nothing.
 """
 
@@ -39,7 +39,7 @@ class Paces:
         self._run = run
         # None in a job whose rounds have a fixed number of steps.
         self._own = OwnPace(job.training.round_s) if job.training.round_s else None
-        self._turns = ScriptTurns()
+        self._script_rounds = ScriptTurns()
 
     def effective_steps(self, number: int) -> int:
         """Return the effective steps of round `number`; 0 if no pace is known."""
@@ -60,7 +60,8 @@ class Paces:
         due."""
         if self._own is None or not steps:
             return
-        if self._job.trains_script and not self._turns.add(steps):
+        # `add` returns False for a script's first round, and for a round that was cut short.
+        if self._job.trains_script and not self._script_rounds.add(steps):
             return
         if pace := self._own.after(number, steps):
             self._notices.publish(PACE, pace, run=self._run)

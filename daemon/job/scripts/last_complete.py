@@ -2,13 +2,14 @@
 early.
 
 A *run* is one training by users' own training programs (*scripts*). Its *owners* are the members
-that are expected to train it (`owners`).
+that are expected to train it (`daemon.job.scripts.owners`). An owner that trains less than the
+fraction MIN_SHARE of the run's rounds counts as *missing* from the run.
 
 A model soon forgets the data of an owner that has stopped. So the saved model may be better than
 the final model. It is stored next to the checkpoints, in the format of `gossipctl model export`.
 
 Rules kept here:
-- the saved model is the model after the first round in which an owner is missing. Keeping the model
+- the saved model is the model after the first round in which an owner is absent. Keeping the model
   of the round before would need a copy in every round;
 - a script that crashes again and again is back for a moment each time. So an owner has *returned*
   only when all owners have trained together for as many rounds as an owner may be absent
@@ -46,29 +47,36 @@ class LastComplete:
         self._run = folder.name
         self._path = folder / FILE
         # Whether all owners train, either from the beginning or after a return.
-        self._is_whole = False
-        # The last round in which an owner was missing after all had trained; None if there is none.
-        self._stopped_in: int | None = None
+        self._is_group_complete = False
+        # The last round in which an owner was absent after all had trained; None if there is none.
+        self._last_absence: int | None = None
 
     async def after_round(self, number: int, *, are_all_training: bool) -> None:
         """Save the model if an owner has stopped in round `number`. Raises LearnerDied."""
         rounds = self._job.training.rounds
         if are_all_training:
             return_rounds = max(MIN_RETURN_ROUNDS, (1 - MIN_SHARE) * rounds)
-            self._is_whole = self._stopped_in is None or number > self._stopped_in + return_rounds
+            self._is_group_complete = (
+                self._last_absence is None or number > self._last_absence + return_rounds
+            )
             return
-        has_stopped = self._is_whole
-        self._is_whole = False
-        if has_stopped or self._stopped_in is not None:
-            self._stopped_in = number
-        # An owner that stops later does not count as missing, so no model is needed.
-        if has_stopped and number <= MIN_SHARE * rounds:
-            try:
-                self._path.parent.mkdir(parents=True, exist_ok=True)
-                await self._learner.call(Export(str(self._path)), Exported)
-            except (LearnerFailed, OSError) as error:
-                reason = f"the last model that all owners have trained: {error}"
-                self._local.report("checkpoint.failed", {"reason": reason})
+        has_just_stopped = self._is_group_complete
+        self._is_group_complete = False
+        # An absence before all owners have first trained together is a late start, and no stop.
+        if has_just_stopped or self._last_absence is not None:
+            self._last_absence = number
+        # An owner that stops later than this does not count as missing, so no model is needed.
+        if has_just_stopped and number <= MIN_SHARE * rounds:
+            await self._save()
+
+    async def _save(self) -> None:
+        """Export the current model. A failure is only reported. Raises LearnerDied."""
+        try:
+            self._path.parent.mkdir(parents=True, exist_ok=True)
+            await self._learner.call(Export(str(self._path)), Exported)
+        except (LearnerFailed, OSError) as error:
+            reason = f"the last model that all owners have trained: {error}"
+            self._local.report("checkpoint.failed", {"reason": reason})
 
     def on_end(self) -> None:
         """Enter the saved model's round into the run's stored outcome, or delete the model if it is
@@ -79,7 +87,7 @@ class LastComplete:
         table = self._local.run_table
         if (outcome := table.outcome_of(self._run)) is None:
             return
-        if self._is_whole or outcome.is_complete:
+        if self._is_group_complete or outcome.is_complete:
             self._delete()
         with contextlib.suppress(OSError, ValueError, KeyError):  # no such model was saved
             number = json.loads(read_metadata(self._path)[EXPORTED])["round"]

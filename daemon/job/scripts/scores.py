@@ -8,7 +8,10 @@ Terms:
 - *held-out* records are used for evaluation, and not for training;
 - a *private* job uses differential privacy, and ε is its privacy budget;
 - the *store* is the daemon's database on disk;
-- a *group* is all records of one person.
+- a *group* is all records of one person;
+- an `Outcome` says how a run has ended at this peer. Its `last` is the final model's evaluation.
+  Its `counts` are the number of held-out groups, followed by the number in each class. Its
+  `shared_sha256` is the hash of the final model's exchanged values, or '' without a final model.
 
 Rules kept here:
 - a private job shows nothing. No job shows a score that was computed from too few records
@@ -75,7 +78,8 @@ class SharedScores:
         if self.is_allowed and outcome is not None and outcome.shared_sha256:
             metrics, reason = self._what_may_leave(job, outcome)
             if metrics:
-                self._remember((job.experiment.run, outcome.counts[0] if outcome.counts else 0))
+                groups = outcome.counts[0] if outcome.counts else 0
+                self._remember((job.experiment.run, groups))
                 scores = Scores(outcome.shared_sha256, outcome.last.get("records", 0), metrics)
         if reason:
             reason = f"the others do not get your scores: {reason}"
@@ -94,12 +98,13 @@ class SharedScores:
             return {}, NO_SCORES
         min_records = self._local.min_records
         groups, *class_counts = outcome.counts or (0,)
-        for name, before in self._shown_before():
-            if name == job.experiment.run and before and 0 < abs(groups - before) < min_records:
-                return {}, NEAR_COUNT.format(before, groups, min_records)
-        # With two classes, even a mean over all records tells how rare one class is, so every
-        # metric is checked by the same strict rule. For a metric from `peer.report`, the number of
-        # records is not known (0).
+        for run_name, groups_before in self._shown_before():
+            is_near = groups_before and 0 < abs(groups - groups_before) < min_records
+            if run_name == job.experiment.run and is_near:
+                return {}, NEAR_COUNT.format(groups_before, groups, min_records)
+        # With two classes, even a mean over all records tells how rare one class is. So no metric's
+        # name is passed, and each is checked by the same strict rule. A metric that is not in
+        # `evaluated` comes from the script's `peer.report`, with an unknown number of groups (0).
         objections = {
             name: why_withheld(
                 "" if len(class_counts) == 2 else name,

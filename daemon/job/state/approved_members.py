@@ -69,7 +69,8 @@ class ApprovedMembers:
         of exactly the approved members, so that no two sums differ by one member.
         """
         counted = self.counted(counting).intersection(group)
-        if repeats and not set(group) == counted == self.members:
+        is_exactly_approved = set(group) == counted == self.members
+        if repeats and not is_exactly_approved:
             return False
         return len(counted) >= self.smallest
 
@@ -99,7 +100,8 @@ class MemberApprovals:
         """The approved members now. Read them for each group: the owner may have approved more
         members."""
         members = self._present() if self.named is None else self.named
-        return ApprovedMembers(self.summed or members - self.aside, self._smallest)
+        # If this peer's update repeats, only the members of its last sum count.
+        return ApprovedMembers(self.summed or (members - self.aside), self._smallest)
 
     @property
     def is_open(self) -> bool:
@@ -142,8 +144,9 @@ class MemberApprovals:
 
 
 def able_to_sum(group: Group) -> frozenset[str]:
-    """Return a group's live members with a learner, including this peer, except those whose release
-    is known to have no secure aggregation."""
+    """Return the live members that train, including this peer, except those whose release is known
+    to have no secure aggregation. `Group` is a job's view of the network, not the group of a sum.
+    """
     older = {peer for peer in group.links if group.version_of(peer) < SUMS_SINCE}
     older |= {conflict.peer for conflict in group.version_conflicts()}
     return frozenset({record.peer_id for record in group.members.live() if record.learner} - older)

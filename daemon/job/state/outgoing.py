@@ -26,7 +26,9 @@ from learner.job.sizes import about
 
 
 def train_state_of(progress: Progress) -> TrainState:
-    """Build this peer's state of training. Until the learner is ready, the round is 0."""
+    """Build this peer's state of training; `TrainState` explains each field. Until the learner has
+    loaded its data and model, the round is 0.
+    """
     position = progress.position
     if not progress.is_ready:
         return TrainState(
@@ -39,12 +41,13 @@ def train_state_of(progress: Progress) -> TrainState:
             trained=position.earlier,
             freezing=progress.model.freezing,
         )
-    stall = progress.health.stall
+    stall = progress.health.stall  # None unless training makes no progress
+    # After a network split, peers may jump back to the round of a larger group. A peer that is
+    # behind after a stall or a pause reports a group of one, so that the others do not follow it.
     group_size = position.group_size
-    # Report a group of one. Otherwise the others might jump back to this peer's round.
     if position.has_dropped_out:
         group_size = min(group_size, 1.0)
-    trained = position.round + position.earlier
+    trained = position.round + position.earlier  # the rounds of this run and of earlier runs
     return TrainState(
         run=progress.run,
         state=STALLED if stall is not None and stall.is_skipped else progress.state.value,
@@ -81,6 +84,7 @@ def revealed_by(note: Note, me: str, *, is_author: bool) -> str | None:
     match note:
         case Shared():
             return "metrics"
+        # In the averaging after the last round, peers compare a few numbers from their models.
         case MergeStep():
             return "sketch"
         case Notice() if has_own_metrics(note, me):

@@ -57,8 +57,8 @@ class MetricSharing:
             return
         self._shared_at = now
         results = self._progress.results
-        # The count that a script reports is only a lower bound, so it is used only if it reaches
-        # the threshold.
+        # `counted` is the number of records behind an accuracy that a script has reported. It is
+        # only a lower bound, so it is used only if it reaches the threshold.
         if not held_out and results.counted >= self.min_records:
             held_out = results.counted
         # The groups of the training records are not counted. If the held-out groups are few, the

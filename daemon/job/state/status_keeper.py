@@ -83,19 +83,19 @@ class StatusKeeper:
         self._obstacle: Status | None = None
         self._failure: Failure | None = None
         self._scopes: list[Scope] = []  # the outermost first
-        self._is_final = False
+        self._never_runs = False
 
     def never_runs(self, status: Status) -> None:
         """Set `status` for all runs, because this process starts no learner. No event is
         reported.
         """
-        self._is_final = True
+        self._never_runs = True
         self._obstacle = status
         self._progress.status = status
 
     def begin_run(self) -> None:
         """Clear all inputs for a new run. This reports no event; the run's first state does."""
-        if not self._is_final:
+        if not self._never_runs:
             self._obstacle = None
             self._failure = None
             self._scopes.clear()

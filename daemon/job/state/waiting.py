@@ -77,7 +77,8 @@ class Transfer:
     def on_progress(self, received: int, size: int, now: float) -> None:
         """Record that `received` of `size` bytes have arrived by `now`."""
         gap_s = now - self.progress_s
-        self.longest_gap_s = max(self.longest_gap_s, gap_s) if self.fraction else gap_s
+        is_first_chunk = not self.fraction  # its gap replaces the assumed one
+        self.longest_gap_s = gap_s if is_first_chunk else max(self.longest_gap_s, gap_s)
         self.progress_s = now
         self.fraction = received / size if size else 1.0
 
@@ -90,6 +91,7 @@ class Transfer:
         return passed_s if passed_s < MIN_WAIT_S else self._estimated_s(now)
 
     def _estimated_s(self, now: float) -> float:
+        """Extrapolate the total duration. If nothing has arrived, return the time so far."""
         return (now - self.began_s) / (self.fraction or 1.0)
 
     def give_up(self, now: float) -> None:
@@ -151,10 +153,14 @@ def straggler_deadline(began_s: float, others_s: float, work_s: float) -> float:
 
 def merge_patience_s(progress: Progress) -> float:
     """Return how long a step of the merge waits for a partner that takes part."""
-    return max(MIN_PATIENCE_S, PATIENCE_ROUNDS * progress.results.pace_s)
+    round_s = progress.results.pace_s  # the smoothed duration of a round
+    return max(MIN_PATIENCE_S, PATIENCE_ROUNDS * round_s)
 
 
 def end_patience_s(job: Job, progress: Progress) -> float:
-    """Return how long a member without progress is awaited, if no rounds can go on meanwhile."""
+    """Return how long a member without progress is awaited, if no rounds can go on meanwhile.
+
+    The job's setting `training.stall_s` decides, unless it is 0.
+    """
     rounds = max(PATIENCE_ROUNDS, RUN_SHARE * progress.position.round)
     return job.training.stall_s or max(MIN_PATIENCE_S, rounds * progress.waits.usual_round_s)

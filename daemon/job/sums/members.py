@@ -63,8 +63,8 @@ class Member:
 
     def avoid(self, now: float) -> None:
         """Do not ask the member for its model for a while, because it has failed to give it."""
-        is_again = now < self.avoided_until + MAX_AVOIDED_S
-        self.avoided_s = min(MAX_AVOIDED_S, 2 * self.avoided_s) if is_again else RETURN_S
+        has_failed_recently = now < self.avoided_until + MAX_AVOIDED_S
+        self.avoided_s = min(MAX_AVOIDED_S, 2 * self.avoided_s) if has_failed_recently else RETURN_S
         self.avoided_until = now + self.avoided_s
 
     def is_heard(self, now: float) -> bool:
@@ -79,10 +79,12 @@ class Member:
         """
         if self.standing is None or (peer_joint := self.standing.joint) <= own_joint:
             return None
-        is_unknown = not own_joint.digest and peer_joint == Joint(
-            own_joint.round, own_joint.earlier, peer_joint.digest
+        # `round` counts the model's rounds in this run, and `earlier` those in earlier runs.
+        has_same_rounds = (
+            peer_joint.round == own_joint.round and peer_joint.earlier == own_joint.earlier
         )
-        return None if is_unknown else peer_joint
+        may_be_same_model = has_same_rounds and not own_joint.digest
+        return None if may_be_same_model else peer_joint
 
     def can_give(self, now: float) -> bool:
         """Whether to ask the member for its model.

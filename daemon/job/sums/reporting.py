@@ -34,9 +34,10 @@ class SumReporter:
         self._run = run
         self.sums = Sums()
         local.progress.sums = self.sums
-        stored_run, *lost = json.loads(local.store.get(STORED, "[null]"))
+        # Go on counting if this run has discarded rounds before a restart.
+        stored_run, *count_and_reason = json.loads(local.store.get(STORED, "[null]"))
         if stored_run == run:
-            self.sums.discarded, self.sums.last_failure = lost
+            self.sums.discarded, self.sums.last_failure = count_and_reason
         # Sets the activity in the job's status; None outside of `waiting`.
         self._scope: Scope | None = None
         self._shown_at = 0.0
@@ -44,6 +45,8 @@ class SumReporter:
 
     def on_summed(self, mask: Mask, slow: tuple[str, ...]) -> None:
         """Record a complete sum. `slow` lists the members whose connections were slow."""
+        # `mask.members` is the sum's group. A member *counts* if it has added a real update, not
+        # only zeros. The status shows how many of these the owner has approved.
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
         self.sums.group = tuple(mask.members)
         self.sums.slow = slow
@@ -87,7 +90,7 @@ class SumReporter:
         self.sums.awaited = awaited
         now = trio.current_time()
         activity = None
-        if waiting.reason:
+        if waiting.reason:  # it says why this peer has no group, and is '' if it has one
             self.idle_s += now - self._shown_at
             activity = Activity(State.WAITING, self.reason_of(waiting))
         elif awaited:

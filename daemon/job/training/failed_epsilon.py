@@ -59,11 +59,9 @@ def failed_runs(store: JobStore, data_dir: Path) -> list[str]:
     """
     private_runs = {taken.run for taken in store.private_steps()}
     unmarked = {run for run in private_runs if not store.get(SOUND + run)}
-    saved = (
-        [saved_run for saved_run in saved_runs(data_dir) if saved_run.run in unmarked]
-        if unmarked
-        else []
-    )
+    saved = []
+    if unmarked:  # otherwise no checkpoint needs to be read
+        saved = [saved_run for saved_run in saved_runs(data_dir) if saved_run.run in unmarked]
     known_failed = {*store.get(FAILED).split()}
     failed = {
         saved_run.run

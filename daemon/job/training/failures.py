@@ -80,11 +80,16 @@ class Failures:
         if not self._last:
             return
         progress = self._local.progress
-        (lifetimes_s, rounds) = zip(*self._last, strict=True)
+        lifetimes_s, failed_rounds = zip(*self._last, strict=True)
+
+        def may_fail_again() -> bool:
+            """Whether the learner is still loading, or has yet to pass the rounds that failed."""
+            if not progress.is_ready:
+                return True
+            return progress.state in WORKING and progress.position.round <= max(failed_rounds)
+
         await trio.sleep(min(2 * max(lifetimes_s), MAX_RECOVERY_S))
-        while not progress.is_ready or (  # noqa: ASYNC110 (the end of a round wakes no task)
-            progress.state in WORKING and progress.position.round <= max(rounds)
-        ):
+        while may_fail_again():  # noqa: ASYNC110 (the end of a round wakes no task)
             await trio.sleep(POLL_S)
         self.forget()
 

@@ -54,7 +54,10 @@ class Places:
         over.
         """
         if is_waiting != (job in self._waiting):
-            self._waiting ^= {job}
+            if is_waiting:
+                self._waiting.add(job)
+            else:
+                self._waiting.remove(job)
             self._touch()
 
     def want(self, job: str, priority: int | None) -> None:
@@ -82,7 +85,7 @@ class Places:
         turn = self.turn
         # Rotate the common order by one position in each turn.
         position_by_job = {
-            job: (place - turn) % len(all_jobs) for place, job in enumerate(all_jobs)
+            job: (index - turn) % len(all_jobs) for index, job in enumerate(all_jobs)
         }
         return sorted(
             self._wanting,
