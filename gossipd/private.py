@@ -157,46 +157,56 @@ def attach(
 
     if torch.distributed.is_available() and torch.distributed.is_initialized():
         raise Refused("a private script must be one process, or a record could count several times")
+    # Let opacus wrap the loader, the model and the optimizer. The batches are drawn from the secret
+    # generator. The noise and the clipping norm are placeholders until `on_turn` sets them.
     secret = Secret()
     loader = DPDataLoader.from_data_loader(loader)
     records: Any = loader.dataset
     batches = RandomBatches(secret, len(records), 1 / len(loader))
     vars(loader)["batch_sampler"] = batches  # DataLoader has no other way to replace it
-    module, private, loader = PrivacyEngine().make_private(
+    module, dp_optimizer, loader = PrivacyEngine().make_private(
         module=model, optimizer=optimizer, data_loader=loader, poisson_sampling=False,
         noise_multiplier=0.0, max_grad_norm=1.0,
     )  # fmt: skip
     module.forbid_grad_accumulation()
-    steps = PrivateSteps(model, private, batches.unused)
-    add_opacus_noise = weakly(private.add_noise)
-    # A weak reference, because the optimizer keeps the function below.
-    noisy: Any = weakref.proxy(private)
-
-    def add_secret_noise() -> None:
-        # Let opacus prepare the gradients without its own noise. Then restore the true multiplier,
-        # which opacus' accountants read.
-        multiplier = noisy.noise_multiplier
-        noisy.noise_multiplier = 0.0
-        try:
-            add_opacus_noise()
-        finally:
-            noisy.noise_multiplier = multiplier
-        deviation = torch.tensor(multiplier * noisy.max_grad_norm, dtype=torch.float64, device=CPU)
-        for weight in noisy.params:
-            weight.grad = weight.grad.clone(memory_format=torch.contiguous_format)
-            add_noise(weight.grad.view(1, weight.numel()), secret.normal, deviation)
+    steps = PrivateSteps(model, dp_optimizer, batches.unused)
+    _use_secret_noise(dp_optimizer, secret)
 
     def on_turn(message: Message) -> None:
         """Take the noise and the clipping norm from the daemon's message that starts a round."""
         if not message["noise"]:
             raise Refused(NOT_PRIVATE)
-        private.noise_multiplier = message["noise"]
-        private.max_grad_norm = message["clip"]
+        dp_optimizer.noise_multiplier = message["noise"]
+        dp_optimizer.max_grad_norm = message["clip"]
         steps.begin_turn()
 
-    private.add_noise = add_secret_noise
     options.setdefault("found_samples", len(records))
     privately = PrivateTraining(1 / len(batches), on_turn, steps.check)
-    peer = attach_plain(model, private, privately=privately, **options)
+    peer = attach_plain(model, dp_optimizer, privately=privately, **options)
     steps.guard(peer)
-    return peer, module, private, loader
+    return peer, module, dp_optimizer, loader
+
+
+def _use_secret_noise(dp_optimizer: Any, secret: Secret) -> None:
+    """Replace the method `add_noise` of opacus' optimizer by one that draws from `secret`."""
+    # These references are weak, because the optimizer keeps the function below.
+    add_opacus_noise = weakly(dp_optimizer.add_noise)
+    optimizer: Any = weakref.proxy(dp_optimizer)
+
+    def add_secret_noise() -> None:
+        # Let opacus prepare the gradients without its own noise. Then restore the true multiplier,
+        # which opacus' accountants read.
+        multiplier = optimizer.noise_multiplier
+        optimizer.noise_multiplier = 0.0
+        try:
+            add_opacus_noise()
+        finally:
+            optimizer.noise_multiplier = multiplier
+        deviation = torch.tensor(
+            multiplier * optimizer.max_grad_norm, dtype=torch.float64, device=CPU
+        )
+        for weight in optimizer.params:
+            weight.grad = weight.grad.clone(memory_format=torch.contiguous_format)
+            add_noise(weight.grad.view(1, weight.numel()), secret.normal, deviation)
+
+    dp_optimizer.add_noise = add_secret_noise

@@ -85,6 +85,7 @@ def gamma_similarity(labels: Tensor, partition: Settings, seed: int) -> list[Ten
     order = _shuffled(labels, seed)
     iid_count = int(partition.gamma * len(labels) + 1e-9)
     iid_blocks = order[:iid_count].tensor_split(partition.parts)
+    # Fill each part up to its final size with the next block of the other samples.
     sizes = [len(block) for block in order.tensor_split(partition.parts)]
     rest = _by_label(labels, order[iid_count:].sort().values)
     lacking = [size - len(block) for size, block in zip(sizes, iid_blocks, strict=True)]
@@ -191,6 +192,8 @@ def _dirichlet_split(
 def _draw_counts(rng: numpy.random.Generator, sizes: list[int], partition: Settings) -> Counts:
     """int64 [groups, parts]: the number of samples of each group in each part."""
     shares = rng.dirichlet([partition.alpha] * partition.parts, size=len(sizes))
+    # Cut each group at its cumulative shares, rounded to whole samples. The counts are the
+    # distances between the cuts, so they add up to the group's size.
     cuts = numpy.cumsum(shares, axis=1)[:, :-1] * numpy.array(sizes)[:, None]
     inner = numpy.clip(numpy.rint(cuts).astype(numpy.int64), 0, numpy.array(sizes)[:, None])
     ends = [numpy.zeros((len(sizes), 1), numpy.int64), inner, numpy.array(sizes)[:, None]]
@@ -216,11 +219,12 @@ def _with_minimum(parts: list[Tensor], minimum: int) -> list[Tensor]:
     heapq.heapify(largest)
     for index in range(len(parts)):
         while (missing := minimum - len(parts[index])) > 0:
-            size, source = heapq.heappop(largest)
-            moved = min(missing, -size - minimum)
+            negated_size, source = heapq.heappop(largest)
+            spare = -negated_size - minimum
+            moved = min(missing, spare)
             parts[index] = torch.cat([parts[index], parts[source][:moved]])
             parts[source] = parts[source][moved:]
-            heapq.heappush(largest, (size + moved, source))
+            heapq.heappush(largest, (negated_size + moved, source))
     return parts
 
 

@@ -51,6 +51,7 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
     config = settings(folder, "config.json")
     name = str(config["architecture"])
     pretrained = config.get("pretrained_cfg", config)
+    # A name such as "hf-hub:…" would make timm load another model.
     if ":" in name or not timm.is_model(name):
         raise BaseError(f"timm {timm.__version__} has no {name!r:.80}; run pip install -U timm")
     data_config = {key: pretrained[key] for key in DATA_CONFIG_KEYS if key in pretrained}
@@ -66,26 +67,32 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
     network = timm.create_model(
         name, pretrained=False, pretrained_cfg_overlay=data_config, **options
     )
-    with_head = set(network.state_dict())
+    names_with_head = set(network.state_dict())
     if options["num_classes"]:
         network.reset_classifier(0)
 
     tensors: dict[str, Tensor] = {}
     for file in weights:
         tensors |= safetensors.torch.load_file(folder / file)
+    # A model that transformers has saved has this prefix before timm's names.
     tensors = {key.removeprefix("timm_model."): value for key, value in tensors.items()}
     shapes = {key: value.shape for key, value in network.state_dict().items()}
     fitting = {key: value for key, value in tensors.items() if shapes.get(key) == value.shape}
+    # No tensor of the network may stay random, and only the head's tensors may stay unused.
     refuse_unloaded([key for key in shapes.keys() - fitting if "num_batches_tracked" not in key])
     heads = network.pretrained_cfg.get("classifier") or ()
-    refuse_spare([key for key in tensors.keys() - with_head if not key.startswith(heads)])
+    refuse_spare([key for key in tensors.keys() - names_with_head if not key.startswith(heads)])
     network.load_state_dict(fitting, strict=False)
+    return Body(network), _timm_views(timm, network)
 
+
+def _timm_views(timm: Any, network: Any) -> Views:
+    """Build the conversions of a picture from the network's own settings."""
     data_config = timm.data.resolve_model_data_config(network)
     transform = timm.data.create_transform(**data_config)
     mode = _mode(data_config["input_size"][0])
     resize = timm.data.create_transform(**data_config | {"crop_pct": 1.0, "crop_mode": "squash"})
-    return Body(network), Views(
+    return Views(
         published=lambda picture: transform(_bounded(picture).convert(mode)),
         whole=lambda picture: resize(picture.convert(mode)),
     )
@@ -126,7 +133,9 @@ def of_transformers(folder: Path) -> tuple[Body, Views]:
 
     from PIL.Image import Resampling, new
 
-    if (shape := prepare(new(mode, (64, 48))).shape) != prepare(new(mode, (48, 64))).shape:
+    # A wide and a tall picture must get the same shape, so that pictures can form a batch.
+    shape = prepare(new(mode, (64, 48))).shape
+    if shape != prepare(new(mode, (48, 64))).shape:
         raise BaseError(
             "its image processor gives pictures of different sizes; set a height and a width in"
             " preprocessor_config.json"

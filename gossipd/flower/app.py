@@ -56,7 +56,7 @@ KEY_REMEDY = (
 )
 
 
-class _EndOfOwner(BaseException):
+class _SkipRestOfServerApp(BaseException):
     """Raised to skip the ServerApp's code after its rounds. It is no Exception, so the app's
     `except Exception` does not catch it.
     """
@@ -85,10 +85,10 @@ def run_app(
         outcome = _train(app, strategy, protections, corrects=corrects)
         if not _is_first_part():
             say("the ServerApp's code after its rounds runs only at the owner of the first part")
-            raise _EndOfOwner
+            raise _SkipRestOfServerApp
         return outcome
 
-    with contextlib.suppress(_EndOfOwner):
+    with contextlib.suppress(_SkipRestOfServerApp):
         ServerRun(train, protections.note_secure_aggregation).run(server_app, run_config)
 
 

@@ -39,7 +39,7 @@ def named(parameters: Any) -> Named:
         if hasattr(value, "detach"):  # of torch
             value = value.detach().cpu()
         array = np.array(value.numpy() if hasattr(value, "numpy") else value)
-        if array.dtype.kind not in "fiub":
+        if array.dtype.kind not in "fiub":  # floats, signed and unsigned integers, booleans
             raise Refused(f"parameter {name} is {array.dtype}; only real numbers can be averaged")
         if array.dtype.kind in "iu" and (np.abs(array.astype(float)) > LARGEST_WHOLE).any():
             raise Refused(
@@ -63,7 +63,7 @@ class Parameters:
         """The floating-point arrays that are given to `gossipd.attach`. The averaging changes them
         in place.
         """
-        self._types: list[np.dtype[Any]] = []
+        self._client_dtypes: list[np.dtype[Any]] = []
         self.take(first)
 
     def take(self, arrays: Named) -> None:
@@ -79,13 +79,15 @@ class Parameters:
                     f" {list(new.shape)}; only arrays of one shape can be averaged"
                 )
             self.exchanged[name] = new.astype(np.promote_types(new.dtype, np.float32))
-        self._types = [array.dtype for array in arrays.values()]
+        self._client_dtypes = [array.dtype for array in arrays.values()]
 
     def for_client(self) -> Named:
         """Return copies of the parameters, in the client's dtypes."""
         return {
-            name: np.array(array if kind.kind == "f" else np.rint(array), dtype=kind)
-            for (name, array), kind in zip(self.exchanged.items(), self._types, strict=True)
+            name: np.array(array if dtype.kind == "f" else np.rint(array), dtype=dtype)
+            for (name, array), dtype in zip(
+                self.exchanged.items(), self._client_dtypes, strict=True
+            )
         }
 
     def are(self, arrays: Named) -> bool:

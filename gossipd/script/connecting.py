@@ -67,7 +67,7 @@ def connect_to_learner(
     while True:
         refuse_if_preempted()
         location = request.locate(hello)  # another job may arrive while the script waits
-        if not location.reason:
+        if not location.reason:  # a reason says why the script has to wait for its run
             addressed = replace(hello, run=location.run, is_run_finished=location.is_finished)
             if (attachment := try_to_connect(target, weights, addressed)) is not None:
                 request.on_attached(location)
@@ -91,6 +91,8 @@ def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment
 
 def _script_socket(target: Target) -> Path:
     """Return the socket on which the learner of the script's job listens."""
+    # `target.job` is set if the script names one of the network's jobs. Only the daemon knows that
+    # job's path.
     if target.job:
         with contextlib.suppress(ControlError):
             return Path(call(target, "train.status")["script_socket"])
@@ -111,6 +113,8 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
         ) from None
     shapes = [*weights.parameters, *(weights.buffers if welcome.exchanges_buffers else ())]
     size_bytes = BYTES_PER_VALUE * dimension(shapes)
+    # A *segment* is one block of the shared memory, and `channel.segments` has their descriptors.
+    # Daemons up to release 0.5.0 do not name them, so the names follow from their fixed order.
     names = welcome.segment_names or released_names(
         has_delay=len(channel.segments) > 1, corrects=welcome.corrects_gradients
     )

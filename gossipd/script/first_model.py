@@ -60,6 +60,7 @@ def check_first_model(
     `optimizer` has the script's settings by name, and `is_finished` is true if the run has ended.
     Raises Refused if the thread attaches a second model to a finished run.
     """
+    # `request` names the run that the script has asked for. Its `welcome` is the daemon's answer.
     assert request.welcome is not None
     key = (request.socket, request.welcome.run)
     is_second_model = key in _attached.runs and not _attached.is_last_model(model)
@@ -71,7 +72,7 @@ def check_first_model(
             say(f"{SAME_RUN.format(run=request)}. {RUN_FOR_EACH}")
         if differences:
             say(GOES_ON.format(run=request, differences=differences))
-    elif not is_preempted():
+    elif not is_preempted():  # no warning if a scheduler is ending the script anyway
         if is_second_model:
             raise Refused(f"{SECOND_MODEL.format(run=request)}. {RUN_FOR_EACH}")
         template = MISSED if request.welcome.is_from_neighbour else NO_STEP

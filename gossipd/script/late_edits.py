@@ -49,7 +49,8 @@ class LateEdits:
         """Measure the weights if a check is due. This is called after a step that is not expected
         to be followed by `peer.step`. `round` is the current round, and `rounds` the last.
         """
-        is_due = round != self._checked_round and (round.bit_count() == 1 or round == rounds)
+        is_power_of_two = round.bit_count() == 1
+        is_due = round != self._checked_round and (is_power_of_two or round == rounds)
         if (is_due or self._suspects) and not self._has_warned:
             self._checked_round = round
             self._norms = self._measure()
@@ -84,7 +85,12 @@ class LateEdits:
             say(EDITED.format(repeated[0]))
 
     def _measure(self) -> dict[str, float]:
-        optimized = weights_in(self._optimizers.all)
+        """Return the L1 norm of each exchanged weight that an optimizer trains, by name. Of a
+        sharded weight, only this process's part is measured.
+        """
+        optimized_ids = weights_in(self._optimizers.all)
         pairs = zip(self._trained.weights.parameters, self._trained.exchanged(), strict=False)
-        parts = {name: local_part(weight) for (name, _), weight in pairs if id(weight) in optimized}
+        parts = {
+            name: local_part(weight) for (name, _), weight in pairs if id(weight) in optimized_ids
+        }
         return dict(zip(parts, norms(list(parts.values()), 1), strict=True))

@@ -44,7 +44,7 @@ class _Piece:
     gradient: Tensor | None = None
 
     def masked(self) -> Tensor:
-        # Return the shift, with zeros where the weight or its gradient is zero.
+        """Return the shift, with zeros where the weight or its gradient is zero."""
         if self.gradient is None:
             return self.lookahead
         is_free = self.before.sign().mul_(self.gradient.sign()).abs_()
@@ -73,22 +73,25 @@ class Lookahead:
         self._pieces: list[_Piece] = []
 
     def add(self, lookahead: Tensor, gradient: Tensor, lasting: Lasting | None = None) -> None:
-        """Move the weights. The tensors are flat, and `lookahead` has to outlast the step."""
+        """Move the weights, and remember what `take_back` needs. The tensors are flat, and
+        `lookahead` has to outlast the step.
+        """
         parts = self._parts()
         flat = self._bucket.gather(parts, self._bucket.dtype)
-        moves = pieces(lookahead)
+        shifts = pieces(lookahead)
         lasting_pieces = []
         if lasting is not None:
             lasting_pieces = list(
-                map(_Piece, pieces(lasting.weights), moves, pieces(lasting.gradient))
+                map(_Piece, pieces(lasting.weights), shifts, pieces(lasting.gradient))
             )
-        columns = zip(pieces(flat), moves, pieces(gradient), strict=True)
-        for index, (values, move, piece_gradient) in enumerate(columns):
-            masked = _Piece(values, move, piece_gradient).masked()
+        columns = zip(pieces(flat), shifts, pieces(gradient), strict=True)
+        for index, (values, shift, piece_gradient) in enumerate(columns):
+            masked = _Piece(values, shift, piece_gradient).masked()
+            # Copy the piece only if the shared memory does not have the same weights.
             if lasting_pieces and _are_equal(values, lasting_pieces[index].before):
                 self._pieces.append(lasting_pieces[index])
             else:
-                self._pieces.append(_Piece(values.clone(), masked.to(move.dtype)))
+                self._pieces.append(_Piece(values.clone(), masked.to(shift.dtype)))
             values.add_(masked)
         self._bucket.scatter(flat, parts)
 
@@ -99,6 +102,8 @@ class Lookahead:
         parts = self._parts()  # the optimizer may have replaced a weight's `data`
         flat = self._bucket.gather(parts, self._bucket.dtype)
         for values, piece in zip(pieces(flat), self._pieces, strict=True):
+            # Recompute the values that `add` has left. The mask is 1 where the optimizer has
+            # changed them since. There `lerp` keeps the value, and elsewhere it takes `before`.
             moved = (piece.before + piece.masked()).to(values.dtype)
             has_changed = moved.sub_(values).sign_().abs_()
             torch.lerp(piece.before, values, has_changed, out=values)  # exact for 0 and 1

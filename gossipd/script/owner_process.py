@@ -72,7 +72,7 @@ def run(start: Start) -> None:
     """Run the script in this process, as Python would."""
     threading.Thread(target=_end_with, args=(os.getppid(),), daemon=True).start()
     _seed_generators(start.seed)
-    atexit.unregister(end_all)
+    atexit.unregister(end_all)  # the peers are ended below instead
     try:
         if start.words[0] == "-m":
             sys.argv = list(start.words[1:])
@@ -125,21 +125,24 @@ def serve(modules: Sequence[str]) -> None:
         answer: int | None
         if "poll" in request:
             answer = processes.poll_fork(request["poll"])
-        elif not (answer := processes.fork()):
-            answers.close()
-            _become_owner(Start(**request["start"]), is_afresh=not can_fork)
-            return
+        else:
+            answer = processes.fork()
+            if not answer:  # this is the new process
+                answers.close()
+                _become_owner(Start(**request["start"]), needs_new_python=not can_fork)
+                return
         print(json.dumps(answer), file=answers, flush=True)
 
 
-def _become_owner(start: Start, *, is_afresh: bool) -> None:
+def _become_owner(start: Start, *, needs_new_python: bool) -> None:
+    """In a fork of the server, redirect the standard streams and run the script."""
     with open(os.devnull, "rb") as no_input, open(start.log, "ab") as log:
         os.dup2(no_input.fileno(), sys.stdin.fileno())
         os.dup2(log.fileno(), sys.stdout.fileno())
         os.dup2(log.fileno(), sys.stderr.fileno())
     os.chdir(start.directory)
-    if is_afresh:
-        processes.replace_process(start.command(), start.environment)
+    if needs_new_python:
+        processes.replace_process(start.command(), start.environment)  # does not return
     os.environ.update(start.environment)
     run(start)
 

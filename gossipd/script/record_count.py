@@ -48,7 +48,7 @@ class RecordCounter:
         self._rows = 0  # the rows that passed through the model in the last evaluation
         # The number of records in these rows, counting sequences by the shorter axis.
         self._records = 0
-        self._max_denominator = 0  # the highest count with this number of rows
+        self._max_denominator = 0  # the highest estimate with this number of rows
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -61,6 +61,7 @@ class RecordCounter:
             for model, counter in zip(self._models, counters, strict=True):
                 stack.enter_context(watching_calls(model, counter.add))
             yield
+        # With several models, the one that has seen the most rows counts.
         rows, self._records = max((counter.rows, counter.records) for counter in counters)
         if rows != self._rows:
             self._rows = rows
@@ -109,6 +110,7 @@ def _batch_size(inputs: Iterable[Any]) -> tuple[int, int]:
         if (dimensions := getattr(value, "ndim", 0)) == 1:
             return 1, 1
         if dimensions:
+            # Sequences are vectors in three dimensions, or token ids in two.
             is_sequences = dimensions == 3 or (dimensions == 2 and "int" in str(value.dtype))
             return len(value), min(value.shape[:2]) if is_sequences else len(value)
     return 0, 0

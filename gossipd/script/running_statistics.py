@@ -4,9 +4,10 @@
 A layer normalises each training batch by itself, so the training loss stays as it was. But its
 running variance, which evaluations use, is spoilt for hundreds of steps.
 
-If a layer's running variance jumps, the statistics are *suspected*. The next step shows the
-variance of the next batch. If that variance is as small as before the jump, the statistics are
-wrong, and their last good values are restored. No update of the weights is discarded.
+If a layer's running variance jumps to more than JUMP times its last good value, the statistics are
+*suspected*. The next step shows the variance of the next batch. If that variance is as small as
+before the jump, the statistics are wrong, and their last good values are restored. No update of the
+weights is discarded. A layer's *variance* here is the sum over its channels.
 """
 
 from __future__ import annotations
@@ -48,12 +49,13 @@ class RunningStatistics:
         variances = self._variances()
         suspected = self._suspected
         self._suspected = []
-        if not suspected:
+        if not suspected:  # look for a new jump
             if any(
                 current > JUMP * good for current, good in zip(variances, self._good, strict=True)
             ):
                 self._suspected = variances
             return False
+        # The last step had a jump. If this step's batch confirms it, the new values count as good.
         if not any(map(_is_refuted, self._layers, self._good, suspected, variances)):
             self._keep(variances)
             return False
@@ -66,10 +68,12 @@ class RunningStatistics:
         self._suspected = []
 
     def _keep(self, variances: list[float]) -> None:
+        """Take the current statistics as the good ones, and copy them."""
         self._good = variances
         self._copies = clones([local_part(tensor) for tensor in running_statistics(self._layers)])
 
     def _variances(self) -> list[float]:
+        """Return each layer's variance; with torch.distributed, the largest of all processes."""
         sums = norms([local_part(layer.running_var) for layer in self._layers], 1)
         return self._ranks.largest(sums) if sums else []
 

@@ -24,9 +24,9 @@ from typing import TextIO
 SAVE_CURSOR = "\x1b7"
 RESTORE_CURSOR = "\x1b8"
 ERASE_ROW = "\x1b[K"
-# Setting the scrolling region moves the cursor.
+# Lets all rows scroll again. Setting the scrolling region moves the cursor, so it is restored.
 SCROLL_ALL = f"{SAVE_CURSOR}\x1b[r{RESTORE_CURSOR}"
-RELEASE = f"{SCROLL_ALL}\x1b[J"
+RELEASE = f"{SCROLL_ALL}\x1b[J"  # and erase everything after the cursor
 # Down and up again: this scrolls only if the cursor is in the last row.
 MAKE_ROOM = "\x1bD\x1b[A"
 MIN_ROWS = 3
@@ -57,6 +57,8 @@ class StatusLine:
         with self._lock:
             if (size := self._size()) is None:
                 return
+            # Let only the rows above the last scroll. Then go to the last row, reset the colours,
+            # and replace its text.
             region = f"\x1b[1;{size.lines - 1}r"
             row = f"\x1b[{size.lines};1H\x1b[m{ERASE_ROW}{_cut(text, size.columns - 1)}"
             sequence = f"{SCROLL_ALL}{MAKE_ROOM}{SAVE_CURSOR}{region}{row}{RESTORE_CURSOR}"
@@ -99,7 +101,8 @@ class StatusLine:
             with contextlib.suppress(OSError):
                 descriptor = self._stream.fileno()
                 size = os.get_terminal_size(descriptor)
-                if os.tcgetpgrp(descriptor) == os.getpgrp() and size.lines >= MIN_ROWS:
+                is_in_foreground = os.tcgetpgrp(descriptor) == os.getpgrp()
+                if is_in_foreground and size.lines >= MIN_ROWS:
                     return size
         return None
 

@@ -7,7 +7,7 @@ The exported file may leave the site, so it must not reveal single patients:
 - the times are round numbers, never the times of records, and the hazards are rounded;
 - between two successive times, at least `least` patients had the event, and at least `least`
   patients were followed up to the last time. A *group* is the records of one patient, which count
-  as one.
+  as one. `least` is the site's threshold for the records behind a shared number.
 """
 
 from __future__ import annotations
@@ -71,9 +71,8 @@ class Baseline:
         try:
             hazards = tuple((float(time), float(hazard)) for time, hazard in table["hazards"])
             baseline = cls(float(table["typical"]), hazards[:MAX_TIMES], str(table["unit"])[:80])
-            if math.isfinite(baseline.typical) and all(
-                0 <= v < math.inf for h in hazards for v in h
-            ):
+            are_hazards_valid = all(0 <= value < math.inf for pair in hazards for value in pair)
+            if math.isfinite(baseline.typical) and are_hazards_valid:
                 return baseline
         except (KeyError, TypeError, ValueError, OverflowError):
             pass
@@ -98,10 +97,13 @@ def _times(y: Tensor, groups: Tensor, unit: str, least: int) -> Iterator[float]:
     """Yield the round times that satisfy the privacy rules at the top of this module."""
     time = y[:, 0]
     is_event = y[:, 1] > 0
-    last = -1.0
+    previous = -1.0  # the time that was yielded last
     for until in USUAL_TIMES.get(unit, ROUND_TIMES):
-        if len(set(groups[time >= until].tolist())) < least:
+        patients_followed = len(set(groups[time >= until].tolist()))
+        if patients_followed < least:
             return
-        if len(set(groups[is_event & (time > last) & (time <= until)].tolist())) >= least:
-            last = float(until)
-            yield last
+        is_new_event = is_event & (time > previous) & (time <= until)
+        patients_with_event = len(set(groups[is_new_event].tolist()))
+        if patients_with_event >= least:
+            previous = float(until)
+            yield previous

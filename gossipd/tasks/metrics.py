@@ -135,7 +135,7 @@ def shown(name: str, value: float, unit: str = "") -> str:
 
 
 def risks(outputs: Tensor, y: Tensor) -> Risks:
-    """See `Risks.of`."""
+    """Convert logits and targets to a `Risks`, which computes the metrics of classification."""
     from gossipd.tasks.risks import Risks  # imported here: the daemon loads no numpy
 
     return Risks.of(outputs, y)
@@ -190,6 +190,8 @@ def specificity(outputs: Tensor, y: Tensor) -> float:
 def balanced_accuracy(outputs: Tensor, y: Tensor) -> float:
     """The mean of the accuracies in each class that the records have."""
     answers = risks(outputs, y)
+    # With more than two classes (`are_classes`), each class is the event once, and `recall` already
+    # averages over them. Otherwise the negative class has to be added.
     return answers.recall(of_events=True) if answers.are_classes else _of_both(answers.recall)
 
 
@@ -197,7 +199,8 @@ def balanced_accuracy(outputs: Tensor, y: Tensor) -> float:
 def macro_f1(outputs: Tensor, y: Tensor) -> float:
     """The mean F1 score of the classes or labels that the records have or the model names."""
     answers = risks(outputs, y)
-    return answers.f1(of_events=True) if answers.are_classes or y.ndim > 1 else _of_both(answers.f1)
+    has_two_classes = not answers.are_classes and y.ndim <= 1
+    return _of_both(answers.f1) if has_two_classes else answers.f1(of_events=True)
 
 
 def _of_both(figure: Callable[..., float]) -> float:

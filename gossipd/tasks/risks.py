@@ -69,13 +69,15 @@ class Risks:
         logits = outputs.numpy().T.astype(float, order="C")
         targets = y.numpy()
         if targets.ndim == 1 and len(logits) != 2:
+            # One question for each class. The scores are the log-softmax.
             scores = logits - logits.max(0)
             scores -= numpy.log(numpy.exp(scores).sum(0))
             classes = numpy.arange(len(logits))[:, None]
             decided = logits.argmax(0) == classes
             return cls(scores, numpy.exp(scores), decided, targets == classes, are_classes=True)
+        # One question for two classes, or one for each label. The scores are log odds.
         scores = logits[1:] - logits[:1] if targets.ndim == 1 else logits
-        probabilities = numpy.exp(-numpy.logaddexp(0, -scores))
+        probabilities = numpy.exp(-numpy.logaddexp(0, -scores))  # a sigmoid without overflow
         truth = numpy.atleast_2d(targets.T > 0.5)
         return cls(scores, probabilities, scores > 0, truth, are_classes=False)
 
@@ -83,6 +85,7 @@ class Risks:
         """Return the probability that an event scores higher than a non-event (Mann-Whitney). A tie
         counts half.
         """
+        # For each event, the two searches count the non-events below it, and those not above it.
         return _mean(
             [
                 (others.searchsorted(events) + others.searchsorted(events, "right")).sum()

@@ -98,9 +98,9 @@ class Survival(Task):
         """Measure how badly each record is fitted: the Poisson loss between the record's event (0
         or 1) and the number of events that the model expects for it.
         """
-        # `expected` is a logarithm. With E expected events, the loss is E − event · log E.
-        expected = log_expected(outputs[:, 0], y)
-        return (expected.exp() - expected.where(y[:, 1] > 0, 0.0)).float()
+        # With E expected events, the loss is E − event · log E.
+        log_events = log_expected(outputs[:, 0], y)
+        return (log_events.exp() - log_events.where(y[:, 1] > 0, 0.0)).float()
 
     def main_figure(self, width: int) -> str:
         """Name the metric that matters most: the concordance index."""

@@ -52,6 +52,7 @@ def gram(vectors: Tensor, *, point: Tensor | None = None) -> Gram:
     for _ in range(rows):
         products = _products(vectors, point, reference)
         squares = _squares(products)
+        # The most central row is the one with the smallest median distance to the rows.
         median_squares = squares[:rows, :rows].median(1).values
         centre = int(median_squares.argmin())
         if squares[reference, centre] <= RESOLUTION * median_squares[centre]:
@@ -94,11 +95,12 @@ def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
         with one_thread():
             for start in range(0, len(point), FLOAT32_COLUMNS):
                 columns = slice(start, start + FLOAT32_COLUMNS)
-                away = buffer[:, : len(point) - start]
-                torch.sub(vectors[:, columns], point[columns], out=away)
-                squares += torch.linalg.vector_norm(away, dim=1).double().square_()
+                differences = buffer[:, : len(point) - start]
+                torch.sub(vectors[:, columns], point[columns], out=differences)
+                squares += torch.linalg.vector_norm(differences, dim=1).double().square_()
         lengths = squares.sqrt_()
-    # Squares in float32 must lie between 1e-38 and 1e38.
+    # Squares in float32 must lie between 1e-38 and 1e38, so recompute lengths near these limits. A
+    # row that equals `point` really has the length 0.
     doubtful = ~((lengths > 1e-15) & (lengths < 1e18))
     for index in doubtful.nonzero().flatten().tolist():
         if point is None or not torch.equal(vectors[index], point):
@@ -152,6 +154,7 @@ def _products(vectors: Tensor, point: Tensor | None, reference: int) -> Tensor:
 
 
 def _squares(products: Tensor) -> Tensor:
+    """The squared distances ‖x_i − x_j‖² = P_ii + P_jj − 2 P_ij."""
     own = products.diagonal()
     squares = (own[:, None] + own - 2 * products).clamp_(min=0)
     squares = torch.minimum(squares, squares.T)  # exactly symmetric

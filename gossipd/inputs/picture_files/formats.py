@@ -80,12 +80,13 @@ def format_of(file: Path) -> str:
         head = opened.read(PREAMBLE_BYTES + 4)
     if head[PREAMBLE_BYTES:] == b"DICM":
         return DICOM
+    # HEIC and AVIF begin with a box: its length in 4 bytes, "ftyp", and the format's *brands*.
     if head[4:8] == b"ftyp":
         brands = head[8 : int.from_bytes(head[:4])]
         if b"avif" in brands or b"avis" in brands:
             return AVIF
         return HEIC if brands[:4] in HEIC_BRANDS else ""
-    # Files from old scanners have no preamble, and begin with a tag of group 2 or 8.
+    # DICOM files from old scanners have no preamble, and begin with a tag of group 2 or 8.
     is_bare = head[:2] in (b"\2\0", b"\x08\0", b"\0\x08")
     return DICOM if is_bare and file.suffix.lower() in DICOM_SUFFIXES else ""
 
@@ -130,6 +131,7 @@ def has_deep_colour(image: Image) -> bool:
         return False
     if image.format == "TIFF":
         return bool(max(tiff_tags(image).get(BITS_PER_SAMPLE, (1,))) > 8)
+    # The fourth entry of a Pillow tile is the file's raw mode, such as "RGB;16B".
     return image.format == "PNG" and any(";16" in tile[3] for tile in getattr(image, "tile", ()))
 
 
@@ -147,6 +149,7 @@ def _has_several_pages(image: Image) -> bool:
     # pages in the description.
     if re.match(r"(?s)ImageJ=.*\nimages=(?!1\b)", str(tiff_tags(image).get(DESCRIPTION, ""))):
         return True
+    # Look for a second real page. Reaching the file's end means that there is none.
     try:
         for page in range(1, MAX_COPIES):
             image.seek(page)
