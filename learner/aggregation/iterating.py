@@ -3,6 +3,9 @@
 
 Every iterate is a linear combination of the vectors, so a step only updates its weights [n]. The
 vectors are read once for their inner products and once for the result (CAF: once more per step).
+`gram` computes the inner products and the squared distances, with its `point` as one more, last
+vector. From the products, `squares_from` gives every ‖x_i − y‖² for y = Σ w_i x_i, and `combine`
+computes y itself. ByzFL is the library whose classes and parameters these follow.
 """
 
 from __future__ import annotations
@@ -51,7 +54,7 @@ class GeometricMedian(Aggregator):
         if not self.T:
             return combine(weights, vectors)
         matrix = gram(vectors, point=torch.zeros(1).expand(vectors.shape[1]))
-        squares = matrix.squares[:-1, -1]
+        squares = matrix.squares[:-1, -1]  # ‖x_i − y‖² for y = 0
         products = matrix.products[:-1, :-1]
         for _ in range(self.T):
             weights = 1 / squares.sqrt().clamp(min=max(self.nu, MIN_DISTANCE))
@@ -92,11 +95,12 @@ class CenteredClipping(Aggregator):
             if step:
                 lengths = squares_from(products, weights)[:-1].sqrt()
             # Where x_i = v, the quotient can be 0/0.
-            steps = (self.tau / lengths).nan_to_num(nan=1.0).clamp(max=1) / count
-            weights *= 1 - steps.sum()
-            weights[:-1] += steps
-        moved = combine(weights[:-1], vectors)
-        return moved if self.m is None else moved.add_(start, alpha=float(weights[-1]))
+            shares = (self.tau / lengths).nan_to_num(nan=1.0).clamp(max=1) / count
+            # v ← (1 − Σ s_i) v + Σ s_i x_i, with the shares s_i.
+            weights *= 1 - shares.sum()
+            weights[:-1] += shares
+        combined = combine(weights[:-1], vectors)
+        return combined if self.m is None else combined.add_(start, alpha=float(weights[-1]))
 
     def _start(self, values: int) -> Tensor:
         if self.m is None:
@@ -126,7 +130,7 @@ class CAF(Aggregator):
     needs_majority = True
 
     def of(self, vectors: Tensor, round: int) -> Tensor:
-        trust = torch.ones(len(vectors), dtype=torch.float64)
+        trust = torch.ones(len(vectors), dtype=torch.float64)  # the c_i
         chosen = trust / len(vectors)
         if self.f:
             matrix = gram(vectors)
@@ -136,23 +140,23 @@ class CAF(Aggregator):
             while float(trust.sum()) > len(vectors) - 2 * self.f:
                 direction = torch.randn(vectors.shape[1], generator=generator)
                 weights = trust / trust.sum()
-                eigenvalue, lengths = _power_step(vectors, matrix, weights, direction)
+                eigenvalue, taus = _power_step(vectors, matrix, weights, direction)
                 if eigenvalue < smallest:
                     smallest = eigenvalue
                     chosen = weights
-                if not float(lengths[trust > 0].max()) > 0:  # all vectors with a weight are equal
+                if not float(taus[trust > 0].max()) > 0:  # all vectors with a weight are equal
                     break
-                trust = _less_trust(trust, lengths, over_all=steps < STEPS_OVER_ALL)
+                trust = _less_trust(trust, taus, over_all=steps < STEPS_OVER_ALL)
                 steps += 1
         return combine(chosen, vectors)
 
 
-def _less_trust(trust: Tensor, lengths: Tensor, *, over_all: bool) -> Tensor:
-    """Return the new weights c_i (1 − τ_i/max τ). `lengths` has the τ_i. If `over_all` is true, the
+def _less_trust(trust: Tensor, taus: Tensor, *, over_all: bool) -> Tensor:
+    """Return the new weights c_i (1 − τ_i/max τ). `taus` has the τ_i. If `over_all` is true, the
     maximum is over all vectors; otherwise only over vectors with c_i > 0.
     """
-    most = lengths.max() if over_all else lengths[trust > 0].max()
-    return trust * (1 - lengths / most).clamp(min=0)
+    max_tau = taus.max() if over_all else taus[trust > 0].max()
+    return trust * (1 - taus / max_tau).clamp(min=0)
 
 
 def _power_step(
@@ -165,11 +169,13 @@ def _power_step(
     row's τ_i = ⟨x_i − μ, u/‖u‖⟩².
     """
     along = projections(rows, direction, matrix.reference) / exact_norm(direction)
+    # u = Σ shares_i (x_i − μ), where the direction is scaled to length 1.
     shares = weights * (along - weights @ along)
-    towards = matrix.products @ weights
-    centred = matrix.products - towards[:, None] - towards + weights @ towards
-    onto = centred @ shares
-    square = float(shares @ onto)
-    if square <= 0:
+    with_mean = matrix.products @ weights  # each row's inner product with μ
+    # centred[i, j] = ⟨x_i − μ, x_j − μ⟩
+    centred = matrix.products - with_mean[:, None] - with_mean + weights @ with_mean
+    onto_u = centred @ shares  # ⟨x_i − μ, u⟩
+    u_squared = float(shares @ onto_u)
+    if u_squared <= 0:
         return 0.0, torch.zeros_like(weights)
-    return math.sqrt(square), onto.square() / square
+    return math.sqrt(u_squared), onto_u.square() / u_squared

@@ -20,6 +20,7 @@ from torch import Tensor
 from learner.aggregation.pieces import PIECE_VALUES, Vector
 from learner.errors import LearnerError
 
+# The consensus distance reads at most SAMPLED_VALUES of a model, in blocks of BLOCK_VALUES.
 SAMPLED_VALUES = 1 << 16
 BLOCK_VALUES = 1 << 10
 # Values are compared in pieces of this size, as float64 in numpy. Such pieces need no new memory
@@ -60,8 +61,8 @@ def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
     # Work with differences from the first vector. They are exact, and their mean is not much larger
     # than their spread. So the subtraction below loses few digits, however close the models are.
     count = len(vectors)
-    spread = 0.0
-    mean_square = 0.0
+    spread = 0.0  # mean ‖x_j − x̄‖², computed as mean ‖x_j − x_0‖² − ‖x̄ − x_0‖²
+    mean_square = 0.0  # ‖x̄‖²
     with numpy.errstate(all="ignore"):
         for piece, *others in zip(*(_sample(vector, size) for vector in vectors), strict=True):
             first = piece.astype(numpy.float64)
@@ -70,9 +71,9 @@ def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
                 apart = other - first
                 spread += float(apart @ apart) / count
                 mean += apart
-            mean /= count
+            mean /= count  # now x̄ − x_0
             spread -= float(mean @ mean)
-            mean += first
+            mean += first  # now x̄
             mean_square += float(mean @ mean)
     return math.sqrt(spread / mean_square) if mean_square > 0 else None
 
@@ -82,8 +83,9 @@ def _sample(x: Vector, size: int) -> Iterable[NDArray[Any]]:
     if size <= SAMPLED_VALUES:
         values = x[slice(0, size)].numpy()
         return (values[at : at + COMPARED_VALUES] for at in range(0, size, COMPARED_VALUES))
-    number = SAMPLED_VALUES // BLOCK_VALUES
-    blocks = numpy.arange(number) * size // number // BLOCK_VALUES
+    block_count = SAMPLED_VALUES // BLOCK_VALUES
+    # The indices of evenly spaced blocks. A row of `pieces` has those that form one piece.
+    blocks = numpy.arange(block_count) * size // block_count // BLOCK_VALUES
     pieces = blocks.reshape(-1, COMPARED_VALUES // BLOCK_VALUES)
     if isinstance(x, Tensor) or size <= DECODED_VALUES:
         whole = x[slice(0, size - size % BLOCK_VALUES)].numpy().reshape(-1, BLOCK_VALUES)

@@ -92,11 +92,11 @@ def balance(neighbours: Neighbourhood) -> list[float]:
     weight 1 − α, independent of W; without any, the own model is kept (Fang, Zhang, Hairi,
     Khanduri, Liu, Lu, Liu & Gong, "Byzantine-robust decentralized federated learning", CCS 2024). b
     is not used."""
-    chosen = neighbours.settings
-    bound = chosen.gamma * math.exp(-chosen.kappa * neighbours.progress) * neighbours.own_norm
+    robust = neighbours.settings
+    bound = robust.gamma * math.exp(-robust.kappa * neighbours.progress) * neighbours.own_norm
     accepted = [distance <= bound for distance in neighbours.distances]
-    share = (1 - chosen.alpha) / max(1, sum(accepted))
-    return [share if taken else 0.0 for taken in accepted]
+    share = (1 - robust.alpha) / max(1, sum(accepted))
+    return [share if is_accepted else 0.0 for is_accepted in accepted]
 
 
 def _radius(neighbours: Neighbourhood) -> float:

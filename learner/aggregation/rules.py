@@ -2,7 +2,8 @@
 of a peer's and its neighbours' messages (a row of W @ X, with the mixing matrix W).
 
 A *message* is the vector that a peer sends in a round, usually its model. b is the maximum number
-of Byzantine neighbours; the settings call it `liars`.
+of Byzantine neighbours; the settings call it `liars`. ByzFL is a library of robust *aggregators*,
+which combine all messages at once; a job can select them with ByzFL's own dictionaries.
 
 All rules have these properties:
 - a rule takes the peer's own message [m], the neighbours' messages [k, m] and their weights, and
@@ -72,7 +73,7 @@ def rule_of(job: Job) -> Rule:
     if settings.rule == "ios":
         return _outlier_scissor(settings)
     if is_code_reference(settings.rule):
-        return _from_outside(settings)
+        return _load_users_rule(settings)
     return _aggregating(settings)
 
 
@@ -82,14 +83,20 @@ def mean(own: Tensor, received: Tensor, weights: Sequence[float], round: int) ->
     return Mixture(mixed, tuple(weights))
 
 
+def _keep_own(own: Tensor, received: Tensor, round: int) -> Mixture:
+    """Return a copy of the own message: every neighbour gets the weight 0."""
+    return mean(own, received, [0.0] * len(received), round)
+
+
 def average_of(
     models: Tensor, worths: Sequence[float], settings: Robust, *, caught: int = 0
 ) -> Tensor:
     """Compute the initial model of a joining peer, float32 [d], from its neighbours' models [n, d].
 
-    Without a robust rule, this is the mean weighted by `worths`. If b neighbours may be Byzantine,
-    their claimed worths cannot be trusted either, so it is the unweighted trimmed mean. `caught` is
-    the number of bad models that were already removed. Raises TooFew (job) for 2b models or fewer.
+    Without a robust rule, this is the mean weighted by `worths`, which has a weight for each model.
+    With one, the neighbours' claims about these weights cannot be trusted either, so it is the
+    unweighted trimmed mean. `caught` is the number of bad models that were already removed; it
+    lowers b. Raises TooFew (job) for 2b models or fewer.
     """
     if settings.active:
         return TrMean(max(0, settings.liars - caught))(models)
@@ -97,7 +104,7 @@ def average_of(
     return weighted_mean(models[0], models[1:], worths[0] / total, [w / total for w in worths[1:]])
 
 
-def _from_outside(settings: Robust) -> Rule:
+def _load_users_rule(settings: Robust) -> Rule:
     """Load a user's rule. It has one of three forms:
     - a function of own [m], received [k, m] with k ≥ 1, and the weights, float32 [k], that returns
       a new message [m];
@@ -112,7 +119,7 @@ def _from_outside(settings: Robust) -> Rule:
     takes_all = False
     if inspect.isclass(code):
         options = dict(settings.options)
-        if "f" in inspect.signature(code).parameters and settings.liars:
+        if "f" in inspect.signature(code).parameters and settings.liars:  # ByzFL calls b "f"
             options.setdefault("f", settings.liars)
         function = call(reference, options)
         takes_all = not _takes_three_arguments(getattr(function, "forward", function))
@@ -122,7 +129,7 @@ def _from_outside(settings: Robust) -> Rule:
     def rule(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:
         is_outnumbered = takes_all and len(received) < 2 * settings.liars
         if not len(received) or is_outnumbered:
-            return mean(own, received, [0.0] * len(received), round)
+            return _keep_own(own, received, round)
         with calling(reference):
             if takes_all:
                 mixed = function(torch.cat([own[None], received]))
@@ -176,6 +183,7 @@ def _outlier_scissor(settings: Robust) -> Rule:
         remaining_weights = torch.tensor([1 - math.fsum(weights), *weights], dtype=torch.float64)
         for _ in range(min(settings.liars, len(received))):
             distances = squares_from(products, _normalised(remaining_weights))
+            # Never pick a message that is removed already, or the own one.
             distances[remaining_weights == 0] = -torch.inf
             distances[0] = -torch.inf
             remaining_weights[distances.argmax()] = 0
@@ -207,17 +215,18 @@ def _aggregating(settings: Robust) -> Rule:
             aggregate = Median()
         case _:
             info = settings.aggregator_info
-            before = settings.pre_agg_list
-            aggregate = robust_aggregator(info, before, f=settings.liars)
+            pre_aggregators = settings.pre_agg_list
+            aggregate = robust_aggregator(info, pre_aggregators, f=settings.liars)
 
     def rule(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:
-        alone = mean(own, received, [0.0] * len(received), round)
+        alone = _keep_own(own, received, round)
         if len(received) < 2 * settings.liars:  # half of the messages or more may be Byzantine
             return alone
         try:
             rows = torch.cat([own[None], received])
             return Mixture(aggregate(rows, round=round, overwrite=True), None)
-        # Can happen with an explicit f, or after Bucketing has reduced the number.
+        # The messages can still be too few: the job may give an aggregator its own f in place of b,
+        # and the pre-aggregator Bucketing averages several messages into one.
         except TooFew as error:
             logger.warning("round %d: own model kept: %s", round, error)
             return alone

@@ -3,7 +3,8 @@
 Notation: x has the peers' models as rows, g has their gradients, and η is the learning rate. W is
 the mixing matrix, so Wx is each peer's weighted average with its neighbours. In each round, `local`
 returns a peer's message, and `mix` gets W @ messages. `learner.algorithms.base` explains these
-methods and the class attributes.
+methods and the class attributes. `memory` is an algorithm's state between calls. A *fragment* is
+the part of the model that a round exchanges, usually all of it.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Consensus(Algorithm):
         if not contraction:
             self.put_fragment(mixed)
             return
-        before = self.memory.get("before")
+        before = self.memory.get("before")  # x_{t−1}; None in the first round and after `restart`
         omega = self.memory.get("omega")
         self.memory = {"before": self.x.clone()}
         if before is None:
@@ -89,7 +90,8 @@ class DPSGD(Algorithm):
 
     def local(self, round: int) -> Tensor:
         self._take_steps()
-        if not self.scalars:
+        weighs_by_quality = bool(self.scalars)  # a scalar is a number at the end of the message
+        if not weighs_by_quality:
             return self.take_fragment(round)
         quality = torch.exp(-self.trainer.losses_so_far())[:, None]
         return torch.cat([self.x, quality], dim=1)

@@ -70,7 +70,11 @@ class Round:
         algorithm.receive(self._whole(mixed))
 
     def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
-        """Apply an exchange with one neighbour that took several rounds (`Algorithm.meet_by`)."""
+        """Apply an exchange with one neighbour that took several rounds (`Algorithm.meet_by`).
+
+        The two peers have swapped the messages `sent` and `received`. `share` is the weight of the
+        neighbour's message.
+        """
         # Copy the messages, because a user's class may keep them.
         pair = self._whole(sent).clone(), self._whole(received).clone()
         if weighs_records(self.algorithm.settings) or is_built_in(self.algorithm):
@@ -108,6 +112,7 @@ class Round:
     def _writes_over_model(self) -> bool:
         """Whether the average can be written directly into the model's memory."""
         algorithm = self.algorithm
+        # Whether the message is the whole model and nothing else.
         is_model = algorithm.only_averages and not algorithm.scalars and algorithm.part(1).is_whole
         return is_model and is_built_in(algorithm) and algorithm.x.device.type == "cpu"
 

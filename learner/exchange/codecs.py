@@ -80,7 +80,8 @@ class Int8:
     seed_offset: int = 0  # so that two fields of a message are rounded independently
 
     def size_bytes(self, count: int) -> int:
-        return (BLOCK + 4) * -(-count // BLOCK)
+        blocks = -(-count // BLOCK)  # rounded up
+        return (BLOCK + 4) * blocks  # a byte for each value, and four for the scale
 
     def encode(self, message: Vector, span: slice, out: memoryview, origin: Origin) -> None:
         integers, scales = _integers_and_scales(out)
@@ -95,6 +96,7 @@ class Int8:
             if noise is None or not self.reuses_noise:
                 noise = torch.rand(blocks.shape, generator=generator)
             scale = blocks.abs().amax(1, keepdim=True).clamp_min_(TINY).div_(127)
+            # floor(value / scale + u), with u uniform in [0, 1), is value / scale on average.
             rounded = torch.addcdiv(noise[: len(blocks)], blocks, scale).floor_().clamp_(-127, 127)
             integers[_blocks(part)] = rounded
             scales[_blocks(part)] = scale
@@ -124,7 +126,7 @@ def is_finite(vector: Vector, size: int) -> bool:
         case ScaledBlocks():
             # No integer exceeds 128 in magnitude, so it is enough to check the scales.
             return finite_rows(128 * vector.scales.T)[0]
-        case Chain():
+        case Chain():  # several vectors, one after the other
             return all(is_finite(link, count) for count, link in vector.links)
         case _:
             return all(finite_rows(vector[part][None])[0] for part in pieces(0, size))

@@ -66,13 +66,15 @@ def student(tail: float, freedom: int) -> float:
     """Return the value that Student's t exceeds with the probability `tail` < 0.5, by bisection.
     Importing scipy for this would take longer than all tests of a run.
     """
+    # Search for the angle in t = √freedom · tan(angle), because its range is finite.
     low = 0.0
     high = math.pi / 2
     for _ in range(48):
         angle = (low + high) / 2
-        low, high = (
-            (angle, high) if _probability_within(angle, freedom) < 1 - 2 * tail else (low, angle)
-        )
+        if _probability_within(angle, freedom) < 1 - 2 * tail:
+            low = angle
+        else:
+            high = angle
     return math.sqrt(freedom) * math.tan(high)
 
 
@@ -96,5 +98,6 @@ def _error(values: Tensor, groups: Tensor) -> tuple[float, int]:
     if (count := len(sizes)) < 2:
         return math.inf, 0
     sums = values.new_zeros(count).index_add_(0, group_index, values - values.mean())
+    # How far the mean moves if a group is left out, apart from the sign.
     shifts = sums / (len(values) - sizes)
     return math.sqrt(float(shifts.square().sum()) * (count - 1) / count), count - 1

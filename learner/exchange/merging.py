@@ -85,7 +85,9 @@ class Merging:
         return digest.hexdigest()
 
     def offer(self, command: OfferMerge) -> tuple[MergeOffered, memoryview]:
-        """Return the model's sketch and digest, and the message for the other peers."""
+        """Return the model's sketch and digest, and the message for the other peers. The digest is
+        '' if rounding or a robust rule keeps the models from becoming equal bit for bit.
+        """
         message = dense(self._exchange.snapshot(command.step), self._algorithm.message_values)
         payload = self._exchange.send(message, command.step, command.lie_to)
         digest = ""
@@ -99,8 +101,8 @@ class Merging:
         """
         if not command.senders:
             self._exchange.forget()
-            return Merged(None, ())
-        if command.takes:
+            return Merged(distance=None, rejected=())
+        if command.takes:  # the only sender's model replaces this peer's, bit for bit
             return self._take(inbox_view(payload, 1, self.message_bytes // 4))
         mix = Mix(command.step, command.own_weight, command.weights, senders=command.senders)
         mixed = self._exchange.apply(mix, payload)
@@ -110,9 +112,9 @@ class Merging:
         """Replace the model by float32 [1, m], unless that is not finite."""
         self._exchange.forget()
         if not all(finite_rows(model)):
-            return Merged(None, (0,))
+            return Merged(distance=None, rejected=(0,))
         self._algorithm.receive(model)
-        return Merged(None, ())
+        return Merged(distance=None, rejected=())
 
 
 def sketch(model: Tensor) -> tuple[float, ...]:

@@ -36,8 +36,8 @@ class Mixture:
     """The result of mixing."""
 
     vector: Vector  # the mixed message, float32 [m]
-    # The final weight of each received message. None for robust rules that work coordinate by
-    # coordinate.
+    # The final weight of each received message. None for robust rules that give no weights, such as
+    # the median or a user's rule.
     weights: tuple[float, ...] | None
     rejected: tuple[int, ...] = ()  # the indices of received messages with NaN or infinity
 
@@ -90,13 +90,14 @@ class Mixer:
         size = self._size
         finite = [is_finite(message, size) for message in received]
         rejected = tuple(row for row, is_kept in enumerate(finite) if not is_kept)
-        if not algorithm.traits.pushes:
+        if not algorithm.traits.pushes:  # with push-sum, the weight is lost
             own_weight += math.fsum(weights[row] for row in rejected)
         received = list(compress(received, finite))
         weights = list(compress(weights, finite))
 
         mixed: Vector
         if self._rule is not None:
+            # The rule compares the messages as they were sent. Add the own rounding error after it.
             sent = dense(own if seen is None else seen, size)
             robust = self._rule(sent, stacked(received, size), weights, round)
             mixed = robust.vector if seen is None else robust.vector + (dense(own, size) - sent)
@@ -104,15 +105,18 @@ class Mixer:
                 return Mixture(mixed, None, rejected)
             weights = robust.weights
         else:
+            # The algorithm may choose weights by the *scalars*, the last numbers of each message.
             if algorithm.reweighs:
                 scalars_span = slice(size - len(algorithm.scalars), size)
                 scalars = torch.stack([message[scalars_span] for message in (own, *received)])
                 row = torch.tensor([[own_weight, *weights]], dtype=torch.float64)
                 own_weight, *weights = algorithm.weigh(row, scalars)[0].tolist()
+            # own + Σ w_j (theirs_j − seen), where Σ w_j = 1 − own_weight.
             own_terms = (
                 [(own_weight, own)] if seen is None else [(1.0, own), (own_weight - 1, seen)]
             )
             mixed = WeightedSum([*own_terms, *zip(weights, received, strict=True)])
+        # Report a weight for every received message, with 0 for the rejected ones.
         used = iter(weights)
         return Mixture(mixed, tuple(next(used) if is_kept else 0.0 for is_kept in finite), rejected)
 

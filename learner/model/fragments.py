@@ -65,13 +65,14 @@ class Fragments:
             buffers = self._without_personal(self.trained + self.fixed, self.buffers)
             return *self._without_personal(0, self.trained), *buffers
         number = (round - 1) % self.count
-        exact = self.exact
-        start = _start(self.trained, self.values - exact, number)
-        first = slice(start, start + self.values - exact)
-        if not exact:
-            return (first,)
-        start = self.trained + self.fixed + _start(self.buffers, exact, number)
-        return first, slice(start, start + exact)
+        buffer_count = self.exact
+        weight_count = self.values - buffer_count
+        weights_start = _start(self.trained, weight_count, number)
+        weights = slice(weights_start, weights_start + weight_count)
+        if not buffer_count:
+            return (weights,)
+        buffers_start = self.trained + self.fixed + _start(self.buffers, buffer_count, number)
+        return weights, slice(buffers_start, buffers_start + buffer_count)
 
     def _without_personal(self, start: int, count: int) -> Ranges:
         """Return the ranges of `count` values from `start` on, without the personal ones."""

@@ -3,7 +3,8 @@
 An algorithm's *message* has one or more vectors of the model's length, followed by scalars. A round
 sends all its values, or one *fragment* (a slice) of each vector, or only the trained weights. The
 part is a sequence of *fields* (`learner.job.fields`), such as the model or a scalar. A field's kind
-decides how it is encoded; an *exact* field is never rounded.
+decides how it is encoded; an *exact* field is never rounded. A model's vector has its trained
+weights, then its frozen (*fixed*) weights, and then its buffers; `Fragments` has their numbers.
 
 Rules kept here:
 - `Algorithm.local` and `mix` make and read whole messages, and know nothing of parts;
@@ -55,7 +56,7 @@ class Part:
         ]
         size = len(vectors) * length + len(scalars)
         ranges.append(slice(size - len(scalars), size))
-        lead = fragments.values - fragments.exact
+        lead = fragments.values - fragments.exact  # the values of a fragment, without its buffers
         sized = [(field, lead) for field in vectors]
         sized.append((BUFFERS, len(vectors) * fragments.exact))
         sized += [(field, 1) for field in scalars]
