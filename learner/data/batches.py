@@ -33,7 +33,8 @@ class Batches:
         self._generator = generator
         self._shuffle = shuffle
         self._order = torch.empty(0, dtype=torch.long)
-        self._length = self._position = 0
+        self._length = 0  # the length of `_order`; 0 before the first epoch
+        self._position = 0  # where in `_order` the next batch begins
         self.epoch = 0  # the epoch of the newest batch, from 1
 
     def __next__(self) -> Tensor:

@@ -199,7 +199,9 @@ def load_job_for_run(
     past: Past | None,
     setting: Setting,
 ) -> tuple[Dataset, History | None]:
-    """As `load_for_run`, with the job's base."""
+    """As `load_for_run`, but the job's base, if any, encodes the records as inputs. `setting` has
+    this peer's options for that, such as the folder of bases.
+    """
     encoding = None
     if settings.model.base and not settings.trains_script:
         from learner.data.features.bases import encoding_of
@@ -224,6 +226,7 @@ def load_job_for_run(
 
 
 def _past(run: Path | None, source_override: str) -> Past | None:
+    """Return the split that a run has stored; None without a run, or if it has no split yet."""
     past = None if run is None else past_of(run, source_override)
     return None if past is None or past.is_new else past
 
@@ -243,7 +246,7 @@ def load_for_run(
     history that the run must store, or None for built-in data, which never change.
     """
     source = source_override or data.source
-    if source == "none":
+    if source == "none":  # a job without data gets an empty data set
         nothing = torch.empty(0, 1)
         labels = torch.empty(0, dtype=torch.long)
         return Dataset(nothing, labels, nothing, labels, 2), None

@@ -36,9 +36,9 @@ Rule = Callable[[Tensor, job.Partition, int], list[Tensor]]
 
 RULES: dict[str, Rule] = {**COMMON_RULES, "classes": splits.classes, "ratios": splits.ratios}
 # The kinds that allow every class in every part.
-MIXING = ("iid", "dirichlet", "contiguous", "quantity")
+KINDS_WITH_ALL_CLASSES = ("iid", "dirichlet", "contiguous", "quantity")
 # For each kind with a parameter: the setting that a report shows beside the kind.
-NAMED = {
+SHOWN_SETTING = {
     "dirichlet": "alpha", "quantity": "alpha", "gamma-similarity": "gamma", "shards": "shards",
 }  # fmt: skip
 
@@ -77,27 +77,30 @@ def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[Long
     if not dataset.grouped_by or dataset.train_groups is None or partition.kind == "none":
         return split(labels, partition, seed)
     # Number the groups in the order of the data, because some kinds of partition follow that order.
-    _, first, group = numpy.unique(
+    _, first_records, sorted_group = numpy.unique(
         dataset.train_groups.numpy(), return_index=True, return_inverse=True
     )
-    group = numpy.argsort(numpy.argsort(first))[group]
+    group_of_record = numpy.argsort(numpy.argsort(first_records))[sorted_group]
+    group_count = len(first_records)
+    # Give each group one class, so that `split` can treat the groups like samples.
     group_classes = torch.from_numpy(
-        Units(first.astype(numpy.uint64), group).classes(labels.numpy())
+        Units(first_records.astype(numpy.uint64), group_of_record).classes(labels.numpy())
     )
-    if partition.kind not in MIXING and not torch.equal(group_classes[group], labels):
+    assigns_classes = partition.kind not in KINDS_WITH_ALL_CLASSES
+    if assigns_classes and not torch.equal(group_classes[group_of_record], labels):
         return split(labels, partition, seed)
-    if len(first) < partition.parts:
+    if group_count < partition.parts:
         raise LearnerError(
             "data",
-            f"{len(first)} groups ({dataset.grouped_by}) cannot be split into"
-            f" {partition.parts} parts; set partition.parts to at most {len(first)}",
+            f"{group_count} groups ({dataset.grouped_by}) cannot be split into"
+            f" {partition.parts} parts; set partition.parts to at most {group_count}",
         )
     # Each record is in a part as often as its group.
     group_counts_by_part = (
-        part.bincount(minlength=len(first)) for part in split(group_classes, partition, seed)
+        part.bincount(minlength=group_count) for part in split(group_classes, partition, seed)
     )
     return [
-        _indices(torch.repeat_interleave(group_counts[group]))
+        _indices(torch.repeat_interleave(group_counts[group_of_record]))
         for group_counts in group_counts_by_part
     ]
 
@@ -125,8 +128,9 @@ def take(dataset: Dataset, partition: job.Partition, part: int, seed: int) -> Da
 def report(dataset: Dataset, partition: job.Partition, seed: int) -> SplitReport:
     """The number of training samples of each class in each part, or of all samples if there are no
     classes. Raises the errors of `split`."""
-    named = NAMED.get(partition.kind)
-    words = [partition.kind, *([f"{named} {getattr(partition, named):g}"] if named else [])]
+    words = [partition.kind]
+    if setting := SHOWN_SETTING.get(partition.kind):
+        words.append(f"{setting} {getattr(partition, setting):g}")
     if partition.overlap and partition.kind == "ratios":
         words.append("overlapping")
     return SplitReport.of(

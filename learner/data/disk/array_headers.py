@@ -33,6 +33,7 @@ ARRAY_BYTES = 1 << 30
 ARRAY_EXPANSION = 500
 FLOAT_BYTES = 4
 HEADER_BYTES = 1 << 14  # numpy refuses headers above 10,000
+# The parts with the inputs. If uncompressed, they can be mapped into memory instead of read.
 MAY_STAY_ON_DISK = ("x.npy", "x_test.npy")
 # zipfile raises RuntimeError for a password, and for methods of compression that it lacks.
 OF_ZIP = (OSError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error)
@@ -124,9 +125,10 @@ def _header(archive: zipfile.ZipFile, part: zipfile.ZipInfo, archive_bytes: int)
     read = npy.read_array_header_1_0 if version == (1, 0) else npy.read_array_header_2_0
     shape, is_fortran, dtype = read(start)
     is_stored = part.compress_type == zipfile.ZIP_STORED
-    stored_bytes = (
-        min(part.file_size, archive_bytes) if is_stored else part.file_size
-    ) - start.tell()
+    # The archive's directory may claim a false size too. An uncompressed part cannot be larger than
+    # the archive.
+    part_bytes = min(part.file_size, archive_bytes) if is_stored else part.file_size
+    stored_bytes = part_bytes - start.tell()  # without the header
     claimed_bytes = math.prod(shape) * dtype.itemsize
     if min(shape, default=0) < 0:
         raise ValueError(f"{part.filename} has the shape {shape}")

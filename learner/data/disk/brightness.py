@@ -68,10 +68,14 @@ class Survey:
         fine.
         """
         top = max(self.tops, default=0.0)
-        if top <= 0 or (top > DARK * max(self.whites) and self.clipped_share <= CLIPPED):
+        if top <= 0:
             return 0.0
-        likely = float(2 ** math.ceil(math.log2(top + 1)) - 1)
-        return 0.0 if likely == max(self.whites) else likely
+        current_white = max(self.whites)
+        if top > DARK * current_white and self.clipped_share <= CLIPPED:
+            return 0.0
+        # The largest value of the smallest bit depth that holds `top`, such as 4095 for 12 bits.
+        likely_white = float(2 ** math.ceil(math.log2(top + 1)) - 1)
+        return 0.0 if likely_white == current_white else likely_white
 
     @property
     def has_dark_colour(self) -> bool:
@@ -93,7 +97,7 @@ def survey(files: Sequence[Path], white: float, window: Sequence[float]) -> Surv
             image.draft(None, (64, 64))  # JPEG decodes a small copy much faster
             if has_deep_colour(image):
                 measured.colour_tops.append(float(numpy.asarray(image.convert("RGB")).max()) / 255)
-            elif image.mode in WHITE:
+            elif image.mode in WHITE:  # grey with more than 8 bits; WHITE has the defaults
                 values = numpy.nan_to_num(numpy.asarray(image), posinf=0)
                 measured.tops.append(float(values.max()))
                 measured.whites.append(white or WHITE[image.mode])
@@ -122,11 +126,13 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
         return DARK_COLOUR
     if not usual or len(pictures.means) < MIN_PICTURES:
         return NO_MESSAGE
+    job_mean = usual[0]
+    job_spread = usual[1]
     own_brightness = statistics.median(pictures.means)
-    if abs(own_brightness - usual[0]) <= FAR * usual[1]:
+    if abs(own_brightness - job_mean) <= FAR * job_spread:
         return NO_MESSAGE
-    finding = f"the pictures are much {'darker' if own_brightness < usual[0] else 'brighter'}"
-    figures = f"their brightness is {own_brightness:.2f} here, {usual[0]:g} ± {usual[1]:g}"
+    finding = f"the pictures are much {'darker' if own_brightness < job_mean else 'brighter'}"
+    figures = f"their brightness is {own_brightness:.2f} here, {job_mean:g} ± {job_spread:g}"
     export = "export them with the same window and bit depth"
     return Message(
         f"{finding} than the job's: {figures} in the job",
@@ -140,7 +146,8 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
 
 def is_enforced(data: Data, own: OwnTable) -> bool:
     """Whether a `difference` stops the peer from training. It does not for jobs with an older
-    version of the preprocessing, or if the owner has confirmed the brightness.
+    version of the preprocessing, or if the owner has confirmed the brightness. The owner does
+    that by setting its factor to 1 in `own`, the owner's settings for reading the data.
     """
     return data.preparation >= WHOLE and own.factors.get(BRIGHTNESS) != 1
 

@@ -1,7 +1,5 @@
 """Keeps training records out of the evaluation when an owner's data change during a run.
 
-A record's *split* is training or held out. *Figures* are metrics.
-
 A run splits its records into *training* and *held-out* ones, and stores that in its `History`.
 The owner may then add, delete or correct records. This module finds the old records in the new
 data, and splits the others. Its terms (see `records`):
@@ -113,11 +111,13 @@ def held_out_now(
         kept_count = max(1, round(len(indices) * share / share_before))
         held[indices[kept_count:]] = False
 
-    # Half of the wanted number is enough (see the last rule of this module).
+    # A new record may be a lost training record in another form. So after a loss, hold out no new
+    # record, as long as at least half of the wanted number are held out.
     has_enough_held_out = held.sum() >= share * len(units) / 2
     if known.lost and has_enough_held_out:
         return held, ""  # all new records go to training
 
+    # Keep the held-out units, and add some of the new ones, chosen by their hashes.
     held_now = drawing.by_digest(
         units.keys, classes, share, held=held, is_free=is_new, is_private=is_private
     )

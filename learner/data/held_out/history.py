@@ -41,7 +41,7 @@ from learner.metadata.checkpoint_metadata import (
 from learner.metadata.fingerprints import one_way
 from learner.schema import SchemaError
 
-FILE = RECORDS
+FILE = RECORDS  # the name of the history's file; SPLIT is that of the summary's
 # The sides of a record. An unused one would be held out, but was trained on before.
 TRAINING = 0
 HELD_OUT = 1
@@ -127,12 +127,19 @@ def past_of(folder: Path, source_override: str) -> Past:
         history = _read(folder / FILE)
         return Past(history.is_shared, history)
     except FileNotFoundError:
-        is_lost = False
+        is_history_damaged = False
     except UNREADABLE:
-        is_lost = True
+        is_history_damaged = True
     with contextlib.suppress(*UNREADABLE):
         summary = _read(folder / SPLIT)
         return Past(summary.is_shared, is_lost=True, summary=summary)
+    return _past_from_checkpoints(folder, source_override, is_history_damaged=is_history_damaged)
+
+
+def _past_from_checkpoints(folder: Path, source_override: str, *, is_history_damaged: bool) -> Past:
+    """Infer the split of a run that has neither a readable history nor a summary. The run is new,
+    has lost both files, or is of an earlier release that split by row number.
+    """
     for path in checkpoint_files(folder):
         try:
             metadata = read_checkpoint_metadata(path)
@@ -142,9 +149,11 @@ def past_of(folder: Path, source_override: str) -> Past:
         except (OSError, NoCheckpoint, SchemaError, safetensors.SafetensorError):
             continue
         is_shared = job.partition.kind != "none" and not source_override
-        if not metadata.trained or (job.data.source in BUILT_IN and not source_override):
+        has_built_in_data = job.data.source in BUILT_IN and not source_override  # they never change
+        if not metadata.trained or has_built_in_data:
             return Past(is_shared)
-        if is_lost or meaning.get("preparation", 0) >= BY_RECORD:
+        # From the version BY_RECORD of the preprocessing on, a run that has trained had a history.
+        if is_history_damaged or meaning.get("preparation", 0) >= BY_RECORD:
             return Past(is_shared, is_lost=True)
         split = ByPosition(job.seed, job.data.holdout, 0 if is_shared else samples)
         return Past(is_shared, by_position=split)

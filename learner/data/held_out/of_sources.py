@@ -4,6 +4,9 @@ pictures. For tables, see `tables.samples`.
 The hashes decide which records are held out, and find the same records again after the data have
 changed. A *group* is the records of one person. The *preparation* is the versioned preprocessing of
 the inputs.
+
+`Records.has_halves` says that each half of a hash covers half of the inputs, so that a corrected
+record can be found by the other half. Hashes of ids, positions and pictures are not of that kind.
 """
 
 from __future__ import annotations
@@ -80,7 +83,11 @@ def of_pictures(
     inputs: Sequence[Inputs], parts: Sequence[Files], groups: Groups
 ) -> tuple[Records, ...]:
     """Hash the training pictures, and the test pictures if there are any. A picture is identified
-    by its name, and by its pixels or, on disk, its bytes."""
+    by its name, and by its pixels or, on disk, its bytes.
+
+    `inputs` and `parts` have one entry for the training pictures, and perhaps one for the test
+    pictures. `groups.ids` has the person of every picture, in the same order.
+    """
     all_records = []
     ids = iter(groups.ids)
     for x, files in zip(inputs, parts, strict=True):
@@ -88,12 +95,12 @@ def of_pictures(
             keys = digests.of_bytes(picture.tobytes() for picture in x.numpy())
         else:
             keys = digests.of_bytes(map(_sampled_bytes, files.paths))
-        below = ("/".join(file.parts[len(files.folder.parts) :]) for file in files.paths)
-        names = digests.of_texts(map(_without_ending, below))
+        relative_paths = ("/".join(file.parts[len(files.folder.parts) :]) for file in files.paths)
+        names = digests.of_texts(map(_without_ending, relative_paths))
         records = Records(keys, names=names, has_halves=False)
         if groups.named_by:
-            own = digests.of_ids([*itertools.islice(ids, len(records))])
-            records = with_groups(records, *own, groups.named_by)
+            group_ids, has_id = digests.of_ids([*itertools.islice(ids, len(records))])
+            records = with_groups(records, group_ids, has_id, groups.named_by)
         all_records.append(records)
     return tuple(all_records)
 
@@ -110,6 +117,7 @@ def _of_ids(raw_ids: Any, count: int) -> tuple[Digests, Mask]:
         raise ValueError(f"must have one number or text for each of the {count} samples")
     if ids.dtype.kind == "f":
         return digests.of_numbers(ids), numpy.isfinite(ids)
+    # Integers are hashed as numbers if a float64 holds them exactly, and otherwise as texts.
     if ids.dtype.kind in "biu" and -(2**53) < ids.min() <= ids.max() < 2**53:
         return digests.of_numbers(ids), numpy.ones(count, numpy.bool_)
     texts, places = numpy.unique(ids.astype(str), return_inverse=True)

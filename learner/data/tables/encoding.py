@@ -28,8 +28,9 @@ ROWS_AT_ONCE = 100_000
 def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = None) -> None:
     """Write a column's inputs into x, float32 [n, the column's inputs], which must be all zeros.
 
-    `values` has the form of `table_fit.Fit.values`. For a column of texts, pass its cells as
-    `texts`. Without them, only the flag is written, and `write_encoded` must write the rest.
+    `values` is float64 [n], with NaN for a missing value. For a category it has the index of each
+    value, or −1 for an unknown one. For a column of texts, pass its cells as `texts`. Without
+    them, only the flag is written, and `write_encoded` must write the rest.
     """
     gaps = numpy.flatnonzero(numpy.isnan(values))
     if column.kind == "category":
@@ -40,7 +41,7 @@ def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = 
     elif column.kind == "yes/no":
         x[:, 0] = numpy.where(values > 0, *rules.yes_and_no(as_rule(column)))
         x[gaps, 0] = 0.0
-    elif column.kind not in rules.WRITTEN:
+    elif column.kind not in rules.WRITTEN:  # a number or a date: neither a text nor a picture
         x[:, 0] = _scaled(column, values)
         x[gaps, 0] = 0.0
     if column.flag:
@@ -59,6 +60,9 @@ def _write_category(x: Any, column: Column, places: Numbers) -> None:
 
 
 def _write_words(x: Any, column: Column, cells: Cells) -> None:
+    """Write 1 into the bucket of each word. `cells.texts` has the distinct texts, and
+    `cells.places` has the index of each row's text.
+    """
     assert cells.places is not None
     buckets_by_text = [list(buckets_of(text, column.buckets)) for text in cells.texts]
     for begin in range(0, len(x), ROWS_AT_ONCE):
@@ -76,18 +80,21 @@ def write_encoded(columns: Sequence[tuple[Any, Numbers, Cells]], encoding: CellE
     values, texts), as for `write_inputs`. Each distinct text is encoded once, in the order of
     length, so that batches need little padding.
     """
-    places: dict[str, list[tuple[Any, Places]]] = {}
+    # For each distinct text, where its inputs go: a column's x, and the rows with that text.
+    destinations: dict[str, list[tuple[Any, Places]]] = {}
     for x, values, cells in columns:
         assert cells.places is not None
+        # Sort the rows that have a value by their text, and cut them where the text changes.
         rows = numpy.flatnonzero(~numpy.isnan(values))
         rows = rows[numpy.argsort(cells.places[rows], kind="stable")]
-        texts, begins = numpy.unique(cells.places[rows], return_index=True)
-        for text, equal in zip(texts.tolist(), numpy.split(rows, begins)[1:], strict=True):
-            places.setdefault(cells.texts[text].strip(), []).append((x, equal))
-    different = sorted(places, key=len)
-    for text, inputs in zip(different, encoding.texts(different), strict=True):
-        for x, rows in places[text]:
-            x[rows, : len(inputs)] = inputs
+        text_indices, begins = numpy.unique(cells.places[rows], return_index=True)
+        rows_by_text = numpy.split(rows, begins)[1:]
+        for index, text_rows in zip(text_indices.tolist(), rows_by_text, strict=True):
+            destinations.setdefault(cells.texts[index].strip(), []).append((x, text_rows))
+    texts = sorted(destinations, key=len)
+    for text, inputs in zip(texts, encoding.texts(texts), strict=True):
+        for x, text_rows in destinations[text]:
+            x[text_rows, : len(inputs)] = inputs
 
 
 def logarithms(values: Numbers, around: float) -> Numbers:

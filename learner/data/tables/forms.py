@@ -27,7 +27,8 @@ def for_draft(cells: Cells) -> Cells:
     of 18 digits, are given as texts."""
     if not cells.are_codes or cells.numbers is None:
         return cells
-    return cells if (cells.numbers > numpy.floor(cells.numbers)).any() else cells.written
+    has_fractions = (cells.numbers > numpy.floor(cells.numbers)).any()  # so they are no codes
+    return cells if has_fractions else cells.written
 
 
 def as_codes(cells: Cells) -> Cells:
@@ -54,6 +55,7 @@ def for_column(
     if column.kind == "text":
         return for_draft(cells), NO_MESSAGE
     if column.kind == "category" and SQL_NULL in column.values:
+        # Parsing the numbers has made these cells empty. Put their text back.
         nulls = cells.written.with_texts(lambda text: text if text == SQL_NULL else "")
         return joined(cells.as_texts, nulls), NO_MESSAGE
     return cells, NO_MESSAGE
@@ -69,22 +71,23 @@ def _labels_or_codes(
     """
     labels = cells if cells.labelled is None else cells.labelled
     codes = cells if cells.coded is None else cells.coded
+    is_read_as_labels = labels is cells  # the form in which the file's reader gave the column
     if column.kind == "category":
         known = {folded(value) for value in (*column.values, *own_words)}
         by_label, by_code = (
             _fitting_fraction(form, lambda text: folded(text) in known) for form in (labels, codes)
         )
-        has_labels = by_label > by_code or (by_label == by_code and labels is cells)
+        job_has_labels = by_label > by_code or (by_label == by_code and is_read_as_labels)
     elif column.kind == "yes/no":
-        has_labels = _fitting_fraction(labels, lambda text: yes_or_no(text) is not None) > 1 / 2
+        job_has_labels = _fitting_fraction(labels, lambda text: yes_or_no(text) is not None) > 1 / 2
     elif column.kind == "text":
-        has_labels = True
+        job_has_labels = True
     else:  # labels may be the numbers themselves: 1 = "10 mg", 2 = "20 mg"
         is_numbers = (
             _fitting_fraction(labels, lambda text: number(text, column.unit) is not None) >= MOSTLY
         )
-        has_labels = labels is cells and is_numbers
-    if has_labels:
+        job_has_labels = is_read_as_labels and is_numbers
+    if job_has_labels:
         return labels, NO_MESSAGE
     if codes is cells:
         return codes, NO_MESSAGE

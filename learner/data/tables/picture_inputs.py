@@ -70,7 +70,7 @@ def encoded(fitted: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPat
     """
     files = files_of(fitted)
     brightness.refuse_unlike(files, data, own)
-    x, marks = encoding.pictures(files, Look.of(data))
+    x, file_hashes = encoding.pictures(files, Look.of(data))
     places = {str(file): place for place, file in enumerate(files)}
     if not files:
         return ByPath(x, places, encoding.width)
@@ -78,17 +78,19 @@ def encoded(fitted: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPat
     file_indices = numpy.array(
         [[places.get(p, -1) for p in fitted.texts[name]] for name in columns_of(fitted)]
     )
-    has_picture = (file_indices >= 0).any(0)
-    pixel_hashes = digests.of_bytes(mark.tobytes() for mark in marks)[file_indices] * (
-        file_indices >= 0
-    )
+    has_file = file_indices >= 0
+    has_picture = has_file.any(0)  # for each row
+    # The hash of each cell's picture; 0 for a cell without one.
+    pixel_hashes = digests.of_bytes(each.tobytes() for each in file_hashes)[file_indices] * has_file
     inputs = {
         name: values for name, values in fitted.values.items() if not fitted.columns[name].predict
     }
+    # A row without any picture is identified by its other inputs.
     fitted.keys = numpy.where(has_picture, pixel_hashes.sum(0), digests.of_columns(inputs))
     if fitted.group is None:
         groups = groups_of(files, [*map(ids_of, files)], ())
         if groups.named_by:
+            # A row belongs to the patient of one of its pictures: that with the highest index.
             ids, has_id = (of_file[file_indices.max(0)] for of_file in digests.of_ids(groups.ids))
             fitted.group = groups.named_by, ids, has_id & has_picture
     return ByPath(x, places, encoding.width)
