@@ -57,11 +57,11 @@ class Learner:
 
     def __init__(self) -> None:
         self._session: Session | None = None
-        self._training: Training | None = None
+        self._training: Training | None = None  # a study's access to the job's rows and session
         self._study: Study | None = None
         self.pool = Pool()
         """The memory for this peer's messages. It is used again while the pool is open."""
-        self._is_working = False
+        self._is_paused = False  # whether long work has paused, and is waiting to continue
         self.pause: Pause | None = None
         """Called between two batches of long work; it may call `answer` with a command in LOOKS."""
 
@@ -83,7 +83,7 @@ class Learner:
 
     def _carry_out(self, command: messages.Message, payload: Received) -> Answer:
         name = type(command).__name__
-        if self._is_working and not isinstance(command, messages.LOOKS):
+        if self._is_paused and not isinstance(command, messages.LOOKS):
             raise LearnerError("job", f"{name} came in the middle of a round")
         if isinstance(command, messages.Configure):
             if self._session is not None and self._session.trains_script:
@@ -115,8 +115,8 @@ class Learner:
     def _pause(self, working: messages.Working) -> None:
         if self.pause is None:
             return
-        self._is_working = True
+        self._is_paused = True
         try:
             self.pause(working)
         finally:
-            self._is_working = False
+            self._is_paused = False

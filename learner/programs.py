@@ -13,7 +13,7 @@ or the `kind` and `message` of a mistake that the owner can correct.
 Rules kept here:
 - whatever else the child prints goes to standard error, also from libraries in C;
 - with a `Reach`, it is confined before it imports the function;
-- with a priority it runs beside a learner, so it takes one thread;
+- with NICE, it runs beside the training: at that lower priority, and with one thread;
 - an answer is checked against its type, because a job's code may have written it;
 - a child that ends without an answer fails with the kind DIED.
 """
@@ -102,7 +102,8 @@ def prepared(
 
 def answer_in(done: subprocess.CompletedProcess[bytes], question: Question[Answer]) -> Answer:
     """Parse the answer of a child that has ended. Raises ProgramFailed."""
-    (base,) = type(question).__orig_bases__  # type: ignore[attr-defined]  # Question[Answer]
+    # A question's class derives from `Question[T]`, where T is the type of its answer.
+    (base,) = type(question).__orig_bases__  # type: ignore[attr-defined]
     try:
         match json.loads(done.stdout):
             case {"kind": str(kind), "message": message}:

@@ -1,8 +1,9 @@
 """Exports or evaluates the model of a stored *run* (one training of a job), in a child process and
 without a running learner (`questions.SavedModel`).
 
-A checkpoint's *meaning* describes the model's inputs and outputs. The *preparation* is the
-versioned preprocessing of the inputs. *Figures* are metrics.
+A checkpoint's *meaning* describes the model's inputs and outputs. Its key FREEZING has the version
+of the rule that chose the frozen layers. The *preparation* is the versioned preprocessing of the
+inputs, whose first version is AS_STORED. *Figures* are metrics.
 
 The answer has `path` and `size_bytes` of the exported file, or the figures of the evaluation.
 
@@ -61,24 +62,33 @@ def answer(question: SavedModel) -> dict[str, Any]:
     if question.unknown_preparation:
         _check_preparation(job, question)
     if question.export:
-        if job.trains_script:
-            meaning = saved.meaning
-            module = _script_model(folder, saved)
-        else:
-            meaning = _meaning(job, saved) or meaning_of(job, _data(job, question)) | origin(
-                job, run=folder.name, round=saved.metadata.round, trained=saved.metadata.trained,
-                figures={},
-            )  # fmt: skip
-            module = _model(job, saved, meaning, question.bases)
-        meaning = {key: value for key, value in meaning.items() if key != FREEZING}
-        columns = {"columns": job.data.columns} if job.data.columns else {}
-        # Earlier releases did not record whether it is the last model.
-        if "run" in meaning or not meaning:
-            meaning = meaning | {"which": LAST}
-        size = checkpoint.export(Path(question.export), module, {**meaning, **columns})
-        return {"path": question.export, "size_bytes": size}
+        return _export(job, saved, question)
+    return _evaluate(job, saved, question)
+
+
+def _export(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]:
+    """Write the checkpoint's model and its meaning to the file `question.export`."""
+    folder = Path(question.folder)
+    if job.trains_script:
+        meaning = saved.meaning
+        module = _script_model(folder, saved)
+    else:
+        meaning = _stored_meaning(job, saved) or _meaning_from_data(job, saved, question)
+        module = _model(job, saved, meaning, question.bases)
+    meaning = {key: value for key, value in meaning.items() if key != FREEZING}
+    columns = {"columns": job.data.columns} if job.data.columns else {}
+    # Earlier releases did not record whether it is the last model.
+    if "run" in meaning or not meaning:
+        meaning = meaning | {"which": LAST}
+    size = checkpoint.export(Path(question.export), module, {**meaning, **columns})
+    return {"path": question.export, "size_bytes": size}
+
+
+def _evaluate(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]:
+    """Evaluate the checkpoint's model on this peer's held-out records."""
     held_out = _data(job, question)
     module = _model(job, saved, meaning_of(job, held_out), question.bases)
+    # A model with an intercept for each site predicts for the site of its stored figures.
     at_site(module, saved.meaning.get("figures_at", ""))
     if not len(held_out.y_test):
         raise LearnerError("data", "there are no held-out records to evaluate the model on")
@@ -102,8 +112,10 @@ def answer(question: SavedModel) -> dict[str, Any]:
 
 
 def _check_preparation(job: Job, question: SavedModel) -> None:
-    """Raise LearnerError with the question to the owner, if the version of the preparation matters
-    for these data. If the data are gone, the checkpoint's description is trusted."""
+    """Handle a job that did not record its version of the preparation. If the version matters for
+    these data, raise LearnerError with the text `question.unknown_preparation`. If the data are
+    gone, the checkpoint's description is trusted.
+    """
     try:
         depends = _data(job, question).depends_on_preparation
     except LearnerError:
@@ -112,13 +124,24 @@ def _check_preparation(job: Job, question: SavedModel) -> None:
         raise LearnerError("job", question.unknown_preparation)
 
 
-def _meaning(job: Job, saved: Checkpoint) -> dict[str, Any]:
+def _stored_meaning(job: Job, saved: Checkpoint) -> dict[str, Any]:
     """Return the checkpoint's description of its model's inputs and outputs. One release wrongly
     recorded its own version of the preparation for older models, which is corrected here.
     """
     if saved.meaning and job.data.preparation == AS_STORED:
         return saved.meaning | {"preparation": AS_STORED, "have_pixels": False}
     return saved.meaning
+
+
+def _meaning_from_data(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]:
+    """Rebuild the meaning for a checkpoint of an earlier release, which stored none."""
+    return meaning_of(job, _data(job, question)) | origin(
+        job,
+        run=Path(question.folder).name,
+        round=saved.metadata.round,
+        trained=saved.metadata.trained,
+        figures={},
+    )
 
 
 def _data(job: Job, question: SavedModel) -> Dataset:

@@ -35,8 +35,8 @@ from dataclasses import dataclass
 from statistics import median_high, median_low
 
 # A step that would just reach a minimum stays stable with up to twice the learning rate. So does a
-# change that is stretched to twice its length. Together that gives MAX_SCALE. PLANNED_SCALE leaves
-# room for a varying number of steps.
+# change that is stretched to twice its length. A slow site does both, so MAX_SCALE is 2 × 2.
+# PLANNED_SCALE leaves room for a varying number of steps.
 PLANNED_SCALE = 3.0
 MAX_SCALE = 4.0
 MIN_SHARE = 0.1  # the smallest factor of the learning rate, so that steps are not lost to rounding
@@ -92,7 +92,7 @@ class OwnPace:
     def __init__(self, round_s: float) -> None:
         self._repeat = _repeat_rounds(round_s)
         self._recent: deque[int] = deque(maxlen=RECENT)
-        self._told: Pace | None = None
+        self._announced: Pace | None = None
 
     def after(self, round: int, steps: int) -> Pace | None:
         """Record that the site has taken `steps` in a round. Return its pace if it must be
@@ -100,13 +100,13 @@ class OwnPace:
         """
         self._recent.append(min(steps, MAX_STEPS))
         usual = median_high(self._recent)
-        announced = self._told
+        announced = self._announced
         if announced is not None:
             is_current = 0 <= round + 1 - announced.since < self._repeat
             if is_current and abs(usual - announced.steps) <= TOLERANCE * announced.steps:
                 return None
-        self._told = Pace(round + 1, usual, announced.steps if announced else 0)
-        return self._told
+        self._announced = Pace(round + 1, usual, announced.steps if announced else 0)
+        return self._announced
 
 
 class ScriptTurns:
@@ -149,17 +149,17 @@ def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_rob
         return 0
     min_steps = median_low(steps for steps, _ in known) // MAX_SLOWDOWN if is_robust else 0
     effects = [(effect(max(min_steps, steps), momentum), weight) for steps, weight in known]
-    mean = sum(weight for _, weight in effects) / math.fsum(
-        w / step_effect for step_effect, w in effects
+    total_weight = sum(weight for _, weight in effects)
+    harmonic_mean = total_weight / math.fsum(
+        weight / site_effect for site_effect, weight in effects
     )
-    max_effect = min(mean, PLANNED_SCALE * min(step_effect for step_effect, _ in effects)) * (
-        1 + 1e-9
-    )
+    slowest_effect = min(site_effect for site_effect, _ in effects)
+    # The last factor keeps a rounding error from costing a whole step.
+    max_effect = min(harmonic_mean, PLANNED_SCALE * slowest_effect) * (1 + 1e-9)
     # Find the largest number of steps whose effect stays within that limit.
     counts = range(1, max(steps for steps, _ in known) + 1)
-    return max(
-        1, bisect.bisect_right(counts, max_effect, key=lambda steps: effect(steps, momentum))
-    )
+    fitting = bisect.bisect_right(counts, max_effect, key=lambda steps: effect(steps, momentum))
+    return max(1, fitting)
 
 
 def scale(steps: int, effective: int, momentum: float) -> float:

@@ -84,6 +84,7 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     """Return the plan of a group. All members get the same one from the same measurements."""
     round_s = max(owner.steps_s for owner in owners)
     whole_work_s = max(owner.whole_work_s for owner in owners)
+    # The time for one exchange of uncompressed messages.
     whole_s = whole_work_s + workload.whole_bytes / min(owner.rate for owner in owners)
     is_quick = whole_s <= max(NEGLIGIBLE_S, round_s * (1 / GOOD_SHARE - 1))
     if is_quick or round_s < NO_STEPS_S or workload.whole_bytes < MIN_MESSAGE_BYTES:
@@ -105,12 +106,15 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
         # The time that an exchange may take without overlap.
         spare_s = rounds * round_s * (1 / STEPS_SHARE - 1)
         free_s = spare_s - work_s  # how much of that time is left for the transfer
-        longest_s = free_s + max_overlap * step_s
+        longest_s = free_s + max_overlap * step_s  # the time for it with the most overlap
         is_too_thin = fmean(min(MAX_BITS, speed * longest_s) for speed in speeds) < THIN_BITS
+        # Whether an uncompressed exchange is quicker than the work of compressing, and also fits
+        # into the spare time and the overlap.
         is_whole_hidden = whole_s <= min(work_s, spare_s + max_overlap * step_s)
         if is_whole_hidden or not is_too_thin or rounds >= max_rounds:
             break
 
+    # Use all free time. Add overlap only until the slowest owner can send ENOUGH_BITS.
     wanted_s = max(free_s, min(longest_s, ENOUGH_BITS / min(speeds)))
     transfer_s = _with_minimum_bits(wanted_s, speeds, steps if workload.counts_steps else math.inf)
     # A fast owner does not send more just because the group waits for a slow owner: the slow
@@ -121,6 +125,7 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     if whole_s <= exchange_s:  # compression would cost more time than it saves
         bits = ()
         exchange_s = whole_s
+    # Overlap covers the part of the exchange that exceeds the spare time.
     overlap = min(max_overlap, max(0, math.ceil((exchange_s - spare_s) / step_s)))
     return Plan(bits, rounds, overlap)
 

@@ -84,8 +84,10 @@ def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:
     exchange of a run has no overlap.
     """
     steps = job.training.local_steps
-    span = max(1, min(rounds_left, max_span(job), max(plan.rounds, overlap // steps + 1)))
-    return Turn(span, max(0, min(plan.overlap, (rounds_left - span) * steps - 1)))
+    min_span = overlap // steps + 1  # the rounds that hold these steps and one more
+    span = max(1, min(rounds_left, max_span(job), max(plan.rounds, min_span)))
+    steps_after_turn = (rounds_left - span) * steps
+    return Turn(span, max(0, min(plan.overlap, steps_after_turn - 1)))
 
 
 def max_span(job: Job) -> int:

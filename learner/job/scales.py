@@ -28,7 +28,7 @@ def rounded(mean: float, spread: float) -> tuple[float, float]:
     """Round both numbers to the first significant digit of the spread. A spread of 0 becomes 1."""
     spread = spread or 1.0
     digits = -math.floor(math.log10(spread))
-    return round(mean, digits) + 0.0, round(spread, digits)
+    return round(mean, digits) + 0.0, round(spread, digits)  # adding 0.0 turns -0.0 into 0.0
 
 
 def read(text: str) -> Figures:

@@ -74,7 +74,8 @@ def _text(model: Figures) -> str:
     for name in dict.fromkeys(name for name in (model["main"], "accuracy") if name in figures):
         word = f"{title_of(name, model['event'])} {shown(name, figures[name], unit)}"
         if name in constant:
-            word += f" ({'' if words else 'constant answer '}{shown(name, constant[name], unit)})"
+            label = "" if words else "constant answer "  # only the first metric has the label
+            word += f" ({label}{shown(name, constant[name], unit)})"
         words.append(word)
     records = f"{model['records'] or 'the'} held-out record"
     if model["records"] != 1:
@@ -99,17 +100,19 @@ def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> ExportNote
             metadata = {"which": LAST if not_chosen else wanted, "chosen_on": ""}
     except (OSError, ValueError, KeyError, TypeError):  # a file of the first release
         metadata = {}
-    model = metadata.get("which", wanted)
+    which = metadata.get("which", wanted)
+    # If the file does not say how a best model was chosen, it is of an earlier release.
+    chosen_on = metadata.get("chosen_on", SAME if which == BEST else "")
     notes = []
-    if model != wanted:
+    if which != wanted:
         reason = not_chosen or "no best model was kept in this run"
         notes.append(f"this is the last model: {reason}")
-    elif metadata.get("chosen_on", SAME if model == BEST else "") == SAME:
+    elif chosen_on == SAME:
         notes.append(TOO_GOOD)
     if withheld := metadata.get("withheld"):
         names = ", ".join(title_of(str(name)) for name in withheld)
         notes.append(f"the file leaves out figures of fewer records than {SETTING}: {names}")
-    about: ExportNotes = {"which": model}
+    about: ExportNotes = {"which": which}
     if notes:
         about["note"] = "; ".join(notes)
     return about

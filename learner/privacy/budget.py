@@ -165,8 +165,8 @@ def noise_of_one_step(epsilon: float, delta: float) -> float:
         """Return the probability that a standard normal variable exceeds z."""
         return math.erfc(z / math.sqrt(2)) / 2
 
-    # Bisect on a logarithmic scale. With the noise σ, the theorem gives δ = tail(εσ − 1/(2σ)) − e^ε
-    # · tail(εσ + 1/(2σ)).
+    # Bisect on a logarithmic scale. With the noise σ, the theorem gives
+    # δ = tail(εσ − 1/(2σ)) − e^ε · tail(εσ + 1/(2σ)).
     low = 1e-3
     high = 1e6
     while high / low > PRECISION:

@@ -6,9 +6,9 @@ A *frame* carries one message and its binary payload. It has four sections:
 - the message (the *header*), in msgpack;
 - the *notes*, in msgpack, which say where in shared memory the large parts are (`loans`).
 
-The descriptors of the shared memory come with the prefix. So no byte of a model passes through the
-daemon's event loop. This module has the framing and the learner's blocking I/O; the daemon reads
-and writes the same frames with Trio.
+The descriptors of the shared memory come with the prefix; on Windows, the notes have *handles* in
+their place. So no byte of a model passes through the daemon's event loop. This module has the
+framing and the learner's blocking I/O; the daemon reads and writes the same frames with Trio.
 """
 
 from __future__ import annotations
@@ -59,17 +59,20 @@ def pack(
             close_all(descriptors)
             raise ConnectionError(f"cannot pass shared memory: {error}") from error
         notes = notes._replace(handles=handles)
-    noted = msgpack.packb(notes)
-    prefix = PREFIX.pack(sum(map(len, in_frame)), len(header), len(noted))
-    return b"".join([prefix, *in_frame, header, noted]), descriptors
+    packed_notes = msgpack.packb(notes)
+    prefix = PREFIX.pack(sum(map(len, in_frame)), len(header), len(packed_notes))
+    return b"".join([prefix, *in_frame, header, packed_notes]), descriptors
 
 
 def body_bytes(prefix: Payload) -> int:
     """How many bytes follow this prefix. Raises ValueError beyond the limits."""
-    payload, header, noted = PREFIX.unpack(prefix)
-    if header + noted > MAX_HEADER_BYTES or payload > MAX_PAYLOAD_BYTES:
-        raise ValueError(f"learner frame out of bounds: header {header + noted}, payload {payload}")
-    return int(payload + header + noted)
+    payload_bytes, header_bytes, notes_bytes = PREFIX.unpack(prefix)
+    msgpack_bytes = header_bytes + notes_bytes
+    if msgpack_bytes > MAX_HEADER_BYTES or payload_bytes > MAX_PAYLOAD_BYTES:
+        raise ValueError(
+            f"learner frame out of bounds: header {msgpack_bytes}, payload {payload_bytes}"
+        )
+    return int(payload_bytes + msgpack_bytes)
 
 
 def unpack(
@@ -77,14 +80,15 @@ def unpack(
 ) -> tuple[Message, Received]:
     """The inverse of `pack`. Raises ValueError for invalid data, OSError if memory cannot be
     mapped."""
-    payload, header, _ = PREFIX.unpack(prefix)
-    message = decode(bytes(body[payload : payload + header]))
+    payload_bytes, header_bytes, _ = PREFIX.unpack(prefix)
+    notes_start = payload_bytes + header_bytes
+    message = decode(bytes(body[payload_bytes:notes_start]))
     try:
-        notes = Notes(*msgpack.unpackb(body[payload + header :]))
-        taken = channels.take_handles(notes.handles)
+        notes = Notes(*msgpack.unpackb(body[notes_start:]))
+        taken = channels.take_handles(notes.handles)  # descriptors; empty except on Windows
     except TypeError as error:
         raise ValueError(f"malformed notes on shared memory: {error}") from None
-    del body[payload:]
+    del body[payload_bytes:]  # only the small parts of the payload remain
     try:
         parts = loans.receive(notes, memoryview(body), taken or descriptors)
     finally:

@@ -135,6 +135,8 @@ def passes_plainly(command: MeanCommand, payload: Sequence[Payload]) -> bool:
         run = values[start : start + width * count]
         start += width * count
         if dtype in EXPONENT_BITS:
+            # The numbers are little-endian. So a float's last byte has its sign (0x80), and the
+            # highest bits of its exponent.
             last_bytes = run[width - 1 :: width]
             suspects = range(EXPONENT_BITS[dtype], 0x80)
             if any(byte in last_bytes or byte | 0x80 in last_bytes for byte in suspects):

@@ -35,7 +35,9 @@ FLOWER_IGNORES_CLOCK = OwnerMessage(
 
 
 def check_follows_clock(hello: Hello) -> None:
-    """Raise LearnerError (script) if a script cannot end its turns by the clock."""
+    """Raise LearnerError (script) if a script cannot end its turns by the clock. `hello` is the
+    script's first message; older releases do not send `follows_clock`.
+    """
     if hello.follows_clock is None:
         raise LearnerError("script", SCRIPT_TOO_OLD)
     if not hello.follows_clock:

@@ -60,7 +60,7 @@ def load_finished_run(job: Job, checkpoints: Path, hello: Hello) -> tuple[RunMod
         model.restore(saved.tensors)
         model.memory.x.copy_(saved.tensors[WEIGHTS_KEY])
         model.has_weights = True
-        model.admit(hello)
+        model.admit(hello)  # raises LearnerError if the script has a different model
     except BaseException:
         model.close()
         raise
@@ -89,6 +89,7 @@ def repair(question: RepairCheckpoint) -> bool:
         for name, tensor in saved.tensors.items()
         if not name.startswith(TRAINING_STATE)
     }
+    # `trained` counts rounds of training. Add those that the intact checkpoint is behind.
     trained = saved.metadata.trained + question.round - saved.metadata.round
     metadata = replace(saved.metadata, round=question.round, trained=trained)
     meaning = saved.meaning | {"round": question.round, "trained": trained, "figures": {}}

@@ -11,6 +11,9 @@ model was chosen:
 - SAME: it was chosen on the same records that give its metrics.
 
 A *script* is the owner's own training program, which may report metrics that gossipd cannot split.
+`Evaluation.scores` has the metrics that gossipd computes itself: for `all` held-out records, and
+for each half. It is None if there are only a script's metrics. The halves are empty if the records
+are too few to be split.
 """
 
 from __future__ import annotations
@@ -30,9 +33,11 @@ def last_chosen_on(evaluation: Evaluation, wanted: Training) -> str:
     the last model was chosen by its metrics.
     """
     scores = evaluation.scores
-    if not wanted.patience or (scores is not None and not scores.choosing):
+    has_too_few_records = scores is not None and not scores.choosing
+    if not wanted.patience or has_too_few_records:
         return ""
-    return OTHER if scores is not None and wanted.best_by.removeprefix("-") in scores.all else SAME
+    is_by_gossipds_metric = scores is not None and wanted.best_by.removeprefix("-") in scores.all
+    return OTHER if is_by_gossipds_metric else SAME
 
 
 def why_not_chosen(evaluation: Evaluation, by: str) -> str:
@@ -88,9 +93,9 @@ def for_file(evaluation: Evaluation | None, shown: Figures, least_records: int) 
         return {"figures": {}}
     withheld = []
     if evaluation.scores is not None:
-        groups, *groups_by_class = evaluation.scores.counts[
-            "reporting" if shown["chosen_on"] == OTHER else "all"
-        ]
+        part = "reporting" if shown["chosen_on"] == OTHER else "all"
+        # The records of one person are a *group*, and count as one.
+        groups, *groups_by_class = evaluation.scores.counts[part]
         withheld = [
             name
             for name in shown["figures"]

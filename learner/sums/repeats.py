@@ -50,6 +50,7 @@ def why_repeated(job: Job, *, records: int, drawn: int) -> str:
     `records` is this site's number of records. `drawn` is how many the round has drawn, or 0 if
     that is unknown, which also gives ''.
     """
+    # MAX_RECORDS is a fraction of the records, not a count.
     if job.privacy.active or drawn < MAX_RECORDS * records:
         return ""
     return (
@@ -83,12 +84,13 @@ class MaskedUpdates:
     def __init__(self, folder: Path) -> None:
         """`folder` has this run's checkpoints."""
         self._file = folder / FILE
-        self._has_failed = False
+        self._has_warned = False  # of a failed write
         self._own = list(_read(self._file))
-        self._earlier: list[_Masked] = []
+        self._of_other_runs: list[_Masked] = []
         with contextlib.suppress(OSError):  # a job's code may read its own run only
             for file in folder.parent.glob(f"*/{FILE}"):
-                self._earlier += _read(file) if file != self._file else ()
+                if file != self._file:
+                    self._of_other_runs += _read(file)
 
     def add(
         self, digest: str, members: Collection[str], sketch: tuple[float, ...], distance: float
@@ -97,7 +99,7 @@ class MaskedUpdates:
         joint model is within this relative `distance`, and was in a sum with other members.
         """
         new = _Masked(digest, tuple(sorted(members)), sketch)
-        for old in (*self._earlier, *self._own):
+        for old in (*self._of_other_runs, *self._own):
             is_other_sum = old.digest == digest and old.members != new.members
             if is_other_sum and _are_near(old.sketch, sketch, distance):
                 raise SumFailed(REPEATED)
@@ -106,9 +108,9 @@ class MaskedUpdates:
         try:
             self._write()
         except OSError as error:  # the owner learns of a full disk from the checkpoints
-            if not self._has_failed:
+            if not self._has_warned:
                 logger.warning("masked updates are remembered until a restart only: %s", error)
-            self._has_failed = True
+            self._has_warned = True
 
     def _write(self) -> None:
         self._file.parent.mkdir(parents=True, exist_ok=True)

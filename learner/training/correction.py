@@ -76,7 +76,7 @@ class GradientCorrection:
 
     def restore(self, state: State, device: torch.device) -> None:
         """The inverse of `state`."""
-        self.take_mean()
+        self.take_mean()  # called only to reset this object
         if state:
             self._total = state["total"].to(device, copy=True)
             self._steps = int(state["steps"])

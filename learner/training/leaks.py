@@ -36,8 +36,9 @@ class Leaks:
         generator = seeds.generator(job.seed, part, "records of the meter")
         self._members = _sample_records(own_data.x_train, own_data.y_train, generator)
         self._others = _sample_records(own_data.x_test, own_data.y_test, generator)
-        strata = job.data.task.strata
+        strata = job.data.task.strata  # the kind of each record, such as its class
         self._meter = Meter(strata(self._members[1]), strata(self._others[1]))
+        # The losses of the sent model, between the two calls of `measure`.
         self._sent: tuple[Tensor, Tensor] | None = None
 
     def measure(self, model: nn.Module, *, is_mixed: bool) -> Guesses | None:

@@ -48,11 +48,12 @@ class PrivateGradients:
         self._random = random
         self._job = job
         self.trained = layout.trained - layout.fixed  # the number of values that get noise
-        # The indices of the values that get noise.
-        self._where: slice | Tensor = slice(0, self.trained)
+        # The indices of the values that get noise. If `layout.fixed` is not 0, the frozen weights
+        # follow all the others, so a slice is enough. Otherwise they may be anywhere.
+        self._noised: slice | Tensor = slice(0, self.trained)
         if frozen is not None and not layout.fixed:
-            self._where = (~frozen[: layout.trained]).nonzero().flatten()
-            self.trained = len(self._where)
+            self._noised = (~frozen[: layout.trained]).nonzero().flatten()
+            self.trained = len(self._noised)
         self._noise: Tensor | None = None  # each peer's noise multiplier σ, float64 [n, 1]
 
     def use_noise(self, noise: Sequence[float], x: Tensor) -> None:
@@ -85,11 +86,12 @@ class PrivateGradients:
         assert self._noise is not None, "no noise was chosen"
         clip = self._job.privacy.clip
         sums, losses = self._compute.clipped_sums(x, batches, clip)
+        # Divide by the expected batch size: the actual size would reveal how many records it had.
         share = 1 / self._job.training.batch_size
-        trained = sums[:, self._where]
+        trained = sums[:, self._noised]
         add_noise(trained, self._random.normal, clip * share * self._noise, share=share)
-        if isinstance(self._where, Tensor):  # then `trained` is a copy
-            sums[:, self._where] = trained
+        if isinstance(self._noised, Tensor):  # then `trained` is a copy
+            sums[:, self._noised] = trained
         return sums, losses
 
     def clipped_sums(
@@ -114,7 +116,7 @@ class PrivateGradients:
 
 def check_layers(model: nn.Module) -> None:
     """Raise LearnerError (model) for a layer that computes with several records at once."""
-    still = still_layers(model)
+    still = still_layers(model)  # these use fixed statistics, and not those of the batch
     for name, layer in model.named_modules():
         if isinstance(layer, OVER_BATCH) and layer not in still:
             raise LearnerError(

@@ -4,6 +4,11 @@ The learner calls this for the daemon's command PlanPrivacy. Two privacy budgets
 job's budget for this run, and the owner's limit over all jobs on these data.
 `learner.privacy.budget` does the accounting. *Noise* is the noise multiplier, and *rate* is the
 probability that a record is in a step's batch.
+
+The command has:
+- `taken`: all private steps on these data so far, as (whether of this run, noise, rate, count);
+- `epsilon`, `delta`: the owner's limit; `epsilon` is 0 if there is none;
+- `declared`: an ε that this run has spent in addition to these steps.
 """
 
 from __future__ import annotations
@@ -23,34 +28,37 @@ def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> Priv
     """Plan the noise, let the trainer use it from now on, and return the reply to the command.
     Raises LearnerError.
     """
-    steps = trainer.round_steps
+    round_steps = trainer.round_steps
     # The last `privacy.settle` rounds only average models, and so spend no ε.
     rounds = max(0, job.training.rounds - job.privacy.settle - command.round + 1)
     if not trainer.rate:  # a training script without a known sampling rate: gossipd adds no noise
         trainer.use_noise(0.0)
-        return PrivacyPlanned(0.0, 0.0, steps, rounds)
+        return PrivacyPlanned(0.0, 0.0, round_steps, rounds)
     taken = [(is_of_run, Steps(*entry)) for is_of_run, *entry in command.taken]  # type: ignore[arg-type]
     chosen = plan(
         replace(job.privacy, epsilon=max(NO_EPSILON, job.privacy.epsilon - command.declared)),
         rate=trainer.rate,
-        steps=steps * rounds,
-        every=steps,
+        steps=round_steps * rounds,
+        every=round_steps,
         of_run=[earlier for is_of_run, earlier in taken if is_of_run],
         of_others=[earlier for is_of_run, earlier in taken if not is_of_run],
         owner=Budget(command.epsilon, command.delta) if command.epsilon else None,
     )
     if chosen.steps:
         trainer.use_noise(chosen.noise)
-    wanted = Steps(MAX_NOISE, chosen.rate, steps * rounds)
+    wanted = Steps(MAX_NOISE, chosen.rate, round_steps * rounds)
     reason = NO_MESSAGE if chosen.steps else _why_no_step(job, command, wanted)
-    return PrivacyPlanned(chosen.noise, chosen.rate, steps, chosen.steps // steps, reason)
+    return PrivacyPlanned(
+        chosen.noise, chosen.rate, round_steps, chosen.steps // round_steps, reason
+    )
 
 
 def _why_no_step(job: Job, command: PlanPrivacy, wanted: Steps) -> Message:
     """Explain why the `wanted` steps exceed the budget even with the maximum noise. Return
     NO_MESSAGE if the reason is only that earlier steps have spent the budget.
     """
-    if not wanted.count or command.declared or any(is_of_run for is_of_run, *_ in command.taken):
+    has_run_spent = command.declared or any(is_of_run for is_of_run, *_ in command.taken)
+    if not wanted.count or has_run_spent:
         return NO_MESSAGE
     if epsilon([wanted], job.privacy.delta) > job.privacy.epsilon:
         limit = f"the job's ε = {job.privacy.epsilon:g}"

@@ -122,7 +122,9 @@ def _explore(
         for start in range(0, len(points), AT_ONCE):
             batch = points[start : start + AT_ONCE]
             # Convert grid indices to coordinates in the plane, [points, 2].
-            where = torch.tensor([[_at(plane, k, n, size) for k, n in enumerate(p)] for p in batch])
+            where = torch.tensor(
+                [[_at(plane, 0, i, size), _at(plane, 1, j, size)] for i, j in batch]
+            )
             evaluations = evaluator.evaluate(plane.at(where), samples)
             nan = float("nan")
             values = [

@@ -89,11 +89,15 @@ class Evaluator:
         shape = self.dataset.input_shape
         self.model: nn.Module = model_for(job, self.dataset)
         self.layout = networks.layout_of(self.model, job.model, shape)
-        nothing = torch.empty(0, *shape), torch.empty(0, dtype=torch.long)
+        no_training_data = torch.empty(0, *shape), torch.empty(0, dtype=torch.long)
+        # `ManyPeers` evaluates many vectors at once, but only for a *plain* network. `OneModule`
+        # takes any network, and loads one vector at a time.
         self._compute: ManyPeers | OneModule = (
-            ManyPeers(self.model, self.layout, *nothing, self.objective)
+            ManyPeers(self.model, self.layout, *no_training_data, self.objective)
             if is_plain(self.model)
-            else OneModule(self.model, self.layout, *nothing, torch.get_rng_state(), self.objective)
+            else OneModule(
+                self.model, self.layout, *no_training_data, torch.get_rng_state(), self.objective
+            )
         )
 
     def samples(self, on: str = HELD_OUT, limit: int = SAMPLES) -> Samples:
@@ -128,9 +132,9 @@ class Evaluator:
 
     def loss(self, vector: Tensor, samples: Samples) -> float:
         """The mean loss of one vector, float32 [d]."""
-        (seen,) = self.evaluate(vector[None], samples)
-        assert seen.loss is not None
-        return seen.loss
+        (evaluation,) = self.evaluate(vector[None], samples)
+        assert evaluation.loss is not None
+        return evaluation.loss
 
     @contextmanager
     def module(self, vector: Tensor) -> Iterator[nn.Module]:

@@ -77,6 +77,7 @@ def plane_through(models: Tensor, names: list[str]) -> Plane:
     origin, first, second = models.double()
     u = first - origin
     length = u.norm()
+    # Gram-Schmidt: v is the way to the third model, without its component along u.
     v = (second - origin) - ((second - origin) @ u) / length.square().clamp_min(1e-300) * u
     height = v.norm()
     if not length or height <= 1e-6 * length:
@@ -96,6 +97,7 @@ def principal_plane(paths: dict[str, Tensor]) -> tuple[Plane, float]:
     total = float(values.clamp_min(0).sum())
     if len(models) < 3 or total <= 0:
         raise LearnerError("job", "a plane of paths needs at least three different models")
+    # The eigenvalues ascend. Turn the last two eigenvectors into unit directions of the weights.
     axes = [centred.T @ vectors[:, -k] / values[-k].clamp_min(1e-300).sqrt() for k in (1, 2)]
     names = [name for name, path in paths.items() for _ in path]
     shown = _showing(origin, axes[0], axes[1], models.float(), names)

@@ -40,6 +40,7 @@ def explore(size: int, evaluate: Evaluate, known: Mapping[Point, Values]) -> dic
         return evaluated
     corners = range(0, size, COARSE)
     need({(i, j) for i in corners for j in corners})
+    # A cell is a square of `step` grid steps, named by its lowest corner.
     cells = [(i, j) for i in corners[:-1] for j in corners[:-1]]
     step = COARSE
     while step > 1 and cells:
@@ -47,6 +48,7 @@ def explore(size: int, evaluate: Evaluate, known: Mapping[Point, Values]) -> dic
         need({(i + half, j + half) for i, j in cells})
         scale = _range(evaluated)
         bent = [cell for cell in cells if _is_bent(cell, step, evaluated, scale)]
+        # Divide each bent cell into four. Their new corners are the middles of its edges.
         need(
             {
                 (i + a, j + b)
@@ -89,4 +91,4 @@ def _range(points: Mapping[Point, Values]) -> float:
 def _log(loss: float) -> float:
     """The logarithm of a loss, within limits. NaN, from a diverged model, counts as the largest
     loss."""
-    return math.log(min(max(loss, 1e-12), 1e12)) if loss == loss else math.log(1e12)
+    return math.log(1e12 if math.isnan(loss) else min(max(loss, 1e-12), 1e12))

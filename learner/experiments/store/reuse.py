@@ -2,6 +2,8 @@
 simulated again. This also works for runs that an earlier release has stored.
 
 A `Spec` describes a run, and a run's *key* is a hash of its settings and its data (`identity`).
+The earliest releases stored no key. A stored run also has `written`, its settings exactly as they
+were stored, and `code`, the versions of gossipd and torch that computed it, or '' if unknown.
 
 Rules kept here:
 - runs are compared by their settings as this release reads them. A setting that was added later has
@@ -48,7 +50,7 @@ def find_stored(
     for spec in todo:
         equal = by_settings.get(_settings(spec, keys.threads), [])
         objections = [_objection(run, spec, keys) for run in equal]
-        if "" not in objections:
+        if "" not in objections:  # no stored run is usable: count the reason of the newest
             stored_keys.append(None)
             unusable.update(objections[:1])
             continue
@@ -76,9 +78,10 @@ def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
     """
     if _was_corrected(run):
         return CORRECTED
+    # `run.job` differs from `run.spec.job` if the storing release chose frozen layers another way.
     if run.job != run.spec.job and is_code_reference(spec.job.model.name):
         return OTHER_HEAD
-    if not run.key:
+    if not run.key:  # without a key, nothing shows whether local files are still the same
         return UNKNOWN_DATA if is_local(spec.job.data.source) else ""
     has_key = any(keys.of(spec, written) == run.key for written in _possible_key_settings(run))
     if has_key:
@@ -89,7 +92,8 @@ def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
 def _possible_key_settings(run: StoredRun) -> Iterator[Written]:
     """Yield each form of the settings from which a run's key may have been computed."""
     yield (written := run.written)
-    # The run was stored without a key. Release 0396abb added one, computed with its own defaults.
+    # A run without `code` may have been stored without a key. Release 0396abb then added one, which
+    # it computed with its own defaults for the settings that the run lacks.
     if not run.code:
         training = {"start": "continue", **written.job["training"]}
         conditions = {"cuts": [], "slow": [], "slow_rounds": 5.0, **written.conditions}
@@ -108,6 +112,7 @@ def _was_corrected(run: StoredRun) -> bool:
     is_slow = bool(conditions.slow) and job.exchanges_over_rounds
     # Three releases call themselves 0.1.0. Only the last of them, 0396abb, knows cuts.
     if "cuts" not in run.written.conditions:
+        # Whether the algorithm learned only later to let one exchange last several rounds.
         has_gained = "over_rounds" in GAINED.get(job.algorithm.name, ())
         return is_async or (is_slow and has_gained)
     ignores_contraction = job.algorithm.contraction > 0 and not job.accelerates

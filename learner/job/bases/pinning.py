@@ -81,7 +81,10 @@ def _copy_files(base: Base, folder: Path, bases_dir: Path | None) -> None:
             f" it is now, {ANEW}"
         )
     try:
-        find(base, [folder]) if bases_dir is None else take(bases_dir, base, [folder])
+        if bases_dir is None:
+            find(base, [folder])
+        else:
+            take(bases_dir, base, [folder])
     except BaseError as error:
         if is_readable:
             raise

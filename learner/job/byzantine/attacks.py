@@ -39,6 +39,7 @@ Parsed = tuple[str, dict[str, Any]]
 def parse_attack(text: str) -> Parsed:
     """The name and the parameters in `text`. Raises ValueError."""
     name, _, rest = text.partition(":")
+    # The name of a user's attack has a colon itself, so its parameters follow the second colon.
     attribute, _, after_reference = rest.partition(":")
     is_reference = all(word.isidentifier() for word in (*name.split("."), attribute))
     if is_reference and name not in ATTACKS:
@@ -46,13 +47,12 @@ def parse_attack(text: str) -> Parsed:
         rest = after_reference
     parameters: dict[str, Any] = {}
     for pair in filter(None, rest.split(",")):
-        key, equals, value = pair.partition("=")
+        key, _, value = pair.partition("=")
+        mistake = f"{pair!r} is no parameter; write NAME:key=number,key=number"
         try:
             parameters[key.strip()] = int(value) if value.strip().isdecimal() else float(value)
-        except ValueError:
-            equals = ""
-        if not equals:
-            raise ValueError(f"{pair!r} is no parameter; write NAME:key=number,key=number")
+        except ValueError:  # also for a pair without "=", whose value is empty
+            raise ValueError(mistake) from None
     check_attack(name.strip(), parameters)
     return name.strip(), parameters
 
@@ -76,7 +76,7 @@ def check_attack(name: str, parameters: dict[str, Any]) -> None:
     """Raises ValueError for an unknown attack or invalid parameters."""
     if is_from_outside(name):  # the user's code checks its own parameters
         return
-    tables = {}
+    tables = {}  # the parameters that describe the attacked aggregator; all others are numbers
     if ATTACKS.get(name) is _SEARCH:
         tables = {k: parameters[k] for k in ("aggregator_info", "pre_agg_list") if k in parameters}
     rest = {key: value for key, value in parameters.items() if key not in tables}
