@@ -37,7 +37,8 @@ class MissedMembers:
 
     def __init__(self, table: Membership, graph: Neighbourhood, *, wait_s: float) -> None:
         """A missed ring neighbour is passed after `wait_s`. Any other missed member is passed at
-        the next heartbeat.
+        the next heartbeat. In `graph`, `watched` has this peer's ring neighbours, and `all_wanted`
+        has all its regular neighbours.
         """
         self._table = table
         self._graph = graph
@@ -46,6 +47,7 @@ class MissedMembers:
         # When to pass each missed member that is not passed yet.
         self._pass_at: dict[str, float] = {}
         self._passed: set[str] = set()
+        # Caches for the properties of the same names; None if they must be computed again.
         self._observed: frozenset[str] | None = None
         self._sought: frozenset[str] | None = None
         self._wanted: frozenset[str] | None = None  # the set from which `_sought` was computed
@@ -115,9 +117,10 @@ class MissedMembers:
             return
         self._invalidate()
         for change in changes:
-            held = self._accusations.get(change.record.peer_id)
-            if held and (not change.is_live or held.incarnation < change.record.incarnation):
-                self.discard(held.subject)
+            record = change.record
+            accusation = self._accusations.get(record.peer_id)
+            if accusation and (not change.is_live or accusation.incarnation < record.incarnation):
+                self.discard(accusation.subject)
 
     def beat(self, now: float) -> None:
         """A heartbeat interval has passed: pass the members that have had no verdict in time."""

@@ -86,19 +86,21 @@ async def with_member(
     """
     reasons: list[str] = []
     denied: Denied | None = None
-    has_connected = False
-    is_away = False
+    has_connected = False  # whether some address has accepted a connection, but failed later
+    is_issuer_away = False
     send, answers = trio.open_memory_channel[tuple[str, bytes | Exception]](math.inf)
     async with open_unwrapping_nursery() as nursery:
         for address in ticket.addresses:
             nursery.start_soon(_fetch_authority, tcp, address, ticket.network, send)
         for _ in ticket.addresses:
             address, answer = await answers.receive()
+            # `answer` is the authority's certificate, or an error. After a later failure at this
+            # address, that error takes its place.
             if isinstance(answer, bytes):
                 try:
                     with trio.fail_after(LIMIT_S) as limit:
                         server = await _reach_issuer(tcp, address, tls.anonymous_context(answer))
-                        limit.relative_deadline = LIMIT_S
+                        limit.relative_deadline = LIMIT_S  # `talk` gets the full time again
                         async with open_enrolment(server, address) as (socket, _):
                             result = await talk(socket, answer, limit)
                     nursery.cancel_scope.cancel()
@@ -108,7 +110,7 @@ async def with_member(
                 except Denied as error:
                     answer = error
                     if error.kind == "away":  # another member may reach the issuer
-                        is_away = True
+                        is_issuer_away = True
                     elif error.kind == "older":  # another member may have been upgraded
                         denied = error
                     else:
@@ -119,7 +121,7 @@ async def with_member(
                 denied = denied or answer
             has_connected |= isinstance(answer, HandshakeFailed | ConnectionLost)
             reasons.append(f"{address}: {description(answer)}")
-    if is_away:
+    if is_issuer_away:
         raise IssuerAway(AWAY)
     if denied is not None:
         raise denied
@@ -179,7 +181,7 @@ async def _reach_issuer(tcp: Tcp, address: str, context: ssl.SSLContext) -> Peer
         return member
     try:
         stream = await _ask_to_forward(member, address)
-    except ConnectionLost:
+    except ConnectionLost:  # a member before protocol version 20: it gets the secret itself
         server = await connect(tcp, address, context)
         is_trusted = not read_chain((server.certificate,)).is_relay
     else:
@@ -196,6 +198,9 @@ def _is_issuer(server: PeerStream) -> bool:
 
 
 async def _ask_to_forward(member: PeerStream, address: str) -> trio.abc.Stream:
+    """Ask a member to forward this connection to an issuer. Return the stream without TLS, on which
+    the issuer then answers.
+    """
     async with open_enrolment(member, address) as (socket, _):
         await socket.send(ENROL.encode(Forward()))
         answer = ENROL.decode(await socket.receive())

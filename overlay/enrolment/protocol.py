@@ -145,14 +145,16 @@ async def serve_enrolment(
 
 
 async def _grant(message: object, registrar: Registrar, client: PeerStream) -> Chain:
+    """Return the certificate for an application or a renewal. Raises Denied or WireError."""
     try:
         match message:
             case Apply():
                 try:
                     return await registrar.admit(message.secret, read_request(message.request))
                 except Denied as error:
-                    # A client with a certificate is a member that passes the request on. Do not
-                    # pass it further.
+                    # An issuer may grant what this member does not know ("unknown") or may not
+                    # issue ("role"). But a client with a certificate is a member that passes the
+                    # request on. Do not pass it further.
                     if client.certificate or error.kind not in ("unknown", "role"):
                         raise
                 return await registrar.ask_issuers(message)
@@ -164,7 +166,7 @@ async def _grant(message: object, registrar: Registrar, client: PeerStream) -> C
     raise WireError("the first message is neither apply nor a renewal of the client's certificate")
 
 
-# The new peer's side.
+# The client's side: a new peer, or a member that renews its certificate or passes a request on.
 
 
 @dataclass(frozen=True, slots=True)

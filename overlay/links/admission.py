@@ -64,20 +64,24 @@ class Admission:
         self._settings = settings
         self._pending: dict[Pending, None] = {}
         self._counts: dict[str, int] = {}  # by address
-        self._rates: dict[str, float] = {}  # by address: until when its rate is used up
+        # By address: until when its rate is used up. Each handshake adds 1 / `per_second` seconds,
+        # and the time may run ahead of the clock by a burst.
+        self._used_until: dict[str, float] = {}
 
     def is_too_fast(self, host: str, now: float) -> bool:
-        """Whether a connection from `host` must be closed before its handshake."""
+        """Whether a connection from `host` must be closed before its handshake. If not, it is
+        counted towards the rate.
+        """
         address = address_group(host)
         settings = self._settings
         if not address:
             return False
-        until = max(now, self._rates.get(address, now))
+        until = max(now, self._used_until.get(address, now))
         if until - now > settings.burst / settings.per_second:
             return True
-        self._rates[address] = until + 1 / settings.per_second
-        if len(self._rates) > MAX_ADDRESSES:
-            self._rates = {a: until for a, until in self._rates.items() if until > now}
+        self._used_until[address] = until + 1 / settings.per_second
+        if len(self._used_until) > MAX_ADDRESSES:
+            self._used_until = {key: end for key, end in self._used_until.items() if end > now}
         return False
 
     def add(self, host: str, close: Callable[[], None]) -> Pending:

@@ -8,7 +8,8 @@ Rules kept here:
 
 `overlay.wire.messages` defines the messages. In the comments below, a *profile* is a set of time
 constants, a *flush* sends the collected news about members, and a *page* is one message of such
-news or of the member table. A *stray* message belongs to a transfer that has already ended.
+news or of the member table. A *stray* message belongs to a transfer that has already ended. A
+`Ring` is a relay's request to accept a connection, named after a telephone's ring.
 
 Pure: time is an argument.
 
@@ -156,6 +157,7 @@ class PeerRates:
 
     def count(self, kind: Kind, amount: int, now: float) -> str:
         """Count `amount` of one kind; returns a description of the exceeded limit, or ''."""
+        # Message classes without an allowance share one bucket. Names without one have no limit.
         is_message = isinstance(kind, type)
         bucket = self._buckets.get(kind, self._others if is_message else None)
         if bucket is None or bucket.take(amount, now):

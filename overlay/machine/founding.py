@@ -43,7 +43,8 @@ class Founding:
         self._wait_s = wait_s
         self._lowest = my_id
         self._lowest_sent_at = math.inf  # when the peer with the lowest id last sent its candidacy
-        self._since = math.inf  # the first contact, or the last change of the lowest id
+        # The first contact, or the last change of the lowest id; infinity before any contact.
+        self._stable_since = math.inf
         self._met_at = -math.inf  # the last contact
         # No peer may found a network before this time.
         self._hold_until = -math.inf
@@ -63,7 +64,7 @@ class Founding:
         self._forget_gone(now)
         hop_s = HOP_SHARE * self._wait_s
         self._met_at = now
-        self._since = min(self._since, now)
+        self._stable_since = min(self._stable_since, now)
         self._hold_until = max(self._hold_until, now + candidacy.hold_s - hop_s)
         sent_at = now - candidacy.age_s - hop_s
         if now - sent_at > GONE_AFTER * self._wait_s:
@@ -71,7 +72,7 @@ class Founding:
         if candidacy.lowest < self._lowest:
             self._lowest = candidacy.lowest
             self._lowest_sent_at = sent_at
-            self._since = now
+            self._stable_since = now
         elif candidacy.lowest == self._lowest:
             self._lowest_sent_at = max(self._lowest_sent_at, sent_at)
 
@@ -87,16 +88,18 @@ class Founding:
     def follows(self) -> bool:
         """Whether this peer joins the network of a peer that dials it: it has had contact with
         other peers without a network, and all its seeds answer."""
-        return self._since < math.inf and not self._unreachable
+        return self._stable_since < math.inf and not self._unreachable
 
     def due_at(self) -> float:
         """When this peer founds a network or forgets a lower id; infinity if neither."""
         if self._lowest != self._my_id:
             return self._lowest_sent_at + GONE_AFTER * self._wait_s
-        if self._unreachable or self._since == math.inf:
+        if self._unreachable or self._stable_since == math.inf:
             return math.inf
-        at = max(self._since + self._wait_s, self._hold_until)
-        return at if at <= self._met_at + GONE_AFTER * self._wait_s else math.inf
+        found_at = max(self._stable_since + self._wait_s, self._hold_until)
+        # A peer that has lost contact with all others by then does not found a network.
+        has_contact = found_at <= self._met_at + GONE_AFTER * self._wait_s
+        return found_at if has_contact else math.inf
 
     def take(self, now: float) -> bool:
         """Whether to found a network now."""
@@ -108,4 +111,4 @@ class Founding:
         if self._lowest != self._my_id and now >= self.due_at():
             self._lowest = self._my_id
             self._lowest_sent_at = math.inf
-            self._since = now
+            self._stable_since = now

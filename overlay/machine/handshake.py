@@ -56,6 +56,7 @@ def version_refusal(hello: Hello, me: Record) -> Refuse | None:
     This is checked first, because the other fields may mean something else in another version. The
     reason names both peers, because the users of both read it.
     """
+    # The author speaks the versions from `oldest` to `hello.version`.
     oldest = hello.oldest or hello.version
     if hello.version >= OLDEST_VERSION and oldest <= PROTOCOL_VERSION:
         return None
@@ -84,6 +85,8 @@ def refusal(
     if (revocation := revocation_of(hello.record, table)) is not None:
         reason = f"this peer was revoked: {revocation.reason or 'no reason was given'}"
         return Refuse("revoked", reason, revocation=revocation)
+    # A homeless peer that `follows` is willing to adopt the author's network. An empty
+    # `hello.network` means the reverse: the author wants to adopt this peer's.
     network = machine.network_id or (hello.network if machine.follows else "")
     if not network:
         reason = "this peer has no network yet: it is still joining one"
@@ -95,6 +98,7 @@ def refusal(
         return Refuse("busy", "this peer is joining another itself; try again")
     if not machine.admits(author):
         return Refuse("busy", "this peer has as many newcomers as it takes at a time; try again")
+    # If two peers dial each other at once, the dial of the lower id wins.
     if machine.prefers_own_dial(author, hello.instance, now):
         return Refuse("duplicate", "there is a link already")
     return None
@@ -146,6 +150,7 @@ def revocation_of(record: Record, table: Membership) -> Revocation | None:
     revocations = table.revocations
     if not revocations or not record.chain:
         return revocations.get(record.peer_id)
+    # The revocation of its issuer excludes a member too, but only one that is not known yet.
     known = table.get(record.peer_id) is not None
     return revocations.against(read_chain(record.chain), known=known)
 

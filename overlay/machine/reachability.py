@@ -48,13 +48,17 @@ class _Absence:
     - `since`: when its absence began;
     - `accuse_at`: when to accuse it next;
     - `wait_s`: the current pause between two accusations;
-    - `accused`: its incarnation at the last accusation; −1 if it was not accused yet.
+    - `incarnation`: its incarnation at the last accusation or refutation; −1 if it was not accused.
     """
 
     since: float
     accuse_at: float
     wait_s: float
-    accused: int = -1
+    incarnation: int = -1
+
+    @property
+    def was_accused(self) -> bool:
+        return self.incarnation >= 0
 
 
 class Reachability:
@@ -123,12 +127,12 @@ class Reachability:
     def hurry(self, peer: str, wait_s: float) -> None:
         """The first accusation of an absent member is due `wait_s` after its absence began."""
         absence = self._absent.get(peer)
-        if absence is not None and absence.accused < 0:
+        if absence is not None and not absence.was_accused:
             absence.accuse_at = min(absence.accuse_at, absence.since + wait_s)
 
     def was_accused(self, peer: str) -> bool:
         """Whether this peer has accused a member since their last link."""
-        return peer in self._absent and self._absent[peer].accused >= 0
+        return peer in self._absent and self._absent[peer].was_accused
 
     def to_dial_back(self, linked: Mapping[str, Place]) -> list[str]:
         """Return the members in `linked` that were not yet dialled at their current place, and mark
@@ -152,14 +156,14 @@ class Reachability:
                 self._absent[peer] = _Absence(now, now + self._absent_s, self._absent_s)
             # The member's incarnation has risen since the accusation, so it has refuted: it is
             # alive, but unreachable. Make the pause eight times as long.
-            elif 0 <= absence.accused < incarnation:
-                absence.accused = incarnation
+            elif absence.was_accused and absence.incarnation < incarnation:
+                absence.incarnation = incarnation
                 absence.wait_s = min(8 * absence.wait_s, MAX_REFUTED_PAUSE * self._absent_s)
                 absence.accuse_at = now + absence.wait_s
             # An accusation is due. Double the pause, up to MAX_PAUSE. A longer `wait_s` from
             # refutations is kept for the next refutation, but is not waited for here.
             elif now >= absence.accuse_at:
-                absence.accused = incarnation
+                absence.incarnation = incarnation
                 if absence.wait_s < MAX_PAUSE * self._absent_s:
                     absence.wait_s *= 2
                 absence.accuse_at = now + min(absence.wait_s, MAX_PAUSE * self._absent_s)
@@ -170,6 +174,6 @@ class Reachability:
         """Forget the results of dials for all members except those in `kept`."""
         wanted = set(kept)
         self._refusing &= wanted
-        for held in (self._reached, self._probed, self._missed):
-            for peer in held.keys() - wanted:
-                held.pop(peer)
+        for by_member in (self._reached, self._probed, self._missed):
+            for peer in by_member.keys() - wanted:
+                by_member.pop(peer)

@@ -67,7 +67,8 @@ class Redials:
         return list(dict.fromkeys(chosen))
 
     def _choose_members(self, now: float) -> list[str]:
-        before = self._dialled_at
+        # Build `_dialled_at` anew, which drops the members that are no longer absent.
+        last_dials = self._dialled_at
         self._dialled_at = {}
         due_at = {}
         for member, since in self._table.absent():
@@ -77,21 +78,25 @@ class Redials:
             wait_s = self._wait_s(member, now - since)
             # Pretend that the last dial was at a random time. Otherwise all live members would dial
             # at once.
-            if peer not in before:
-                before[peer] = now - self._rng.uniform(0, wait_s)
-            self._dialled_at[peer] = before[peer]
-            due_at[peer] = before[peer] + wait_s
+            if peer not in last_dials:
+                last_dials[peer] = now - self._rng.uniform(0, wait_s)
+            self._dialled_at[peer] = last_dials[peer]
+            due_at[peer] = last_dials[peer] + wait_s
         # Include the members that are due within `heal_s`, because the next call may come up to 1.5
         # times `heal_s` later.
         due = [peer for peer, at in due_at.items() if at <= now + self._profile.heal_s]
         if not due:
             return []
+        # `due` has the longest absence first. Take the latest absence, and the most overdue member.
         chosen = [due[-1], min(due, key=due_at.__getitem__)]
         for peer in chosen:
             self._dialled_at[peer] = now
         return chosen
 
     def _wait_s(self, member: Member, absent_s: float) -> float:
+        """Return the pause between two dials of a member. If the live members share these dials,
+        each of them waits that many times as long.
+        """
         wait_s = self._profile.redial_absent_s(absent_s)
         if member.state is State.DEAD and member.record.peer_id in self._reached:
             return wait_s

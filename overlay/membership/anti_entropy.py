@@ -77,7 +77,7 @@ class AntiEntropy:
         if table.has_expired(table.me):  # this peer's clock may be wrong
             return
         parts = table.differing(request.digests)
-        # Start after the part that was checked last.
+        # Start after the part that was checked last: the stable sort moves the others to the end.
         parts.sort(key=lambda part: part <= self._checked_part)
         parts = parts[:MAX_CHECKED_PARTS]
         if not parts:

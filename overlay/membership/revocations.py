@@ -31,7 +31,7 @@ class Revocations:
     """The revocations that one peer knows."""
 
     def __init__(self, known: Iterable[Revocation] = ()) -> None:
-        # By (revoked id, successor).
+        # By `Revocation.key`, which is (revoked id, successor).
         self._held: dict[tuple[str, str], Revocation] = {}
         self._successors: dict[str, set[str]] = {}  # by revoked id; '' means no new key
         self._rivals: dict[str, str] = {}  # for each rival: the old id that named it
@@ -81,9 +81,9 @@ class Revocations:
     def is_news(self, revocation: Revocation) -> bool:
         """Whether `add` would keep a revocation."""
         held = self.held(revocation)
-        if held is not None and held.key != revocation.key:
+        if held is not None and held.key != revocation.key:  # too many successors: the smaller wins
             return revocation.successor < held.successor
-        if held is not None:
+        if held is not None:  # the same member and successor: the later expiry wins
             return revocation.end > held.end
         # A revocation without a certificate chain is signed by the authority.
         return not revocation.chain or len(self._held) < MAX_REVOCATIONS

@@ -60,7 +60,9 @@ class Signer(Protocol):
         """This peer's own record, signed."""
 
     def accusation(self, subject: str, incarnation: int, refused: bool) -> bytes:
-        """The signature of this peer's accusation against `subject`."""
+        """The signature of this peer's accusation against `subject`. `refused` is true if the
+        subject's port has refused connections, and false if the subject was silent.
+        """
 
     def goodbye(self, incarnation: int) -> tuple[Vote, ...]:
         """This peer's signed statement that it leaves."""
@@ -231,6 +233,7 @@ class MemberSigner:
         return is_signed(key, vote.signature, ACCUSATION, self.network, words)
 
     def has_left(self, record: Record, fate: Fate) -> bool:
+        # A goodbye has the form of exactly one vote, by the member itself, with `refused` set.
         words = (fate.peer_id, fate.incarnation)
         claims = [(vote.observer, vote.incarnation, vote.refused) for vote in fate.votes]
         if fate.state is not State.LEFT or claims != [(*words, True)]:

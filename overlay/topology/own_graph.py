@@ -66,9 +66,8 @@ def _check(schedule: Schedule, n: int) -> None:
         raise ValueError(f"its schedule is for {schedule.count} positions")
     for rows in schedule.rounds:
         for position, row in enumerate(rows):
-            is_complete = isinstance(row, CompleteRow) and (row.count, row.position) == (
-                n,
-                position,
+            is_complete = (
+                isinstance(row, CompleteRow) and row.count == n and row.position == position
             )
             if not is_complete:  # a complete row is valid; checking it would take n steps
                 _check_row(row, position, n)

@@ -48,14 +48,15 @@ def read_head(start: memoryview, size: int) -> tuple[Chunk, int] | None:
         request, offset, crc32 = (unpacker.unpack() for _ in range(3))
     except (ValueError, msgpack.OutOfData):
         return None
-    # `at` is the index of the byte that gives the kind of bin, and `begin` the index of the data.
-    at = len(CHUNK_START) + unpacker.tell()
-    begin = at + 1 + SIZE_BYTES.get(start[at], 0) if at < len(start) else len(start) + 1
+    kind_at = len(CHUNK_START) + unpacker.tell()  # the byte that gives the kind of bin
+    if kind_at >= len(start):
+        return None
+    begin = kind_at + 1 + SIZE_BYTES.get(start[kind_at], 0)  # the data follow the length field
     if begin > len(start):
         return None
     if not all(type(number) is int for number in (request, offset, crc32)):
         return None
-    if int.from_bytes(start[at + 1 : begin]) != size - begin:
+    if int.from_bytes(start[kind_at + 1 : begin]) != size - begin:
         return None
     return Chunk(request, offset, crc32, b""), begin
 

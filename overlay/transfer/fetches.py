@@ -87,11 +87,11 @@ class Fetch:
             return self.fail(FetchFailed(f"no memory for {answer.size_bytes} bytes: {error}"))
         self.offer = answer
         self.began_s = trio.current_time()
+        # With `at_once`, the sender sends the chunks without waiting for an Accept.
         if not self.want.at_once and not self.assembly.complete:
             self.send(Accept(answer.request, self.assembly.resumed_at))
-        return self._finish_or_keep_waiting(
-            self.assembly
-        )  # a resumed transfer may be complete already
+        # A resumed transfer may be complete already.
+        return self._finish_or_keep_waiting(self.assembly)
 
     def on_progress(self) -> int:
         """Handle newly arrived data: request damaged chunks again, and report the progress. Returns

@@ -38,7 +38,7 @@ from overlay.transport.websocket import (
 ALERT_S = 1.0
 # Endings of error messages for the dialling side, which name the likely cause.
 SILENT = ", although the connection has opened: the line may drop large packets (lower its MTU)"
-OPENED = (
+INTERCEPTED = (
     "; if a proxy or firewall opens TLS on the way, ask its administrator to exempt this address"
 )
 
@@ -127,18 +127,19 @@ async def tls_handshake(
                 await _let_it_read_the_alert(stream)
         finally:
             await trio.aclose_forcefully(secure)
-        silent, opened = ("", "") if server_side else (SILENT, OPENED)
+        silence_hint = "" if server_side else SILENT
+        proxy_hint = "" if server_side else INTERCEPTED
         match error:
             case trio.BrokenResourceError() if _is_foreign(error.__cause__):
-                raise HandshakeFailed(alert_of(error) + opened) from None
+                raise HandshakeFailed(alert_of(error) + proxy_hint) from None
             case trio.TooSlowError():
-                raise HandshakeFailed(f"no TLS handshake in time{silent}") from None
+                raise HandshakeFailed(f"no TLS handshake in time{silence_hint}") from None
             case trio.BrokenResourceError() | trio.ClosedResourceError():
                 raise HandshakeFailed(
                     alert_of(error) or "the connection ended during the TLS handshake"
                 ) from None
             case BadCertificate():
-                raise HandshakeFailed(f"{error}{opened}") from None
+                raise HandshakeFailed(f"{error}{proxy_hint}") from None
             case _:
                 raise
 
@@ -156,7 +157,7 @@ async def leave_tls(socket: WebSocket) -> trio.abc.Stream:
 def _is_foreign(cause: BaseException | None) -> bool:
     """Whether a TLS error means that the other end has another authority, or lacks TLS 1.3."""
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return cause.verify_code not in OUTDATED
+        return cause.verify_code not in OUTDATED  # the codes for a certificate's wrong dates
     return isinstance(cause, ssl.SSLError) and "PROTOCOL" in (cause.reason or "")
 
 
