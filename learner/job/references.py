@@ -71,7 +71,8 @@ def load_text(reference: str, text: str, *, kind: Kind) -> Callable[..., Any]:
     except (Exception, SystemExit) as error:
         lines = [frame.lineno for frame in traceback.extract_tb(error.__traceback__)
                  if frame.filename == file]  # fmt: skip
-        line = getattr(error, "lineno", None) or lines[-1]
+        # A text that does not compile has no frame; its SyntaxError names the line.
+        line = lines[-1] if lines else getattr(error, "lineno", None) or 1
         what = f"{type(error).__name__}: {error}"
         raise LearnerError(
             kind, f"{file}, line {line}, fails: {what}{sandbox_hint(error)}"

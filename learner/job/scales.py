@@ -19,6 +19,7 @@ from learner.job.columns import Column
 
 # In a smaller table, a single record would change the rounded figures too often.
 MIN_ROWS = 200
+MAX_FIGURE = 1e150  # the square of a much larger number would overflow
 
 Figures = Mapping[str, Sequence[float]]
 """(mean, spread) for each column. For a column with `log_around`, they describe its logarithms."""
@@ -39,7 +40,7 @@ def read(text: str) -> Figures:
     for pair in figures.values():
         match pair:
             case [int() | float() as typical, int() | float() as spread]:
-                if math.isfinite(typical) and math.isfinite(spread) and spread > 0:
+                if abs(typical) <= MAX_FIGURE and 0 < spread <= MAX_FIGURE:
                     continue
         raise ValueError("must be pairs of numbers")
     return figures

@@ -37,6 +37,7 @@ def test_the_code_makes_the_model():
     [
         ("x = 1\n\nimport nowhere_to_be_found\n", "net.py, line 3, fails: ModuleNotFoundError"),
         ("x = (\n", "net.py, line 1, fails: SyntaxError"),
+        ("import json\n\njson.loads('{')\n", "net.py, line 3, fails: JSONDecodeError"),
         ("def built(): ...", "module net.py has no 'build'"),
         ("raise SystemExit(3)", "net.py, line 1, fails: SystemExit"),
     ],

@@ -16,7 +16,7 @@ from learner.data.tables.matching import fit
 from learner.data.tables.own_scales import own_scales
 from learner.data.tables.samples import samples
 from learner.data.tables.suspicions import missing_codes
-from learner.job import columns
+from learner.job import columns, scales
 from learner.job.columns import OwnTable, check_own
 from learner.job.scales import agreed, as_table
 
@@ -309,3 +309,9 @@ def test_wrong_settings_of_an_owner_are_named():
         "data.missing.a",
         "data.date_numbers.b",
     ]
+
+
+@pytest.mark.parametrize("pair", ["[0, 1e200]", f"[{10**400}, 1]", "[NaN, 1]", "[0, 0]"])
+def test_an_owners_scale_that_cannot_be_combined_is_refused(pair):
+    with pytest.raises(ValueError, match="pairs of numbers"):
+        scales.read(f'{{"a": {pair}}}')
