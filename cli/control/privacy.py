@@ -235,15 +235,21 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
         if causes := not_counted(answer):
             lines.append(("not counted", causes))
     # The line for all jobs together. An ε of 0 means that the owner has set no limit.
-    spent = None if answer["spent"] is None else answer["spent"] + answer["declared"]
     if owner["epsilon"]:
         limit = f"ε ≤ {owner['epsilon']:g} at δ = {owner['delta']:g}"
+        spent = _spent_by_all_jobs(answer)
         is_over = spent is not None and spent > owner["epsilon"]
         over = ", more than this limit" if is_over else ""
         lines.append(("all jobs", f"{limit}; {_spent(spent)}{over}"))
-    elif answer["taken"] or answer["declared"]:
+    elif answer["taken"] or answer.get("declared"):
+        spent = _spent_by_all_jobs(answer)
         lines.append(("all jobs", f"no limit (privacy.epsilon); {_spent(spent)}"))
     return lines
+
+
+def _spent_by_all_jobs(answer: SpentPrivacy) -> float | None:
+    """Add the declared ε to that of the counted steps. None if the latter is not known."""
+    return None if answer["spent"] is None else answer["spent"] + answer["declared"]
 
 
 def not_counted(answer: PrivacyAccount) -> str:

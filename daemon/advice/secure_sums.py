@@ -32,7 +32,7 @@ from daemon.job.state.approved_members import APPROVED
 from gossipd.api.approval import SecureSums, SumGroup, SumMember
 from gossipd.messages import Message, Remedy
 from learner.job.algorithms import SCAFFOLD
-from learner.job.secure_sums import MAX_MEMBERS, MAX_RECORDS
+from learner.job.secure_sums import MAX_DRAWN_FRACTION, MAX_MEMBERS
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 from overlay.identity.ids import short
@@ -154,13 +154,12 @@ def _warn_of_possible_repeats(job: Job) -> list[str]:
     # does not tell how many records a round covers.
     if job.privacy.active or job.trains_script or training.round_s:
         return []
-    # MAX_RECORDS is the fraction of the records in one round from which an update counts as
-    # repeating.
-    if training.local_epochs or training.passes >= MAX_RECORDS * training.rounds:
+    # An update counts as repeating if its round draws nearly all records.
+    if training.local_epochs or training.passes >= MAX_DRAWN_FRACTION * training.rounds:
         return [REPEATS, f"So {HALTS}"]
     # A round reads local_steps × batch_size records. Compute the largest data set of which that is
-    # still the fraction MAX_RECORDS.
-    records = int(training.local_steps * training.batch_size / MAX_RECORDS)
+    # still MAX_DRAWN_FRACTION.
+    records = int(training.local_steps * training.batch_size / MAX_DRAWN_FRACTION)
     return [MAY_REPEAT.format(records=records), f"Then {HALTS}"]
 
 

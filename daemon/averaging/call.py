@@ -174,7 +174,7 @@ class Call:
             mask = await callers.agree(Ready(public_key, self.request.weight, self._exponents))
             if mask is None:
                 return
-            self._attempts[mask.group] = mask
+            self._attempts[mask.sum_digest] = mask
             incoming.on_group(mask)
             parts = await self._sum(mask, secret, incoming)
             if parts is not None:
@@ -219,7 +219,9 @@ class Call:
         own_index = list(mask.members).index(self._local.overlay.my_id)
         own_values: Buffer = self._values
         if is_masked:
-            masking = means.MaskValues(runs, group, secret.private_bytes_raw(), mask.group.encode())
+            masking = means.MaskValues(
+                runs, group, secret.private_bytes_raw(), mask.sum_digest.encode()
+            )
             own_values = await self._compute(mask, masking, own_values)
 
         async def add(shares: list[Payload]) -> Buffer:
@@ -261,7 +263,7 @@ class Call:
             raise self._late({*donors, *callers.last_numbers})
 
         def check(offer: Offer) -> None:
-            if (offer.layout, offer.size_bytes) != (mask.group, self._layout.size_bytes):
+            if (offer.layout, offer.size_bytes) != (mask.sum_digest, self._layout.size_bytes):
                 raise FetchFailed("it offers another mean")
 
         try:
@@ -281,7 +283,7 @@ class Call:
         weights = {peer: ready.weight for peer, ready in mask.members.items()}
         self.mean = Mean(parts, weights, self._number, self.callers.audience(weights))
         self.last_number = self._number
-        self._mean_group = mask.group
+        self._mean_group = mask.sum_digest
 
     def _still_summing(self) -> set[str]:
         """Return the other members of the mean that do not have it yet, and are still calling."""

@@ -266,7 +266,7 @@ class Callers:
         new_events: list[events.Event] = [events.Approved(self._approved), events.TakesPart(True)]
         for peer, offer in offers.items():
             terms = GroupTerms(self._run, offer.session, group, group, (), offer.smallest)
-            standing = SumState(self._run, Joint(), ready=offer.ready, members=offer.group)
+            standing = SumState(self._run, Joint(), ready=offer.ready, ids_digest=offer.group)
             new_events += [events.Received(peer, terms), events.Received(peer, standing)]
             self._admitted_by[peer] = offer.peers
             del self._used.offers[peer]

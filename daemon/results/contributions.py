@@ -115,7 +115,9 @@ def has_share(job: LocalJob, record: Record, peer: str) -> bool:
 
 
 def _has_ended(record: Record) -> bool:
-    """Whether the run has ended at this peer. Only then has the record the final model's hash."""
+    """Whether the run has ended, here or at the members from whose statements the record is made.
+    Only then has the record the final model's hash.
+    """
     return bool(record.model_sha256)
 
 

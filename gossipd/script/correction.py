@@ -5,7 +5,6 @@ Terms:
 - a *turn* is the script's local training in one round. At its end, a *snapshot* copies the weights
   to memory that is shared with the *learner*, the daemon's process that mixes them;
 - with a *delay*, the script trains on while its weights are mixed. These steps are the *lag*;
-- the *lookahead* is a shift of the weights by the outer momentum (`gossipd.script.lookahead`);
 - a *bucket* holds several tensors in one flat tensor (`gossipd.script.buckets`);
 - `ranks` are the script's processes under torch.distributed. A process may have only a *shard* of a
   tensor: `local_part` returns that shard, and `own_part` cuts it out of the first process's tensor.
@@ -18,19 +17,27 @@ keeps the *sum* of the script's gradients, and hands their mean to the learner a
 The learner computes the correction (`learner.algorithms.scaffold`). Here it is added to the
 gradients in the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
 
+gossipd's SCAFFOLD also has a momentum over rounds: a running average of the mixed model's changes.
+Like Nesterov's method, each turn first shifts the weights along it. The learner sends this shift,
+the *lookahead*, together with the correction, and `gossipd.script.lookahead` applies it.
+
+The sums are stored in one of two ways:
+- *in place*: they are views of the shared memory, which saves a copy of the model's size. That is
+  possible for a single process on the CPU without a delay. Between `write_mean` and the next
+  `begin_turn`, the memory belongs to the learner, and steps are neither added up nor corrected;
+- otherwise each process has its own shard of the sum in float32, and of the correction in bfloat16.
+
 Rules kept here:
 - the sum has the script's own gradients, without the correction. A step that GradScaler skips
   counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
   device;
 - a value that the script keeps fixed stays fixed. One whose own gradient is zero in a step gets
   nothing added (see also `gossipd.script.lookahead`);
-- the outer momentum's *lookahead* is added to the weights within a turn's first step. So code that
-  runs after each step, such as a clamp, sees it before any forward pass does;
+- the lookahead is added to the weights within a turn's first step. So code that runs after each
+  step, such as a clamp, sees it before any forward pass does;
 - sparse gradients are neither added up nor corrected, because that would make them dense;
 - a sum runs from one snapshot to the next. So steps during a lag count towards the next turn. They
-  keep the old correction, and get no lookahead;
-- without a delay, a single process on the CPU works *in place*, in the shared memory. Otherwise
-  each process has its part of the sum in float32, and of the correction in bfloat16.
+  keep the old correction, and get no lookahead.
 """
 
 from __future__ import annotations
@@ -134,9 +141,9 @@ class GradientCorrection:
         if must_leave_shared_memory or has_other_weights:
             with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
                 self._make_slots(weights, in_place)
-        # If `write_mean` has cleared the sums, they now hold the steps of the lag, which must stay.
-        # In all other cases, the sums begin at zero.
-        if self._is_in_place or not self._is_mean_written:
+        # Own sums were cleared by `write_mean`, and have since added up the steps of the lag.
+        has_sums_of_lag = self._is_mean_written and not self._is_in_place
+        if not has_sums_of_lag:
             self._clear_sums()
         self._is_mean_written = False
         self._drop_lookaheads()
@@ -160,7 +167,7 @@ class GradientCorrection:
             self._divide_into(out)
         self._is_mean_written = True
         self._drop_lookaheads()  # the learner overwrites them now
-        if not self._is_in_place:
+        if not self._is_in_place:  # in place, the sums' memory has the mean, which must stay
             self._clear_sums()
         return has_steps
 
@@ -176,7 +183,9 @@ class GradientCorrection:
         self._hooks.before_step(optimizer)
 
     def after_step(self) -> None:
-        """Take the lookahead back from the values that the optimizer has not changed."""
+        """Undo the lookahead for the values that the optimizer has not changed in this step. The
+        script evidently keeps them fixed, for example with a learning rate of zero.
+        """
         while self._lookaheads:
             self._lookaheads.pop().take_back()
 
@@ -300,9 +309,10 @@ class GradientCorrection:
         lookahead = Lookahead(group.bucket, [slot.weight if slot else None for slot in due])
         shared_weight = group.slots[0].shared_weight
         if shared_weight is not None and len(due) == 1 and flat.is_cpu:
-            # In place, with one weight in the bucket, `Lookahead` can refer to tensors that outlast
-            # the step instead of making copies. The shared model usually has the old weight. The
-            # sum will be just this gradient, and no optimizer changes the sum.
+            # To undo the shift after the step, `Lookahead` needs the old weight and this gradient.
+            # A large weight has a bucket of its own, and copies of it are costly. In place, both
+            # exist elsewhere: the shared model has the old weight, and the sum will equal this
+            # first gradient. `Lookahead` still copies what differs from the shared model.
             lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), group.total))
         else:
             lookahead.add(flat, gradient)
@@ -349,6 +359,7 @@ class GradientCorrection:
         pairs = ((local_part(slot.weight), slot) for slot in self._slots.values())
         for parts, slots in batches(pairs, max_on_host=PIECE_VALUES):
             bucket = Bucket(parts)
+            # In place, the slots' sums are adjacent in the shared memory, so this returns a view.
             total = bucket.gather([slot.total for slot in slots], torch.float32)
             for slot, view in zip(slots, bucket.views(total), strict=True):
                 slot.total = view

@@ -39,7 +39,7 @@ class Amounts(Regression):
     title = "regression of counts or amounts"
     predicts = "one or more numbers that are never negative"
     loss_name = "deviance (Poisson's near zero, squared error above)"
-    several_columns = "all have never_negative"
+    several_columns = "all have never_negative"  # completes "… can be predicted if …"
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
         return set(kinds) == {"amount"}
@@ -72,6 +72,7 @@ class Amounts(Regression):
         return _outputs(y.mean(0))
 
     def error_in_unit(self, loss: float, spread: float) -> None:
+        """Unlike a squared error, the deviance cannot be converted to the column's unit."""
         return None
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
@@ -82,6 +83,9 @@ class Amounts(Regression):
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
+        """Return outputs and targets for the metrics of `gossipctl predict`, for amounts in the
+        columns' units. They are turned back into outputs, because `for_metrics` expects these.
+        """
         predicted, targets = super().compared(outputs, answers, truths)
         return _outputs(predicted), targets
 

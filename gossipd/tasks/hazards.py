@@ -68,11 +68,14 @@ def concordance(score: Tensor, time: Tensor, event: Tensor) -> float:
     scores count half. Returns NaN if no pair is comparable.
     """
     order, first, _ = _latest_first(time, event)
-    ranks = numpy.unique(score[order].numpy(), return_inverse=True)[1]
+    ranks = numpy.unique(score[order].numpy(), return_inverse=True)[1]  # of the scores, from 0
     is_event = event[order].numpy() > 0
+    # An event is comparable with all records that are sorted before its tie, because they have
+    # outlived it. So the index of the tie's start is also their number.
     outlived_by = first.numpy()[is_event]
     if not (pairs := int(outlived_by.sum())):
         return math.nan
+    # A pair is concordant if the record that lived longer has the lower score.
     return float(_count_below(ranks, outlived_by, ranks[is_event]).sum()) / pairs
 
 
@@ -84,11 +87,22 @@ def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]
     ranks = numpy.unique(score.numpy()[order], return_inverse=True)[1]
     is_event = event.numpy()[order] > 0
     counts = numpy.zeros((2, len(order)))
-    if is_event.any():
-        earlier = is_event.sum() - is_event.cumsum()[end - 1]
-        counts[:, order] = earlier - _count_below(ranks[is_event][::-1], earlier, ranks), earlier
-        outlived_by = first[is_event]
-        counts[:, order[is_event]] += _count_below(ranks, outlived_by, ranks[is_event]), outlived_by
+    if not is_event.any():
+        return counts
+    concordant, comparable = counts  # views of its rows
+
+    # The pairs in which a record has outlived an event. These events are sorted after the record's
+    # tie, so they are the first ones if the order is reversed. Concordant are those that do not
+    # have a lower score than the record.
+    earlier_events = is_event.sum() - is_event.cumsum()[end - 1]
+    event_ranks = ranks[is_event]
+    comparable[order] = earlier_events
+    concordant[order] = earlier_events - _count_below(event_ranks[::-1], earlier_events, ranks)
+
+    # The pairs in which a record is the event that was outlived, as in `concordance`.
+    outlived_by = first[is_event]
+    comparable[order[is_event]] += outlived_by
+    concordant[order[is_event]] += _count_below(ranks, outlived_by, event_ranks)
     return counts
 
 
@@ -105,13 +119,17 @@ def _count_below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) 
     for bit in reversed(range(int(max(ranks.max(), values.max())).bit_length())):
         is_zero = (ranks >> bit) & 1 == 0
         has_one = (values >> bit) & 1 == 1
-        zeros = numpy.concatenate([[0], is_zero.cumsum()])
+        zeros = numpy.concatenate([[0], is_zero.cumsum()])  # how many 0s precede each index
+        # If a value has a 1 in this bit, the ranks in its range that have a 0 are lower.
         lower += (zeros[ends] - zeros[starts]) * has_one
+        # Move the ranks with a 0 to the front, keeping their order. Each range follows the ranks
+        # that have its value's bit. Index `at` becomes the number of 0s before it, or, among the
+        # 1s, the number of all 0s plus that of the 1s before it.
         starts, ends = (
             numpy.where(has_one, zeros[-1] + at - zeros[at], zeros[at]) for at in (starts, ends)
         )
         ranks = numpy.concatenate([ranks[is_zero], ranks[~is_zero]])
-    lower += (ends - starts) / 2
+    lower += (ends - starts) / 2  # the ranks that remain equal the value in all bits
     return lower
 
 
@@ -121,6 +139,7 @@ def log_cumulative_hazard(score: Tensor, time: Tensor, event: Tensor, until: Ten
     [m], which is −∞ before the first event.
     """
     times, order = time.contiguous().sort()
+    # In logarithms: each event adds 1 / (the summed hazards of the records at risk at its time).
     at_risk = score[order].double().flip(0).logcumsumexp(0).flip(0)
     steps = event[order].double().log() - at_risk[torch.searchsorted(times, times)]
     sums = torch.cat([steps.new_full((1,), -math.inf), steps.logcumsumexp(0)])

@@ -30,7 +30,7 @@ class MultiLabel(Task):
     loss_name = "binary cross-entropy"
     main_metric = "accuracy"
     gives_probabilities = True
-    several_columns = "all are yes/no"
+    several_columns = "all are yes/no"  # completes "several columns can be predicted if …"
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
         return len(kinds) > 1 and set(kinds) == {"yes/no"}
@@ -62,6 +62,7 @@ class MultiLabel(Task):
         return outputs.sigmoid()
 
     def decisions(self, answers: Answers, scoring: Scoring) -> list[list[str]]:
+        """For each record, list the labels whose probability is above the threshold."""
         applies = ((values > scoring.threshold).tolist() for values in answers.values())
         return [[*compress(answers, row)] for row in zip(*applies, strict=True)]
 
@@ -71,17 +72,18 @@ class MultiLabel(Task):
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
+        """Return logits and targets [n, k] for the metrics of `gossipctl predict`."""
         rows = [[truth[name] > 0 for name in answers] for truth in truths]
         return outputs, outputs.new_tensor(rows)
 
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring
     ) -> dict[tuple[str, str], float]:
+        """Count for each label the records for which it is decided rightly."""
         sums = {}
         for name in truths[0]:
             decided = answers[name] > scoring.threshold
-            true_labels = decided.new_tensor(
-                [truth[name] > 0 for truth in truths]
-            )  # a table stores no as −1
+            # Compare with 0, because a table stores "no" as −1.
+            true_labels = decided.new_tensor([truth[name] > 0 for truth in truths])
             sums[name, "accuracy"] = float((decided == true_labels).sum())
         return sums

@@ -29,11 +29,13 @@ class Regression(Task):
     title = "regression"
     predicts = "one or more numbers; mean squared error"
     loss_name = "mean squared error"
-    several_columns = "all are numbers"
+    several_columns = "all are numbers"  # completes "several columns can be predicted if …"
+    # The learning rate and the weight penalty that `gossipd init` writes into a new job.
     drafted_rate = 0.02
     drafted_penalty = 160.0
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
+        """Accept any number of predicted columns, if all are numeric."""
         return set(kinds) == {"number"}
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
@@ -42,19 +44,25 @@ class Regression(Task):
         return functional.mse_loss(outputs, y, reduction="none").mean(-1)
 
     def main_figure(self, width: int) -> str:
+        """Name the metric that matters most: R²."""
         return "r2"
 
     def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
+        """Scale outputs and targets so that errors are in the columns' units. `typical` is not
+        added, because the same shift of both changes no metric.
+        """
         spreads = outputs.new_tensor(scoring.spreads or 1.0)
         return outputs * spreads, y * spreads
 
     def constant(self, y: Tensor, width: int) -> Tensor:
+        """Return the best output that ignores the inputs, which serves as a baseline."""
         return y.mean(0)
 
     def error_in_unit(self, loss: float, spread: float) -> tuple[str, float] | None:
         return "root mean squared error", math.sqrt(loss) * spread
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
+        """Convert outputs to the columns' units. Data that are no table have no `columns`."""
         if not columns:
             return outputs
         scaled = outputs.double()
@@ -65,6 +73,9 @@ class Regression(Task):
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
+        """Return predictions and targets [n, k] for the metrics of `gossipctl predict`. Both are in
+        the columns' units, so they come from the `answers` and not from the scaled `outputs`.
+        """
         import torch
 
         predicted = torch.stack([*answers.values()], 1)
@@ -75,6 +86,7 @@ class Regression(Task):
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring
     ) -> dict[tuple[str, str], float]:
+        """Sum each column's absolute errors over the records, for `gossipctl predict`."""
         sums = {}
         for name in truths[0]:
             true_values = answers[name].new_tensor([truth[name] for truth in truths])

@@ -20,7 +20,7 @@ GLOBAL_MOMENTUM = "momentum"  # m
 LOCAL_MOMENTUM = "local"  # m̂; while it is absent, it equals m
 MODEL_BEFORE = "before"  # the model after its last exchange
 LR_SUMS = "moved"  # the sum of η since that exchange, [n, number of fragments]
-AHEAD = "ahead."  # begins the keys that `steps_ahead` writes
+# `steps_ahead` writes further keys, which begin with "ahead.".
 
 
 class QGDSGDm(Algorithm):
@@ -125,7 +125,7 @@ class QGDSGDm(Algorithm):
 
     def _pop_ahead(self) -> Memory:
         """Remove the entries that `steps_ahead` has written from the memory, and return them."""
-        ahead = {key: kept for key, kept in self.memory.items() if key.startswith(AHEAD)}
+        ahead = {key: kept for key, kept in self.memory.items() if key.startswith("ahead.")}
         self.memory = {key: kept for key, kept in self.memory.items() if key not in ahead}
         return ahead
 
@@ -158,7 +158,7 @@ class QGDSGDm(Algorithm):
         momentum = take(memory[GLOBAL_MOMENTUM], ranges)
         before = memory[MODEL_BEFORE]
         lr_sum = float(memory[LR_SUMS][0, fragment_index])
-        if lr_sum:  # else the round had no steps
+        if lr_sum:  # else no step has moved the model
             momentum = (1 - mu) * momentum + mu * (take(before, ranges) - mixed) / lr_sum
 
         if self.fragments.count == 1:

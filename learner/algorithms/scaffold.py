@@ -310,8 +310,7 @@ class ScaffoldRound(Round):
         algorithm = self.algorithm
         memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
         is_incomplete = False
-        has_gradient = "gradient" in algorithm.memory
-        if has_gradient:
+        if "gradient" in algorithm.memory:
             trackers, limits = self._survey(mixed)
             history = self._writable_history()
             self._update(history, mixed, trackers, limits)

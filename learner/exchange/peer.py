@@ -292,10 +292,15 @@ class GossipExchange:
         if self.attacker is not None:
             senders = zip(command.senders, received, strict=True)
             self.attacker.observe({peer: dense(message, self._size) for peer, message in senders})
-        return self._outcome(sent, command, received, mixture)
+        return self._outcome(sent, command, received, mixture, averaged_count)
 
     def _outcome(
-        self, sent: Sent, command: Mix, received: Sequence[Vector], mixture: Mixture
+        self,
+        sent: Sent,
+        command: Mix,
+        received: Sequence[Vector],
+        mixture: Mixture,
+        averaged_count: int,
     ) -> Outcome:
         """Add to a round's average what the caller reports: the distance between the models, and
         the share of the judged sender.
@@ -305,7 +310,6 @@ class GossipExchange:
         accepted_rows = [row for row in range(len(received)) if row not in mixture.rejected]
         # The daemon may have named one sender, whose effect on the model is measured later
         # (`influence`). That needs a message which is in the average and was not rejected.
-        averaged_count = len(command.weights) - self._idle_sender_count(command)
         judged = None
         if command.judged in command.senders[:averaged_count]:
             judged_row = command.senders.index(command.judged)

@@ -35,7 +35,7 @@ MAX_MEMBERS = 16
 # If a round draws this fraction of a site's records, training it again gives about the same update.
 # Sampling without replacement leaves (1 − fraction) of the variance of independent draws. The exact
 # value is a guess.
-MAX_RECORDS = 0.8
+MAX_DRAWN_FRACTION = 0.8
 # The wire formats that a masked sum supports.
 WIRES = ("fp32", "bf16", "auto")
 KEY = "privacy.secure_aggregation"

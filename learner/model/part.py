@@ -3,8 +3,8 @@
 An algorithm's *message* has one or more vectors of the model's length, followed by scalars. A round
 sends all its values, or one *fragment* (a slice) of each vector, or only the trained weights. The
 part is a sequence of *fields* (`learner.job.fields`), such as the model or a scalar. A field's kind
-decides how it is encoded; an *exact* field is never rounded. A model's vector has its trained
-weights, then its frozen (*fixed*) weights, and then its buffers; `Fragments` has their numbers.
+decides how it is encoded; an *exact* field is never rounded. A model's vector ends with the
+weights that the job freezes (the *fixed* ones), and then its buffers; `Fragments` has their counts.
 
 Rules kept here:
 - `Algorithm.local` and `mix` make and read whole messages, and know nothing of parts;

@@ -6,7 +6,7 @@ own training program.
 
 The vector has up to three regions. Note that `Layout.trained` counts the frozen parameters too:
 
-    | parameters that are trained | frozen parameters | averaged buffers |
+    | other parameters            | frozen by the job | averaged buffers |
     0                             trained - fixed     trained            dimension
 
 Rules kept here:

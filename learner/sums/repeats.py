@@ -23,7 +23,7 @@ from pathlib import Path
 import msgspec
 
 from gossipd.system.files import write_whole
-from learner.job.secure_sums import MAX_RECORDS
+from learner.job.secure_sums import MAX_DRAWN_FRACTION
 from learner.job.settings import Job
 from learner.sums.masked_sum import SumFailed
 
@@ -50,8 +50,7 @@ def why_repeated(job: Job, *, records: int, drawn: int) -> str:
     `records` is this site's number of records. `drawn` is how many the round has drawn, or 0 if
     that is unknown, which also gives ''.
     """
-    # MAX_RECORDS is a fraction of the records, not a count.
-    if job.privacy.active or drawn < MAX_RECORDS * records:
+    if job.privacy.active or drawn < MAX_DRAWN_FRACTION * records:
         return ""
     return (
         f"a round draws {drawn:,} of this site's {records:,} records without noise, so training"

@@ -75,7 +75,7 @@ def _schedule_factor(settings: Optimizer, at: int, done: float) -> float:
 
 def _penalty_factors(job: Job, layout: Layout, device: torch.device) -> Tensor:
     """Return the factor of the penalty for each value of a model, float32 [d]."""
-    # The vector has the trained parameters first, which get 1. Frozen ones and buffers get 0.
+    # Parameters get 1. The vector ends with those that the job freezes and the buffers; they get 0.
     unfrozen_values = layout.trained - layout.fixed
     factors = (torch.arange(layout.dimension, device=device) < unfrozen_values).float()
     # The exceptions below write to these views of `factors`, one for each tensor.

@@ -478,8 +478,7 @@ class Relay:
                     size = source.read_into(self._buffer)
                     if size == 0:  # the end of the stream
                         break
-                    if size is None:  # there were no data after all
-                        size = 0
+                    size = size or 0  # None means that there were no data after all
                     # Copy the data out of the shared buffer before the next `await`.
                     data = memoryview(bytes(self._buffer[:size]))
                     # Wait for the bandwidth limit, and then write until nothing is left.

@@ -58,8 +58,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     round_s = result.round_s or 0.0
     partners_s = 0.0
     # `merged` is set only in the result of the merge, which is not a round.
-    is_merge = result.merged is not None
-    if not is_merge:
+    if not result.is_merge:
         wait_s = result.wait_s or 0.0
         # With overlap, this peer trains during a part of the wait, so that part is not lost.
         has_overlap = result.plan is not None and result.plan["overlap"] > 0
@@ -71,7 +70,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     progress.time_use.add(result, partners_s=partners_s, is_idle=is_idle)
     # Step 3: the moving average of the time per round, which begins with its first value. On slow
     # connections, one result can cover several rounds (`span`).
-    pace_s = round_s / (1 if is_merge else result.span)
+    pace_s = round_s / (1 if result.is_merge else result.span)
     results.pace_s += (pace_s - results.pace_s) * (SMOOTHING if results.pace_s else 1.0)
 
 

@@ -109,7 +109,7 @@ class RoundCounter:
             return True
         # Without partners, the round still counts in two cases, in which this peer is not cut off:
         # it skips a neighbour that makes no progress (STALLED), or a neighbour has completed this
-        # round already.
+        # round already. But if a neighbour is so far ahead that this peer has to jump, it does not.
         skips_partner = any(
             state.run == own_state.run and state.state == STALLED and own_state.fits(state)
             for state in view.states().values()

@@ -226,8 +226,8 @@ class RunOwners:
         # Do nothing until the run has a final model, and its owners are stored or given.
         if outcome is None:
             return
-        has_final_model = bool(outcome.shared_sha256)
-        if not has_final_model or not (outcome.owners or peers):
+        has_shared_hash = bool(outcome.shared_sha256)
+        if not has_shared_hash or not (outcome.owners or peers):
             return
         new = [Owner(peer=peer, name=self._name_of(peer)) for peer in peers]
         # Work on copies of the stored entries (`replace` without changes makes a copy). An entry's

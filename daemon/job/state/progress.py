@@ -214,7 +214,7 @@ class Ending:
     """When the run ends. Written by `early_end`, `work` and `conclusion`."""
 
     # Early stopping. Both rounds are 0 while there is no such round.
-    ends_at: int = 0  # the round in which this peer would end early
+    ends_at: int = 0  # the round in which this peer would end early, or `early_end.ABSTAINS`
     last_round: int = 0  # the round in which all peers end early, once they have agreed
     patience_off: str = ""  # why `training.patience` does not count here, '' if it does
     has_script_ended: bool = False

@@ -106,26 +106,25 @@ class SumState(Packed, frozen=True, tag="standing"):
     - `joint`: the model that the sender has.
     - `takes_part`: false if the sender joins no sum, and only gives that model to others.
     - `ready`: None while the sender trains.
-    - `members`: a digest of the ids of the group that it proposes; '' if it finds no group.
-    - `group`: a digest of these ids, their `Ready` values and the joint model; '' until the sender
-      has them all.
-    - `has_masked`: whether the sender has masked its update for `group`.
-    - `summed`: the digest of the last group whose sum it completed. It still serves its slice of
-      that sum.
+    - `ids_digest`: a digest of the ids of the group that it proposes; '' if it finds no group.
+    - `sum_digest`: a digest of these ids, their `Ready` values and the joint model; '' until the
+      sender has them all.
+    - `has_masked`: whether the sender has masked its update for that sum.
+    - `summed`: the sum digest of the last sum that it completed. It still serves its slice of it.
     """
 
     run: str
     joint: Joint
     takes_part: bool = True
     ready: Ready | None = None
-    members: str = ""
-    group: str = ""
+    ids_digest: str = ""
+    sum_digest: str = ""
     has_masked: bool = False
     summed: str = ""
 
     def __post_init__(self) -> None:
-        _check_texts(self.run, self.members, self.group, self.summed)
-        if self.has_masked and (self.ready is None or not self.group):
+        _check_texts(self.run, self.ids_digest, self.sum_digest, self.summed)
+        if self.has_masked and (self.ready is None or not self.sum_digest):
             raise ValueError("masked without a key or a group")
 
 

@@ -20,9 +20,8 @@ An undisturbed round of the members A, B and C:
    shares that it gets; the result is its *slice* of the sum. All members fetch all slices.
 5. Each member adds the sum to its model, and sends a standing with the new joint model.
 
-A group has two different digests. The *ids digest* covers only the members' ids; it is in the field
-`SumState.members`. The *sum digest* also covers the members' keys and the joint model, so it
-identifies one sum; it is in `Mask.group`, `SumState.group` and `SumState.summed`.
+A group is a sorted tuple of ids. Notes name it by two digests. Its `ids_digest` covers only the
+ids. Its `sum_digest` also covers the members' keys and the joint model, so it identifies one sum.
 
 Other words:
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
@@ -212,7 +211,7 @@ class Agreement:
         in_other_groups = [
             peer
             for peer, standing in standings.items()
-            if standing.members not in ("", ids_digest, _digest(terms_by_member[peer].hears))
+            if standing.ids_digest not in ("", ids_digest, _digest(terms_by_member[peer].hears))
         ]
         if left_out := why_left_out(self._me, terms_by_member, in_other_groups):
             return Waiting(awaited, *left_out, is_in_vain=True)
@@ -223,7 +222,7 @@ class Agreement:
             # The member is still in an earlier sum, or has the model of an earlier round.
             elif standing.has_masked or standing.joint.round < self.joint.round:
                 awaited[peer] = Awaited.CATCHES_UP
-            elif standing.members != ids_digest:
+            elif standing.ids_digest != ids_digest:
                 awaited[peer] = Awaited.AGREES
             elif standing.ready is None:
                 awaited[peer] = Awaited.TRAINS
@@ -269,7 +268,7 @@ class Agreement:
                 self._makes_progress = True
             case events.Summed(joint):
                 if self._open_sum is not None:
-                    self._summed = self._open_sum.mask.group
+                    self._summed = self._open_sum.mask.sum_digest
                     self._sitting_out.on_sum(self._open_sum.mask.members)
                 self._hold(joint)
             # The transfers or the learner have found that the open sum cannot be completed.
@@ -362,13 +361,15 @@ class Agreement:
             return Cause.GONE
         # The member has completed this sum, and has then finished or paused. It sends no heartbeats
         # any more, but it still serves its slice.
-        if standing.summed == mask.group and member.is_linked and not standing.takes_part:
+        if standing.summed == mask.sum_digest and member.is_linked and not standing.takes_part:
             return None
         # The member's heartbeats have stopped.
         if self._now >= member.heard_until:
             return Cause.SILENT if member.is_linked else Cause.GONE
         # The member has completed this sum or has masked for it, so its slice is on the way.
-        if standing.summed == mask.group or (standing.has_masked and standing.group == mask.group):
+        if standing.summed == mask.sum_digest or (
+            standing.has_masked and standing.sum_digest == mask.sum_digest
+        ):
             return None
         # The member no longer offers the key with which this peer has masked.
         if standing.ready != mask.members[peer]:
@@ -447,13 +448,14 @@ class Agreement:
         )
         sit_out = tuple(peer for peer in hears if peer in sitting_out)
         # If this peer's update would repeat, it accepts only the group of all its approved members.
-        # 0 means that it has no such condition (`GroupTerms.whole`).
+        # It then names their number, and otherwise 0.
         required_size = len(approved.members) if self._update_repeats else 0
-        # Step 3: renew the terms if they have changed. `[2:]` skips the fields `run` and `session`,
-        # which never change.
-        own_conditions = hears, heard_and_approved, sit_out, approved.smallest, required_size
-        if own_conditions != msgspec.structs.astuple(self._terms)[2:]:
-            self._terms = GroupTerms(self._run, self._session, *own_conditions)
+        min_size = approved.smallest  # the fewest approved members that a group must have
+        # Step 3: renew the terms if they have changed.
+        old = self._terms
+        conditions = hears, heard_and_approved, sit_out, min_size, required_size
+        if conditions != (old.hears, old.approved, old.sit_out, old.smallest, old.whole):
+            self._terms = GroupTerms(self._run, self._session, *conditions)
         # Step 4: search for the best group again, if any member's terms or idleness have changed.
         if (candidates := self._candidates()) != self._last_candidates:
             self._last_candidates = candidates
@@ -469,7 +471,7 @@ class Agreement:
         """
         if self._open_sum is None or member.standing is None:
             return False
-        return member.standing.summed == self._open_sum.mask.group
+        return member.standing.summed == self._open_sum.mask.sum_digest
 
     def _candidates(self) -> tuple[dict[str, GroupTerms], set[str]]:
         """Return the arguments for `best_group`: the terms of this peer and of the members that it
@@ -497,14 +499,16 @@ class Agreement:
         standings = self._standings(self._terms.hears)
         # Case 1: join a member that has masked, if this peer has the same keys for that group.
         for standing in standings.values():
-            if standing.has_masked and standing.members in self._proposals:
-                mask = self._admitted_mask(self._proposals[standing.members])
-                if mask is not None and mask.group == standing.group:
+            if standing.has_masked and standing.ids_digest in self._proposals:
+                mask = self._admitted_mask(self._proposals[standing.ids_digest])
+                if mask is not None and mask.sum_digest == standing.sum_digest:
                     return self._begin(mask)
         # Case 2: all members propose this peer's group, and no further member is about to start.
         ids_digest = _digest(self.proposed)
         others = [standings[peer] for peer in self.proposed if peer != self._me]
-        do_all_agree = all(other.members == ids_digest and not other.has_masked for other in others)
+        do_all_agree = all(
+            other.ids_digest == ids_digest and not other.has_masked for other in others
+        )
         if self._starting() or not do_all_agree:
             return []
         mask = self._admitted_mask(self.proposed)
@@ -513,7 +517,7 @@ class Agreement:
         # After a failure, a member's standing may be older than the failed sum, and the key in it
         # may have been deleted. So wait until all members report the same sum digest, which shows
         # that all have the same keys.
-        if self._failed_sum and any(other.group != mask.group for other in others):
+        if self._failed_sum and any(other.sum_digest != mask.sum_digest for other in others):
             return []
         return self._begin(mask)
 
@@ -523,12 +527,11 @@ class Agreement:
         """
         if self._offered is None or self._me not in group or len(group) > MAX_MEMBERS:
             return None
-        # This fixes the order of the ids, on which the digest depends. The loop replaces the other
-        # members' values. Each member must be linked, heard, and ready with this peer's joint
-        # model.
-        ready_by_member = dict.fromkeys(group, self._offered)
+        # Each other member must be linked, heard, and ready with this peer's joint model.
+        ready_by_member: dict[str, Ready] = {}
         for peer in group:
             if peer == self._me:
+                ready_by_member[peer] = self._offered
                 continue
             member = self._members.get(peer)
             if member is None or not member.is_linked or not member.is_heard(self._now):
@@ -597,7 +600,7 @@ class Agreement:
             self._takes_part and self._makes_progress,
             self._offered,
             ids_digest,
-            group="" if mask is None else mask.group,
+            sum_digest="" if mask is None else mask.sum_digest,
             has_masked=self._open_sum is not None,
             summed=self._summed,
         )
@@ -605,7 +608,7 @@ class Agreement:
         # is left out, which saves one message to each member.
         sent_before = self._last_sent
         terms_before, standing_before = sent_before
-        if terms_before == self._terms and self._is_announcement_unneeded(standing_before):
+        if terms_before == self._terms and self._can_mask_silently(standing_before):
             return []
         self._last_sent = (self._terms, standing)
         notes = [note for note in self._last_sent if note is not None and note not in sent_before]
@@ -619,18 +622,14 @@ class Agreement:
             notes.reverse()
         return [Send(note) for note in notes]
 
-    def _is_announcement_unneeded(self, last_sent: SumState | None) -> bool:
-        """Whether this peer need not announce that it has masked.
-
-        That is so if it has masked for the group that it last proposed, and each other member has
-        masked for that group, or will do so by itself.
-        """
+    def _can_mask_silently(self, last_sent: SumState | None) -> bool:
+        """Whether this peer has masked, and all members of its sum follow without being told."""
         if self._open_sum is None or last_sent is None or not self._makes_progress:
             return False
         mask = self._open_sum.mask
         ids_digest = _digest(tuple(mask.members))
         # The others can mask without news only if they already know this peer's key and group.
-        if (last_sent.ready, last_sent.members) != (self._offered, ids_digest):
+        if (last_sent.ready, last_sent.ids_digest) != (self._offered, ids_digest):
             return False
 
         def follows(peer: str) -> bool:
@@ -638,13 +637,15 @@ class Agreement:
             standing = self._members[peer].standing if peer in self._members else None
             if standing is None:
                 return False
-            if standing.summed == mask.group:
+            if standing.summed == mask.sum_digest:
                 return True
-            # A member that reports a sum digest and has not masked has all keys, but waits until
-            # all members report that digest, as it does after a failure (see `_mask`).
-            waits_for_all = bool(standing.group) and not standing.has_masked
-            is_same = (standing.ready, standing.members) == (mask.members[peer], ids_digest)
-            return is_same and not waits_for_all
+            if (standing.ready, standing.ids_digest) != (mask.members[peer], ids_digest):
+                return False  # it has another key, or proposes another group
+            # A member without a sum digest still lacks some keys, and masks when they arrive. One
+            # with a digest has all keys. If it has not masked yet, its last sum has failed, and it
+            # waits until every member reports that digest (see the end of `_mask`).
+            lacks_keys = not standing.sum_digest
+            return lacks_keys or standing.has_masked
 
         other_members = self._open_sum.sessions.keys()
         return all(map(follows, other_members))

@@ -180,14 +180,14 @@ class Send:
 class Mask:
     """Mask the offered update for a group, and exchange shares and slices with it.
 
-    - `group`: a digest of the group and its keys, which no other sum has.
+    - `sum_digest`: a digest of the group and its keys, which no other sum has.
     - `joint`: the model that the updates belong to.
     - `members`: each member's key and weight, sorted by id.
 
     The caller must answer with `Summed` or `Failed`, unless the effect `GiveUp` comes first.
     """
 
-    group: str
+    sum_digest: str
     joint: Joint
     members: Mapping[str, Ready]
 

@@ -123,7 +123,7 @@ class Served:
         # The blob's version is the round of the sum: one after the last completed round. Its field
         # `layout` carries the digest of the group, so that the receiver can check which sum it
         # belongs to.
-        self._open[peer, stream] = Blob(mask.joint.round + 1, mask.group, 0, data)
+        self._open[peer, stream] = Blob(mask.joint.round + 1, mask.sum_digest, 0, data)
         self._added.unpark_all()
 
 
@@ -292,7 +292,7 @@ class Incoming:
         for any group will do."""
         mask = self._mask
         # `offer.layout` is the digest of the group for which the sender has made the blob.
-        if mask is not None and offer.layout == mask.group:
+        if mask is not None and offer.layout == mask.sum_digest:
             has_slice_size = offer.size_bytes == self._sizes[len(mask.members)]
         else:
             has_slice_size = offer.size_bytes in self._sizes.values()
@@ -321,7 +321,7 @@ class Incoming:
         """Tell the agreement if a member's blobs are complete, or belong to another group."""
         if (mask := self._mask) is None:
             return
-        expected = mask.group, self._sizes[len(mask.members)]
+        expected = mask.sum_digest, self._sizes[len(mask.members)]
         offers = [offer for pieces in self._pieces.values() if (offer := pieces[peer].offer)]
         if any((offer.layout, offer.size_bytes) != expected for offer in offers):
             self._on_event(Failed((peer,)))

@@ -58,7 +58,7 @@ async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) 
     votes = [state.freezing for state in states_in_run if state.trained and state.freezing]
     if votes:
         return max((AS_RELEASED, BY_OUTPUTS), key=votes.count)
-    # No neighbour has trained. Take the old version only if a neighbour needs or uses it.
+    # No trained neighbour names a version. Take the old one only if a neighbour needs or uses it.
     has_older = any(local.overlay.version_of(peer) < FREEZING_SINCE for peer in states)
     uses_first_version = any(state.freezing == AS_RELEASED for state in states_in_run)
     return AS_RELEASED if has_older or uses_first_version else BY_OUTPUTS

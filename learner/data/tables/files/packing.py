@@ -130,7 +130,7 @@ class Packed:
             return
         with self.path.open("rb") as file, self._unpacking(file) as unpacked:
             # A file may unpack to UNPACKED_BYTES, or to EXPANSION times its size if that is more.
-            # Read as much of it as may fill UNPACKED_BYTES, and check against that limit alone.
+            # So its first UNPACKED_BYTES / EXPANSION bytes may unpack to UNPACKED_BYTES at most.
             count = 0
             while file.tell() <= UNPACKED_BYTES // EXPANSION and (
                 chunk := unpacked.read(CHUNK_BYTES)

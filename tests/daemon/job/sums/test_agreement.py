@@ -294,10 +294,10 @@ def tell(machine, name, **fields):
 def masked_machine():
     machine = machine_of_a()
     (told,) = machine.handle(events.Offered(FIRST, ready("a")), 0.0)
-    tell(machine, "b", members=told.note.members)
-    mask = tell(machine, "c", members=told.note.members)[-1]
+    tell(machine, "b", ids_digest=told.note.ids_digest)
+    mask = tell(machine, "c", ids_digest=told.note.ids_digest)[-1]
     assert isinstance(mask, Mask)
-    return machine, told.note.members, mask.group
+    return machine, told.note.ids_digest, mask.sum_digest
 
 
 def test_a_peer_does_not_follow_others_into_a_group_that_its_approval_refuses():
@@ -305,7 +305,7 @@ def test_a_peer_does_not_follow_others_into_a_group_that_its_approval_refuses():
     machine = machine_of_a(approved=("a", "b", "z"))
     effects = machine.handle(events.Offered(FIRST, ready("a")), 0.0)
     for name in "bc":
-        effects += tell(machine, name, members=members, group=group, has_masked=True)
+        effects += tell(machine, name, ids_digest=members, sum_digest=group, has_masked=True)
     assert not any(isinstance(effect, Mask) for effect in effects)
 
 
@@ -319,7 +319,7 @@ def test_after_a_failure_the_notes_from_before_it_are_not_enough():
 def test_a_member_that_reports_but_never_masks_is_given_up():
     machine, members, _ = masked_machine()
     machine.handle(events.Arrived("b"), 0.0)
-    note = SumState("r", FIRST, ready=ready("c"), members=members)
+    note = SumState("r", FIRST, ready=ready("c"), ids_digest=members)
     for now in range(1, int(FOLLOW_S)):
         assert not machine.handle(events.Received("c", note), now)
     effects = machine.handle(events.Tick(), FOLLOW_S)

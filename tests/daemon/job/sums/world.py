@@ -162,13 +162,13 @@ class Peer:
     def _give_up(self, effect):
         self.given_up.append(effect)
         if self.mask is not None:
-            self.served.discard(self.mask.group)
+            self.served.discard(self.mask.sum_digest)
         self.mask, self.kept = None, self.update if self.world.sums_again else None
         self._begin("between")
         self.later(0, self.go_on)
 
     def _publish(self, kind):
-        group = self.mask.group
+        group = self.mask.sum_digest
         self.served.add(group)
         self.inbox[group].add((kind, self.name))
         for name in sorted(self.mask.members.keys() - {self.name}):
@@ -195,7 +195,7 @@ class Peer:
     def _collect(self):
         if (mask := self.mask) is None:
             return
-        inbox = self.inbox[mask.group]
+        inbox = self.inbox[mask.sum_digest]
         if self.step == "masked" and all(("share", name) in inbox for name in mask.members):
             self._begin("sliced")
             self.later(0, lambda: self._publish("slice"))
@@ -204,9 +204,9 @@ class Peer:
                 self.arrived.add(name)
                 self.tell(events.Arrived(name))
         if self.mask is mask and self.arrived == mask.members.keys():
-            self.served = {mask.group}
-            self.world.completed.setdefault(mask.group, (self.world.now, mask))
-            digest = hashlib.sha256(mask.group.encode()).hexdigest()
+            self.served = {mask.sum_digest}
+            self.world.completed.setdefault(mask.sum_digest, (self.world.now, mask))
+            digest = hashlib.sha256(mask.sum_digest.encode()).hexdigest()
             self._hold(events.Summed(Joint(mask.joint.round + 1, 0, digest)))
 
 
@@ -328,7 +328,7 @@ class World:
         all its members have masked has reached a curious member."""
         updates, sizes = defaultdict(set), {}
         for _, mask, update, _ in self.masked:
-            updates[mask.group].add(update)
-            sizes[mask.group] = len(mask.members)
+            updates[mask.sum_digest].add(update)
+            sizes[mask.sum_digest] = len(mask.members)
         sums = {frozenset(some) for group, some in updates.items() if len(some) == sizes[group]}
         return {update for one in sums for update in one if one - {update} in sums}
