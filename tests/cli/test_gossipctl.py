@@ -138,6 +138,7 @@ COMMANDS = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("command", "method", "params", "shown"), COMMANDS)
 def test_every_command_calls_its_method_and_shows_the_answer(
     ctl, answers, data_dir, command, method, params, shown

@@ -220,6 +220,8 @@ def test_gossipd_prints_on_a_terminal_that_lacks_characters(line, tmp_path):
     assert (done.stdout + done.stderr).isascii()
 
 
+@pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.parametrize("words", [[], ["--help"], ["run", "--help"]])
 def test_the_help_of_the_laboratory_needs_no_torch(words):
     code = f"import sys, cli.gossipd\ntry: cli.gossipd.main(['lab', *{words}])\nexcept SystemExit:"

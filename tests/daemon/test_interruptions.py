@@ -33,6 +33,7 @@ def endless(small_job):
 # Errors.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "error",
     [
@@ -67,6 +68,7 @@ async def test_an_error_of_one_peer_does_not_stop_the_others(peers, endless):
             await peer.until(lambda peer=peer: peer.progress.position.round > at + 3, 60)
 
 
+@pytest.mark.long
 async def test_after_repeated_errors_the_delay_grows(peers, endless):
     async with peers() as start:
         one = await start("a")
@@ -218,6 +220,7 @@ async def test_the_job_of_a_single_peer_ends_as_finished(peers, small_job):
         assert not one.saw("train.finished_alone")
 
 
+@pytest.mark.long
 async def test_a_job_ends_as_finished_alone_if_no_other_peer_was_mixed(peers, small_job):
     async with peers() as start:
         one, other = await start("a"), await start("b")

@@ -376,6 +376,7 @@ async def test_a_block_survives_a_restart_of_the_daemon(peers, small_job):
         assert one.local.view.state(two[0].id) is None
 
 
+@pytest.mark.long
 async def test_a_blocked_peers_job_is_ignored(peers, small_job):
     async with peers() as start:
         one, other = await start("a"), await start("b")
@@ -387,6 +388,7 @@ async def test_a_blocked_peers_job_is_ignored(peers, small_job):
         assert one.job.board.posted is None
 
 
+@pytest.mark.long
 async def test_a_block_does_not_stop_training_if_min_peers_is_all_peers(peers, small_job):
     async with peers() as start:
         job = robust(small_job, rounds=100_000, min_peers=2)

@@ -83,6 +83,7 @@ async def test_a_run_of_a_release_keeps_its_preparation(peers, job, saved_by, ro
             assert loaded_with(a) == [a.progress.to_json()["preparation"]] == [version]
 
 
+@pytest.mark.long
 async def test_the_owner_is_asked_about_a_run_of_two_releases(peers, job):
     both = ("10f101a", "0396abb")
     run = await trained_by_releases(peers, job, saved_by="0396abb", rounds_by=both)
@@ -96,6 +97,7 @@ async def test_the_owner_is_asked_about_a_run_of_two_releases(peers, job):
         assert loaded_with(a)[-1] == 1
 
 
+@pytest.mark.long
 async def test_the_owner_is_not_asked_if_the_answer_makes_no_difference(peers, small_job):
     both = ("10f101a", "0396abb")
     await trained_by_releases(peers, small_job, saved_by="0396abb", rounds_by=both)

@@ -57,6 +57,7 @@ def rested(peer):
     return [command.rests for command in peer.learner.commands if isinstance(command, RunLocal)]
 
 
+@pytest.mark.long
 async def test_a_job_for_private_data_waits_for_the_owner(peers, small_job, own_data):
     async with peers() as start:
         a = await start("a", job=small_job)
@@ -75,6 +76,7 @@ async def test_a_job_for_private_data_waits_for_the_owner(peers, small_job, own_
         await b.until(lambda: b.learners)  # the approval is remembered
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("approve", "source", "waits"),
     [("never", True, False), ("private-data", False, False), ("always", False, True)],
@@ -261,6 +263,7 @@ async def test_a_job_without_approval_gets_no_model_of_private_data(peers, small
         assert not b.saw("train.continued")
 
 
+@pytest.mark.long
 async def test_what_the_owner_declares_counts_for_the_run_too(peers, private_job):
     alone = dataclasses.replace(private_job.training, min_peers=1)
     async with peers() as start:
@@ -340,6 +343,7 @@ def spent(peer):
     peer.store.add_private_steps(PrivateSteps("0-x", 1.0, 0.5, 100))
 
 
+@pytest.mark.long
 async def test_jobs_that_train_at_the_same_time_share_the_owners_limit(peers, private_job):
     alone = dataclasses.replace(private_job.training, min_peers=1)
     first = dataclasses.replace(private_job, name="first", training=alone)

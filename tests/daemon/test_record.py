@@ -257,6 +257,7 @@ async def test_a_model_that_is_imported_after_the_end_gets_no_record(peers, tmp_
         assert (await b.call("job.record"))["contributions"]["sites"] == before["sites"]
 
 
+@pytest.mark.long
 @pytest.mark.study
 async def test_exact_numbers_leave_only_if_the_job_tells_them_anyway(peers, tmp_path):
     job = dataclasses.replace(JOB, algorithm=Algorithm(name="dpsgd"))

@@ -350,6 +350,7 @@ async def test_a_site_survives_renewal_a_new_key_and_the_member_table(peers, job
         await until_roster([again], Budapest="away")
 
 
+@pytest.mark.long
 async def test_a_member_takes_a_site_later_and_keeps_its_role(peers, job, monkeypatch):
     async def enrol(tcp, ticket, key):
         registrar = a.node.registrar

@@ -55,6 +55,7 @@ async def test_continuing_is_bit_identical_to_an_uninterrupted_run(peers, small_
         assert two.model().equal(straight)
 
 
+@pytest.mark.long
 async def test_a_finished_job_submitted_again_is_finished_and_says_how_to_continue(
     peers, small_job
 ):
@@ -83,6 +84,7 @@ async def test_if_the_earlier_runs_newest_checkpoint_is_damaged_the_older_one_is
         assert await submitted(one, training(small_job, rounds=9)) == [7, 8, 9]
 
 
+@pytest.mark.long
 async def test_a_checkpoint_folder_that_was_moved_away_is_not_continued(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)

@@ -27,6 +27,7 @@ async def linked(one, two):
     await one.until(lambda: two.id in one.overlay.links)
 
 
+@pytest.mark.long
 async def test_scripts_start_from_the_weights_of_one_peer_and_stay_together(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -161,6 +162,7 @@ async def test_the_job_ends_when_all_scripts_have_ended(peers):
         assert one.model().tolist() == two.model().tolist()
 
 
+@pytest.mark.long
 async def test_scripts_that_do_the_same_work_are_told(peers, capsys):
     async with peers() as start:
         one, two = await start("a"), await start("b")

@@ -19,6 +19,7 @@ async def sent(peer):
     return {entry.what: entry for entry in peer.store.sent(0, 100)}
 
 
+@pytest.mark.long
 async def test_a_model_that_is_fetched_before_the_mixing_is_on_record_with_its_round(
     peers, small_job
 ):

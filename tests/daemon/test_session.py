@@ -202,6 +202,7 @@ async def test_a_joining_peer_starts_from_its_neighbours_and_is_not_mixed_before
         assert all(event.data["neighbours"] <= 1 for event in early)
 
 
+@pytest.mark.long
 async def test_a_peer_that_joins_a_finished_network_takes_its_model_and_is_finished(
     peers, small_job
 ):
@@ -332,6 +333,7 @@ async def test_stop_saves_and_start_continues_from_the_checkpoint(peers, small_j
         assert len(one.learners) == 2
 
 
+@pytest.mark.long
 async def test_a_restarted_peer_keeps_its_job_part_and_round(peers, small_job):
     async with peers() as start:
         one = await start("a", peer_id=A, job=training(small_job, rounds=5))
@@ -366,6 +368,7 @@ async def test_a_dead_learner_restarts_from_its_checkpoint_and_links_stay(peers,
         assert distance(*two) < 1e-4
 
 
+@pytest.mark.long
 async def test_the_death_of_an_idle_learner_is_noticed(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -522,6 +525,7 @@ async def test_a_submitted_job_replaces_the_job_everywhere(peers, small_job):
         assert distance(three[0], three[2]) < 1e-4
 
 
+@pytest.mark.long
 async def test_a_starting_learner_does_not_announce_the_last_jobs_layout(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -603,6 +607,7 @@ async def test_an_imported_model_replaces_the_model_between_two_rounds(peers, sm
         await one.until_state("finished")
 
 
+@pytest.mark.long
 async def test_an_import_waits_for_the_end_of_the_round(peers, small_job, tmp_path):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=8))
@@ -614,6 +619,7 @@ async def test_an_import_waits_for_the_end_of_the_round(peers, small_job, tmp_pa
         assert kinds[kinds.index(Import) - 1] is not RunLocal
 
 
+@pytest.mark.long
 async def test_a_model_of_another_layout_is_refused_and_training_continues(
     peers, small_job, tmp_path
 ):
@@ -628,6 +634,7 @@ async def test_a_model_of_another_layout_is_refused_and_training_continues(
         assert not one.saw("model.imported")
 
 
+@pytest.mark.long
 async def test_a_joining_peer_refuses_an_import_until_it_has_its_first_model(
     peers, small_job, tmp_path
 ):
@@ -698,6 +705,7 @@ async def test_an_unreadable_job_is_reported_and_ignored(peers):
         assert one.job.board.posted is None
 
 
+@pytest.mark.long
 async def test_a_submitted_job_starts_the_learner_once(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -743,6 +751,7 @@ async def test_if_all_parts_are_taken_the_reason_says_what_to_do(peers, small_jo
         assert two.saw("train.failed")[0]["kind"] == "data"
 
 
+@pytest.mark.long
 async def test_a_configured_part_is_used_and_an_invalid_one_refused(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job, data={"part": "3/3"})
@@ -817,6 +826,7 @@ async def test_a_daemon_without_a_learner_does_not_train(peers, small_job):
         assert (observer.progress.state, observer.learners) == ("off", [])
 
 
+@pytest.mark.long
 async def test_after_a_lost_link_the_states_are_sent_again(peers, small_job):
     async with peers() as start:
         one, two = await start("a", job=small_job), await start("b")

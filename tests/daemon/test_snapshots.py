@@ -90,6 +90,7 @@ async def test_a_used_ticket_is_cancelled_and_a_new_one_stays(peers):
         assert len(await founder.call("network.tickets")) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("change", ["block", "token", "allow"])
 async def test_a_lost_decision_shows_even_after_a_newer_mark(peers, change):
     async with peers() as start:

@@ -162,6 +162,7 @@ async def test_a_founder_who_has_withdrawn_can_let_the_others_go_on(peers, job):
         assert len(north.learners) == learners
 
 
+@pytest.mark.long
 async def test_it_works_without_a_daemon(peers, job, tmp_path_factory):
     async with peers(certified=True) as start:
         north, south = await founded(start, job, "South")

@@ -69,6 +69,7 @@ def test_a_class_that_an_owner_lacks_keeps_its_number(job, owners):
     assert north.y_test.tolist() == south.y_test.tolist()
 
 
+@pytest.mark.long
 def test_folders_are_not_written_over(owners, make_folders):
     with pytest.raises(FileExistsError):
         make_folders.write(owners)

@@ -192,6 +192,7 @@ def test_what_is_no_client_is_refused(given, words):
 
 
 @pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.process
 def test_neither_flower_nor_torch_is_imported():
     code = """

@@ -276,6 +276,7 @@ def test_a_jump_of_the_learning_rate_is_no_accident(learner, training):
     script.ended()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("frozen_by", ["rate", "group", "requires_grad"])
 def test_unfreezing_a_layer_that_is_exchanged_already_is_no_accident(learner, training, frozen_by):
     def train():

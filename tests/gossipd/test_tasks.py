@@ -140,6 +140,7 @@ def test_a_new_task_trains_and_predicts(waits, tmp_path):
     assert [*map(float, first.split(",")[2:])] == pytest.approx(np.load(waits)["y"][0])
 
 
+@pytest.mark.long
 def test_a_new_task_is_compared_by_its_loss(waits, tmp_path):
     """The joint model has the true weights, and the owner only 4 records."""
     data = {"source": f"npz:{waits}", "target": "rate"}

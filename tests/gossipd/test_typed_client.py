@@ -56,6 +56,8 @@ def test_the_client_and_its_types_need_only_the_standard_library():
     assert "gossipd.api.study" in modules_after("import gossipd.daemon, gossipd.api.calls", "-S")
 
 
+@pytest.mark.long
+@pytest.mark.cold
 def test_the_help_of_gossipctl_loads_no_types():
     modules = modules_after("import cli.gossipctl; cli.gossipctl.parser()")
     assert {name for name in modules if name.startswith("gossipd.api.")} <= {"gossipd.api.releases"}

@@ -382,6 +382,7 @@ def test_gtadam_keeps_its_moment_estimates_at_a_restart():
     assert all(torch.equal(algorithm.memory[key], before[key]) for key in algorithm.memory)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["d2", "exact-diffusion", "gt-nsgdm"])
 def test_local_work_can_be_repeated_before_mixing(name):
     """A learner may crash between local work and mixing, and resume from a checkpoint."""
@@ -453,6 +454,7 @@ def test_push_sum_finds_the_right_optimum_on_a_directed_graph(weighting):
     assert float((x - other).norm(dim=1).min()) > 0.9
 
 
+@pytest.mark.long
 def test_plain_averaging_on_a_directed_graph_is_biased():
     problem = Quadratics.random(5)
     rows = PUSH / PUSH.sum(1, keepdim=True)  # row-stochastic, as plain averaging needs

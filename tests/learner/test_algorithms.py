@@ -91,6 +91,7 @@ def test_which_algorithms_keep_a_sum():
 # Messages.
 
 
+@pytest.mark.long
 @each
 def test_a_message_has_the_announced_length_and_its_own_memory(name, few_samples):
     algorithm = together(name, few_samples)
@@ -185,6 +186,7 @@ def test_memory_tensors_are_never_changed_in_place(name, few_samples):
             assert same(shallow, deep), (round, work)
 
 
+@pytest.mark.long
 @each
 def test_state_tensors_do_not_share_storage(name, few_samples):
     """safetensors refuses to write such tensors, and a checkpoint may be saved at any time."""

@@ -87,6 +87,7 @@ def test_mixing_equals_w_times_x(ready, small_job):
     torch.testing.assert_close(torch.stack([model_of(learner) for learner in two]), w @ sent)
 
 
+@pytest.mark.long
 def test_peers_start_from_the_same_model_and_train_together(ready, small_job):
     three = [ready(small_job, part) for part in range(3)]
     assert torch.equal(model_of(three[0]), model_of(three[2]))
@@ -153,6 +154,7 @@ def test_long_work_pauses_between_batches_for_commands_in_looks(ready, small_job
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["dpsgd", "qg-dsgdm", "noloco", "gt"])
 def test_a_round_saved_in_the_middle_is_continued(ready, configure, small_job, monkeypatch, name):
     job = dataclasses.replace(
@@ -411,6 +413,7 @@ def test_an_import_drops_the_local_work_of_the_current_round(ready, small_job, t
     assert isinstance(mix(learner, 1, 1.0, [], torch.empty(0)), messages.Failed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("change", "kind"),
     [

@@ -21,6 +21,7 @@ def test_what_the_code_of_a_job_prints_is_not_taken_for_the_answer():
 
 
 @pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.parametrize(
     ("code", "kind", "message"),
     [

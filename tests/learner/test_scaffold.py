@@ -102,6 +102,7 @@ def test_the_work_in_place_has_the_bits_of_local_and_mix_and_leaves_a_saved_stat
     )
 
 
+@pytest.mark.long
 def test_with_a_delay_it_beats_dpsgd_and_resumes_with_the_same_bits():
     problem = Quadratics.random(5)
     plain, corrected, resumed = (

@@ -56,6 +56,7 @@ def test_a_worker_process_trains_and_mixes_and_exits_when_its_channel_closes(
 
 
 @pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.posix("the test passes a socket by its descriptor")
 def test_a_worker_exits_when_its_parent_dies_although_its_channel_is_open():
     """A parent process starts a worker, prints its id and is killed; the test keeps the channel

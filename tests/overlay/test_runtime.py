@@ -727,6 +727,7 @@ def test_two_trackers_have_no_data_link(run_cluster, memory):
 # Leaving and crashing.
 
 
+@pytest.mark.long
 def test_all_peers_learn_that_a_member_left(run_cluster, memory):
     async def scenario(cluster):
         peers = await cluster.grow(5)
@@ -829,6 +830,7 @@ def misbehaved_peers(cluster, peer):
     return [data["peer"] for _, data in cluster.peers[peer].listener.kinds("peer.misbehaved")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "nonsense",
     [
@@ -1035,6 +1037,7 @@ def test_a_new_connection_replaces_the_oldest_one_in_the_handshake(run_cluster, 
     run_cluster(scenario)
 
 
+@pytest.mark.long
 def test_idle_connections_do_not_block_new_peers(run_cluster, three_slots, memory):
     async def keep_dialling(cluster, target):
         while True:

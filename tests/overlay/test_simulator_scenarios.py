@@ -102,6 +102,7 @@ def test_healthy_peers_stay_alive_while_half_are_interrupted(scenario, seed):
     assert report["healed_s"] <= 15.0, report
 
 
+@pytest.mark.long
 def test_packet_loss_causes_no_false_deaths():
     report = simulated("kill", fraction=0.1, latency="wan", loss=0.02)
     assert report["false_deaths"] == 0, report

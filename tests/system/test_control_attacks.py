@@ -66,6 +66,7 @@ def control(tmp_path_factory):
 
 
 @pytest.mark.long
+@pytest.mark.cold
 def test_a_cross_site_post_is_refused(control):
     """What a page may send without asking, and what it may send after it rebound its name; with
     the right token, so that only the check in question stands in the way."""
@@ -150,6 +151,7 @@ def test_gossipctl_with_the_read_only_token_reads_and_is_not_allowed_to_stop(con
     assert control.is_well()
 
 
+@pytest.mark.long
 def test_tokens_are_the_owners_alone_and_in_no_log_status_or_event(control):
     shown = [control.peer.log, json.dumps(control.peer.events(""))]
     shown += [json.dumps(control.peer.call(method)) for method in ("node.info", "node.status")]

@@ -195,6 +195,7 @@ def answer_to(peer, data, *, tls=None, most=1000):
 
 
 @pytest.mark.long
+@pytest.mark.cold
 def test_a_tracker_runs_where_torch_is_not_installed(tmp_path):
     code = (
         "import sys\n"

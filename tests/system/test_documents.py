@@ -59,6 +59,7 @@ def source_of(words):
 
 
 @pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.parametrize("command", sorted({c for text in TEXTS.values() for c in mentioned(text)}))
 def test_every_command_in_a_sentence_exists_with_its_options(command):
     """Many of them run for minutes: they are only asked for their help, and programs that load

@@ -73,6 +73,7 @@ def test_four_daemons_learn_in_spite_of_a_fifth_that_lies(network):
 
 
 @pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.parametrize(
     ("flags", "words"),
     [

@@ -89,6 +89,7 @@ def test_a_script_that_fails_before_its_first_turn_is_not_started_again(tmp_path
 
 
 @pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.posix("SIGTERM")
 def test_gossipd_run_ends_with_its_script_and_takes_the_daemon_along(tmp_path):
     (tmp_path / "learner.py").write_text("raise SystemExit('this module is the user’s own')")

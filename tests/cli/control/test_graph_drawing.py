@@ -35,6 +35,7 @@ def test_a_picture_is_drawn(topology_answer, tmp_path, directed):
     assert (tmp_path / "graph.png").read_bytes().startswith(b"\x89PNG")
 
 
+@pytest.mark.long
 def test_a_picture_that_cannot_be_written_says_so(topology_answer, tmp_path):
     pytest.importorskip("matplotlib")
     with pytest.raises(ControlError, match="cannot write") as caught:

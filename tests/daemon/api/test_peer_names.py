@@ -51,6 +51,7 @@ async def test_a_name_of_two_machines_excludes_neither_until_one_is_revoked(peer
         assert await ann.call("train.block", peer="bob") == {"peer": new.id, "blocked": True}
 
 
+@pytest.mark.long
 async def test_average_takes_the_live_one_of_two_machines_with_one_name(peers):
     async with peers(certified=True) as start:
         ann, _, new = await with_bob_set_up_anew(start)

@@ -133,6 +133,7 @@ async def test_the_grace_begins_anew_with_a_new_quorum_and_leaves_time_for_the_s
         assert (mean.why, mean.peers) == (None, ["a", "c"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ahead", [0, 1])
 async def test_peers_without_learners_get_over_a_lost_link(peers, ahead):
     cuts = []

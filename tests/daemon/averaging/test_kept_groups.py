@@ -110,6 +110,7 @@ async def test_two_groups_with_one_key_find_each_other_after_a_cut(peers):
     assert len(set(numbers)) == 1
 
 
+@pytest.mark.long
 async def test_the_kept_group_obeys_each_calls_limits(peers):
     async with peers() as start:
         a, b, c = await members(start, ABC)
@@ -168,6 +169,7 @@ async def test_a_program_with_an_older_checkpoint_is_told_and_can_follow(peers):
     assert (mean.number, mean.value[0]) == (42, 5)
 
 
+@pytest.mark.long
 async def test_a_wrong_number_harms_only_its_caller(peers):
     async with peers() as start:
         a, b, c = await members(start, ABC)
@@ -194,6 +196,7 @@ async def test_a_refused_tensor_leaves_the_others_offers_open(peers):
     assert (mean.why, mean.took_s < 0.1) == (None, True)
 
 
+@pytest.mark.long
 async def test_an_offer_may_overtake_the_end_of_the_first_mean(peers, monkeypatch):
     send = Partners.send
     put, delayed = trio.open_memory_channel(1000)

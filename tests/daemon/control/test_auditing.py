@@ -28,6 +28,7 @@ def log(tmp_path):
     return tmp_path / audit.FILE
 
 
+@pytest.mark.long
 async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
     tmp_path, monkeypatch
 ):

@@ -371,6 +371,8 @@ def test_any_json_gets_a_valid_answer(value):
     check_responses(trio.run(answer, json.dumps(value), METHODS))
 
 
+@pytest.mark.long
+@pytest.mark.cold
 def test_a_slow_checker_of_formats_is_not_loaded_but_stays_importable(tmp_path):
     (tmp_path / "rfc3987_syntax.py").write_text("print('loaded')\nis_valid_syntax = None")
     code = "import daemon.control.jsonrpc; print('started'); import rfc3987_syntax"

@@ -55,6 +55,7 @@ def two_jobs(peers, small_job):
     return start
 
 
+@pytest.mark.long
 async def test_an_earlier_runs_model_and_metrics_are_there_while_another_job_trains(
     two_jobs, tmp_path
 ):

@@ -68,6 +68,7 @@ def test_an_object_cannot_be_compared():
         facts({}, tokenizer=object())
 
 
+@pytest.mark.long
 def test_a_script_that_replaces_another_has_to_agree_with_it(learner, training, folder):
     """Also after a restart of the learner."""
 

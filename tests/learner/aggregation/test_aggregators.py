@@ -140,6 +140,7 @@ def test_an_aggregator_changes_no_input_and_has_no_state(name):
     assert torch.equal(torch.random.get_rng_state(), state)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1e30, 3e38])
 @pytest.mark.parametrize("name", RULES)
 def test_huge_rows_give_finite_results(name, size):
@@ -194,6 +195,7 @@ def test_mda_finds_the_lexicographically_first_subset_of_least_diameter(n, f, se
     torch.testing.assert_close(selecting.MDA(f)(rows), expected)
 
 
+@pytest.mark.long
 @settings(max_examples=40, deadline=None)
 @given(n=st.integers(1, 9), f=st.integers(0, 4), seed=st.integers(0, 10**6))
 def test_smea_finds_the_least_spread(n, f, seed):

@@ -202,6 +202,7 @@ def test_balance_follows_its_parameters(round, gamma, kappa, alpha):
     assert len(counted) > 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", WHOLE)
 @settings(max_examples=20, deadline=None)
 @given(count=st.integers(0, 9), liars=st.integers(1, 6), seed=st.integers(0, 10**6))

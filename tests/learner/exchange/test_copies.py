@@ -141,6 +141,7 @@ def test_a_round_that_is_repeated_does_not_add_changes_twice(three):
     assert torch.equal(three.learners["a"]._session._exchange.copies._theirs["b"][1].values, once)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("what", ["nan", "places", "no copy"])
 def test_invalid_changes_are_left_out_and_the_copy_is_deleted(three, what):
     three.play()

@@ -87,6 +87,7 @@ def test_harm_is_also_found_with_the_default_algorithm():
     assert judged(shuffled, algorithm="qg-dsgdm").verdict == HARMS
 
 
+@pytest.mark.long
 def test_few_samples_or_rounds_say_nothing():
     assert judged(shuffled, samples=3).verdict == UNSURE
     assert judged(shuffled, rounds=2).verdict == UNSURE

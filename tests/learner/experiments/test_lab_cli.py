@@ -228,6 +228,7 @@ def test_all_files_are_checked_before_the_first_runs(queue, call):
     assert last == "nothing has run; correct b.toml, c.toml, d.toml, e.toml, f.toml"
 
 
+@pytest.mark.long
 def test_an_experiment_that_fails_does_not_lose_the_others(queue, call):
     files = queue(a="", b="job.partition.parts = 4000", c="")
     status, text, complaints = call("run", *files, "--quiet")

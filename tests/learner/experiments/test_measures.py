@@ -54,6 +54,7 @@ def test_distances_of_labels(measured, evaluator):
     assert measured["label_distance"][2] == pytest.approx(float((own - everybody).abs().sum()))
 
 
+@pytest.mark.long
 def test_the_accuracies_of_all_classes_make_up_that_of_the_client(measured, evaluator):
     _, y = evaluator.samples(limit=2000)
     shares = torch.bincount(y, minlength=10) / len(y)

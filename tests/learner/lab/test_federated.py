@@ -43,6 +43,7 @@ def by_hand(job, dataset, parts, rounds):
     return model
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stacked", [True, False])
 def test_federated_averaging_equals_fedavg(skewed, server, data_of, monkeypatch, stacked):
     if not stacked:

@@ -221,6 +221,7 @@ def test_the_same_seed_gives_the_same_results(make_job, attack):
     assert not torch.equal(another.models, one.models)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("liars", [Liars(), Liars("SignFlipping"), Liars(each=3, peers=(1,))])
 def test_without_attackers_the_results_do_not_change(make_job, liars):
     job = make_job()
@@ -337,6 +338,7 @@ def test_explicit_weights_allow_attackers_in_the_graph(make_job):
     assert outcome.rounds[-1].peers == [0, 1, 3, 4, 5]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("algorithm", ["gt", "gtadam", "d2"])
 def test_gradient_tracking_can_be_run_with_attackers(make_job, algorithm):
     job = make_job(algorithm=algorithm, optimizer={"lr": 0.01})

@@ -68,6 +68,7 @@ def job_with(**robust):
     return job_from_table(table | {"robust": robust}, source="test")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["Flip", "ForgedFlip", "flip"])
 def test_an_own_attack_acts_as_the_built_in_one(name):
     own, built_in = (

@@ -43,6 +43,7 @@ def test_a_job_need_not_state_a_trait_that_the_base_class_gained_later(make_job)
     assert torch.equal(found, run(make_job(algorithm="dgd")).models)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("changes", "message"),
     [

@@ -39,6 +39,7 @@ def planned(make_job):
     return make
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("topology", GRAPHS)
 def test_an_exchange_keeps_the_mean_and_sends_about_its_bits(planned, topology):
     peers = build(planned(topology))

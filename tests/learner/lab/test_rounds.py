@@ -236,6 +236,7 @@ def test_the_trackers_sum_to_the_gradients_of_the_present_peers(
         torch.testing.assert_close(*sums, rtol=1e-4, atol=1e-5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("conditions", [CHURN, MESSY], ids=["churn", "losses"])
 def test_push_sum_preserves_the_mass(make_job, lockstep, conditions):
     job = make_job(algorithm="sgp", gossip={"topology": "exponential"})

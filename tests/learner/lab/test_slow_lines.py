@@ -105,6 +105,7 @@ def test_without_slow_peers_nothing_changes(make_job, name):
     assert torch.equal(play(plain, 5).x, play(other, 5).x)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "changes",
     [

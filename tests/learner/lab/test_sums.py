@@ -143,6 +143,7 @@ def test_a_slow_line_costs_time_only(secure):
     assert torch.equal(fast.x, slow.x)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("changes", "given", "words"),
     [

@@ -159,6 +159,7 @@ def test_the_attempts_work_without_confinement(tried):
 
 
 @pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.parametrize("level", [1, 2, 3, 5, 6])
 def test_every_version_of_landlock_allows_only_ordinary_work(tried, level, monkeypatch):
     statements = READING | MODES | EMPTYING | OF_FILE_SYSTEMS | OTHERS | ORDINARY
@@ -167,6 +168,8 @@ def test_every_version_of_landlock_allows_only_ordinary_work(tried, level, monke
     assert not_prevented() == ()
 
 
+@pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.parametrize(("level", "has_filters"), [(0, True), (1, False), (2, False), (3, False)])
 def test_what_a_system_cannot_prevent_is_named(tried, level, has_filters, monkeypatch):
     kinds = {
@@ -245,6 +248,7 @@ def test_it_has_neither_the_variables_nor_the_capabilities_of_its_owner(code, mo
     assert permitted & ~confinement.KEPT_CAPABILITIES == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("entry", "has_modules"), [("", False), (".", True), ("../work", True)])
 def test_the_working_directory_gives_modules_at_most(
     code, tmp_path, monkeypatch, entry, has_modules

@@ -18,6 +18,7 @@ def updates_of(members, values, bits=32):
     return updates, [update.term(str(at)) for at, update in enumerate(updates)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("bits", [16, 32])
 @pytest.mark.parametrize(
     ("members", "values", "exact"),

@@ -198,6 +198,7 @@ def test_a_round_that_draws_about_all_records_says_that_it_would_repeat(members,
     assert ("would give about the same update" in member.offer.repeats) == repeats
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["discard", "crash", "submitted again"])
 def test_a_repeated_update_is_masked_for_the_same_members_only(members, way):
     job = secure_job(training=WHOLE)
@@ -218,6 +219,7 @@ def test_a_repeated_update_is_masked_for_the_same_members_only(members, way):
 # What other members send.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("change", "problem"),
     [
@@ -240,6 +242,7 @@ def test_a_bad_term_fails_the_round_and_the_next_one_works(members, change, prob
     run_round(group, 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("other", ["run", "joint model", "size", "count"])
 def test_shares_of_another_sum_fail_the_round(members, other):
     group = members(secure_job())

@@ -167,6 +167,7 @@ def test_gradients_change_no_weights_and_apply_takes_a_step(make_trainer):
 # State.
 
 
+@pytest.mark.long
 @each_optimizer
 def test_a_restored_run_is_bit_identical_to_an_uninterrupted_one(make_trainer, optimizer):
     straight, resumed = make_trainer(optimizer), make_trainer(optimizer)

@@ -130,6 +130,7 @@ def test_trackers_are_linked_and_take_no_place_among_the_learners(make_world):
         assert peer.machine.links & ids == alone.peers[peer.number].machine.links
 
 
+@pytest.mark.long
 def test_after_convergence_a_quiet_minute_holds_nothing_but_heartbeats(grown):
     world = grown(12)
     world.run(60.0)
@@ -178,6 +179,7 @@ def test_half_of_all_killed_at_once_are_known_and_the_rest_is_linked(grown):
     assert world.run_until(world.converged, 15.0) is not None, world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(2, 0), (3, 1), (8, 2), (20, 3)])
 def test_silence_is_found_within_five_seconds(grown, count, seed):
     world = grown(count, seed=seed)
@@ -643,6 +645,7 @@ def test_a_healed_cut_makes_nobody_report_a_death_on_its_own_side(make_world, se
 # Going for good, and coming back.
 
 
+@pytest.mark.long
 def test_all_members_together_dial_one_that_left_as_often_as_a_single_one_would(make_world):
     world = make_world(seed=2).settled(12)
     world.leave(5)
@@ -669,6 +672,7 @@ def test_a_restarted_peer_is_not_taken_for_its_ghost(make_world, down_s):
     assert late == [], world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [3, 4, 7, 8, 16])
 @pytest.mark.parametrize("refused", [True, False])
 def test_one_liar_about_everybody_kills_nobody(make_world, count, refused):

@@ -36,6 +36,7 @@ def relays(world, number):
     return {numbers[relay] for relay in world.peers[number].machine.table.me.relays}
 
 
+@pytest.mark.long
 def test_hidden_peers_announce_two_others_and_are_linked_through_them(homes):
     world = homes(3, 9)
     assert world.converged(), world

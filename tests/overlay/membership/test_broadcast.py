@@ -95,6 +95,7 @@ def fully_seen(id_of, number):
     return Accusation(id_of(number), LAST, id_of(0), True, SIGNATURE)
 
 
+@pytest.mark.long
 @given(
     sizes=st.lists(st.integers(0, MAX_ADDRESSES), max_size=40),
     fates=st.integers(0, 300),
@@ -186,6 +187,7 @@ def test_without_news_there_is_no_page():
     assert pages([]) == []
 
 
+@pytest.mark.long
 @given(
     name=st.text(st.characters(codec="utf-8"), max_size=MAX_NAME).filter(str.isprintable),
     addresses=st.lists(

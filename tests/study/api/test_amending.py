@@ -12,6 +12,7 @@ from gossipd_study.api.steps import next_version
 from tests.study.api.page_sites import SETTLE_S, open_study_fixture, ward  # noqa: F401
 
 
+@pytest.mark.long
 async def test_a_discarded_amendment_changes_nothing(open_study):
     async with open_study() as study:
         north = await study.found("North", "South")
@@ -38,6 +39,7 @@ async def test_misspelt_sites_are_renamed_and_lose_their_invitations(open_study)
         assert len(await north.peer.node.registrar.tickets()) == 1
 
 
+@pytest.mark.long
 async def test_the_page_does_not_lift_an_operators_requirement(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", "West", secure_aggregation=True)

@@ -153,6 +153,7 @@ async def test_a_file_that_does_not_tell_its_notation_asks_for_it(peers):
         assert found["rows"][0] == ["7.499", "yes"]
 
 
+@pytest.mark.long
 async def test_a_study_of_pictures_reads_no_settings_in_their_folder(peers):
     async with peers(certified=True) as start:
         a = await start("a")
@@ -204,6 +205,7 @@ async def test_a_pasted_mail_shows_the_study_and_keeps_its_ticket(peers, monkeyp
         assert not [*steps_of(b.node).uploads.folder.glob("*/*")]
 
 
+@pytest.mark.long
 async def test_a_file_in_the_studys_unit_gets_no_factor_of_an_earlier_file(peers):
     async with peers(certified=True) as start:
         await founder(start)
@@ -362,6 +364,7 @@ async def test_a_site_without_a_column_is_told_that_the_regression_leaves_it_out
         study_run(b.job).answer = {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("form", "risk"),
     [

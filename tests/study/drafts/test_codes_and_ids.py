@@ -129,6 +129,7 @@ def test_the_job_does_not_quote_a_heap_of_few_patients(table):
     assert "312" not in as_toml(drafts)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("day", ["1900-01-01", "1970-01-01"])
 def test_a_heap_of_dates_is_a_question(table, day):
     coded = table(seen=[*[day] * 12, *DATES[12:]], age=AGES, died=DIED)
@@ -140,6 +141,7 @@ def test_a_heap_of_dates_is_a_question(table, day):
     assert f"{day} (12 rows)" in str(fit(coded, job_columns(answered)).notes[0])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("source", ["seen", "left"])
 def test_a_real_day_ends_the_question_also_in_a_time(table, source):
     days = {"seen": DATES, "left": (DATES.astype("datetime64[D]") + 1000 + AGES).astype(str)}
@@ -295,6 +297,7 @@ def test_a_space_between_thousands_is_read(table, space, mark, delimiter):
     assert fit(spaced, job_columns(drafted(spaced))).values["x"].tolist() == amounts.tolist()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("other", ["1", "1.5", "1,5"])
 @pytest.mark.parametrize(
     "bands",

@@ -125,6 +125,7 @@ def test_what_the_dictionary_marks_is_used_only_if_named_and_is_never_listed(dra
     assert "Example" not in text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("others", "options", "is_input"),
     [

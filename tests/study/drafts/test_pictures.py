@@ -121,6 +121,7 @@ def test_an_export_reads_pictures_beside_other_columns_as_training_did(tmp_path)
     assert f"NOT READABLE: {PATHS[3]}" in checked(source, job)[1]
 
 
+@pytest.mark.long
 def test_labels_in_one_cell():
     lists = ["Effusion|Mass", "Mass", "", "effusion"] * 6
     job = drafted(source := table(file=PATHS, findings=lists), "findings", classes=["Hernia"])
@@ -147,6 +148,7 @@ def test_pictures_that_are_not_found_are_counted():
         assert f"{lost} of 24 pictures are not found" in said
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("ending", "why"),
     [
@@ -261,6 +263,7 @@ def test_a_table_does_without_its_pictures_if_the_default_base_is_not_available(
         drafted(table(file=PATHS, label=CLASSES), "label", base="")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("least", [10, 100])
 def test_a_founder_trains_on_dark_colour_pictures_with_a_note(tmp_path, monkeypatch, least):
     monkeypatch.setattr("learner.data.disk.brightness.has_deep_colour", lambda image: True)

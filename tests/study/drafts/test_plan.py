@@ -143,6 +143,7 @@ def test_bands_days_and_codes_are_told_apart(draft, heading, cells, kind):
     assert draft({heading: cells}).data.columns[heading]["kind"] == kind
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tick", ["Y", "yes", "1", "x"])
 def test_a_checkbox_is_asked_about_and_the_answer_holds_at_partners(draft, notes, tmp_path, tick):
     draft({"copd": [tick, "", ""]})

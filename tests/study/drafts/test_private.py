@@ -79,6 +79,7 @@ def test_a_study_with_masked_sums_is_accepted(tmp_path):
     assert job.optimizer == drafted(ward(tmp_path), owners=4, rows=1000)[0].optimizer
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("rows", "owners"), [(1, 1), (10**12, 2), (10**6, 10_000)])
 @pytest.mark.parametrize("epsilon", [0.1, 100.0])
 def test_extreme_studies_get_a_valid_job(tmp_path, rows, owners, epsilon):

@@ -57,6 +57,7 @@ def test_a_cell_that_may_mean_an_amount_is_a_question(table, cell):
         assert not drafted(table(cell), own)["age"].unread_amounts
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cell", [">89", "≥90", "<5", "unknown", "haemolysed", "NA", "7..5"])
 def test_limits_and_missing_values_are_no_question(table, cell):
     assert not drafted(table(cell))["age"].unread_amounts

@@ -429,6 +429,7 @@ def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_parts):
         ask(ward, tmp_path / "new.csv", text)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("end", "step"), [("first", 1), ("last", -1)])
 @pytest.mark.parametrize("order", [list, sorted])
 def test_a_unit_that_changes_within_a_table_is_named(ward, tmp_path, end, step, order):
@@ -488,6 +489,7 @@ def test_a_long_table_has_its_dates_in_one_order(tmp_path, in_parts):
     assert table.columns["day"].counts == {"2024-02-01": 100, "2024-02-13": 100}
 
 
+@pytest.mark.long
 def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_parts, monkeypatch):
     whole = ask(ward, tmp_path / "new.csv", long_table())
     in_parts()
@@ -502,6 +504,7 @@ def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_par
     assert found["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"], abs=0.05)
 
 
+@pytest.mark.long
 def test_the_file_has_all_answers_or_stays_as_it_was(ward, tmp_path, in_parts):
     in_parts()
     unknown = {f"line_{n}": f"{n},50,no," for n in range(2, 200)}
@@ -521,6 +524,7 @@ def test_the_file_has_all_answers_or_stays_as_it_was(ward, tmp_path, in_parts):
     assert output.read_bytes() == (tmp_path / "expected.csv").read_bytes()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("rare", "usual"), [("50.5", "41.125"), ("#DIV/0!", "41")])
 def test_one_rare_cell_means_the_same_in_a_long_table(ward, tmp_path, monkeypatch, rare, usual):
     rows = [f"{rare if n == 17 else usual};no;{n},5" for n in range(500)]

@@ -78,6 +78,7 @@ def predicted(model, table):
     return pandas.DataFrame(gossipd.load(model.file).predict(table))
 
 
+@pytest.mark.long
 def test_two_classes_under_other_headings_and_codes(tmp_path):
     model = model_of(tmp_path, STATUS)
     table = ward(1)
@@ -118,6 +119,7 @@ def test_three_classes(tmp_path):
     assert numpy.mean(areas) == pytest.approx(expected)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("never_negative", [False, True])
 def test_numbers(tmp_path, never_negative):
     model = model_of(tmp_path, {"days": DAYS | {"never_negative": never_negative}})

@@ -127,6 +127,7 @@ async def test_a_notice_has_little_of_the_result_and_earlier_releases_read_it(pe
             assert private not in told(a)
 
 
+@pytest.mark.long
 async def test_figures_of_too_few_records_stay_at_home(peers, small_job):
     cases = [
         (RESULT | {"records": 9}, None, "rests on 9 records or groups, and"),

@@ -20,6 +20,7 @@ def trial(folder, further, **settings):
     return data, answer(folder, data, "cox", columns=ARM, table_one=True, curves=True, **settings)
 
 
+@pytest.mark.long
 def test_unlisted_arms_that_are_small_at_every_site_stay_apart(tmp_path):
     position = np.arange(240) % 80
     data, result = trial(tmp_path, {"A": position < 9, "B": position > 70}, compare="arm")

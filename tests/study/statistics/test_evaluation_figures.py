@@ -106,6 +106,7 @@ def test_the_interval_is_delongs_and_follows_groups_and_the_dependence_of_folds(
     assert width(unstable.figures["auroc"]) == pytest.approx(2**0.5 * usual, rel=0.02)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "factor"), [("loss", 2), ("log_loss", 2), ("auroc", 1)])
 def test_a_cross_validated_loss_has_twice_the_variance_also_if_models_seem_stable(name, factor):
     usual = width(evaluated(*yes_no()).figures[name])

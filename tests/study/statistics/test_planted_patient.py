@@ -54,6 +54,7 @@ def test_no_site_can_work_out_the_planted_patient(tmp_path, seed):
     assert not leaks_of(seed, tmp_path, LIMIT), world_of(seed).kind
 
 
+@pytest.mark.long
 def test_the_search_finds_the_patient_if_the_owners_have_no_limit(tmp_path):
     assert {"weight follows from Table 1", "weight is in a total"} <= leaks_of(0, tmp_path, 0)
     assert "weight follows from Table 1" in leaks_of(1, tmp_path, 0)

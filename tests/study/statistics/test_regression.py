@@ -115,6 +115,7 @@ def test_separation_gets_firths_correction(tmp_path, ward, sites):
     assert_agrees(found, names, *logistic(x, data["ill"], firth=True), rel=1e-5)
 
 
+@pytest.mark.long
 def test_complete_separation_has_finite_estimates(tmp_path):
     data = cohort()
     found = answer(tmp_path, data | {"ill": (data["age"] > 60) * 1})
@@ -176,6 +177,7 @@ def test_robust_errors_do_not_collapse_under_separation(tmp_path, ward):
     assert all(r.standard_error >= u.standard_error for r, u in zip(robust, usual, strict=True))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["logistic", "cox"])
 def test_a_regression_needs_enough_events(tmp_path, kind):
     few, enough = (cohort() | {"ill": (np.arange(240) % every == 0) * 1} for every in (24, 15))

@@ -219,6 +219,7 @@ def test_few_events_in_an_arm_are_withheld_with_the_crude_estimate(tmp_path):
     assert "statistics.least_records" in text_of(result)
 
 
+@pytest.mark.long
 def test_numbers_can_be_arms_and_either_value_the_event(tmp_path):
     data = trial()
     usual = compared(tmp_path, data).regression[0]

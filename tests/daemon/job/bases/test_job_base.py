@@ -225,6 +225,7 @@ async def test_a_missing_library_is_said_before_the_download(
         await b.until(lambda: b.learners)
 
 
+@pytest.mark.long
 async def test_a_copy_that_is_damaged_or_deleted_is_fetched_again(peers, owner, base, job_on):
     async with peers() as start:
         await owner(start, "a", job=job_on(base))

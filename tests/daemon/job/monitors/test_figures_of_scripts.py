@@ -29,6 +29,7 @@ def script_of(peer, start, *, gives_outputs, **options):
     return Script(peer.config.data_dir, model, evaluate=evaluate, **options)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("gives_outputs", "chosen_on"), [(True, OTHER), (False, SAME)])
 async def test_a_scripts_best_model_says_on_which_records_it_was_chosen(
     peers, tmp_path, gives_outputs, chosen_on

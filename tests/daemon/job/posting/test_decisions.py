@@ -61,6 +61,7 @@ async def test_allowed_code_is_used_at_once_and_after_a_restart(peers, small_job
         assert "gossipctl allow" in str(owner.job.board.posted.refused)
 
 
+@pytest.mark.long
 async def test_the_reason_of_a_failure_stays_while_it_is_tried_again(peers, small_job):
     """Also for the other members, who read it from the first failure on."""
     async with peers() as start:

@@ -96,6 +96,7 @@ async def test_reasons_of_shared_data(peers, small_job, changes, code):
         assert training(other.job).state == "problem"
 
 
+@pytest.mark.long
 async def test_only_the_author_of_a_job_is_told_who_is_slow(peers, small_job):
     async with peers() as start:
         # Long rounds, because the end of a round replaces the reason that is set here.

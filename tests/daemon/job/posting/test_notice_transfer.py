@@ -79,6 +79,7 @@ async def test_a_link_to_a_node_with_ten_thousand_notices_stays_up(peers, versio
         assert bool(heard(b, NoticeOffer)) == (version == 20)
 
 
+@pytest.mark.long
 async def test_a_notice_arrives_once_from_several_neighbours_and_over_new_links(peers):
     async with peers() as start:
         start.network.one_way_s = 0.05

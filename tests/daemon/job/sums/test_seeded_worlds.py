@@ -85,6 +85,7 @@ def check(world):
     assert not world.exposed()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_a_world_ends_with_one_model_and_exposes_no_update(seed):
     world, faults = live(seed)

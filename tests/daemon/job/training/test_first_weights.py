@@ -41,6 +41,7 @@ async def final_value(peer, script):
     return script.ended().model["w"][0].item()
 
 
+@pytest.mark.long
 async def test_a_founder_that_attaches_later_gives_its_weights(peers, network, capsys):
     async with peers() as start:
         founder, other = await network(start)
@@ -88,6 +89,7 @@ async def test_without_the_founders_script_the_lowest_id_counts(
         assert other.progress.start.first_weights == f"those of {lowest.config.node.name}"
 
 
+@pytest.mark.long
 async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, monkeypatch, capsys):
     monkeypatch.setattr(first_weights, "FOUNDER_S", 0.0)
     async with peers() as start:
@@ -102,6 +104,7 @@ async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, mo
         assert f"replaced by {whose}" in capsys.readouterr().err
 
 
+@pytest.mark.long
 async def test_of_two_different_models_the_founders_stays(peers, network):
     async with peers() as start:
         founder, other = await network(start)
@@ -114,6 +117,7 @@ async def test_of_two_different_models_the_founders_stays(peers, network):
         right.steps = 0
 
 
+@pytest.mark.long
 async def test_the_first_round_waits_for_a_neighbour_that_fetches_the_weights(peers, network):
     async with peers() as start:
         founder, other = await network(start, late_s=0.0)
@@ -177,6 +181,7 @@ async def test_a_long_fetch_of_the_first_weights_is_waited_for(
             assert peer.saw("train.round")[0]["mixed"] == 1
 
 
+@pytest.mark.long
 async def test_a_peer_that_has_the_first_weights_does_not_fetch_them(peers, network, capsys):
     async with peers() as start:
         founder, other = await network(start, late_s=5.0)

@@ -10,6 +10,7 @@ from learner.data.held_out import history
 from learner.job.settings import Data
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("preparation", [0, 3])
 def test_a_growing_table_keeps_its_sides_and_the_change_is_told(ward, preparation):
     rows = ward.rows(300)

@@ -230,6 +230,7 @@ def test_half_of_the_groups_choose_unless_they_are_too_few():
     assert not len(choosing(y[:0]))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_private", [False, True])
 def test_in_a_private_job_one_record_moves_no_other(tmp_path, is_private):
     """Otherwise chance is corrected for small classes, which ε does not allow."""

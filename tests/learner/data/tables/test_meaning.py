@@ -138,6 +138,7 @@ def test_other_codes_are_refused_and_the_owners_answer_gives_the_founders_inputs
     assert np.array_equal(samples(found).x, samples(fit(table({"x": founder}), wanted)).x)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("founder", "partner"),
     [

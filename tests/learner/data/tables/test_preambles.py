@@ -29,6 +29,7 @@ def written(tmp_path, lines, separator):
 
 
 @pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.parametrize("separator", [",", ";", "\t", "xlsx"])
 @pytest.mark.parametrize("preamble", PREAMBLES)
 def test_the_header_is_the_line_that_fits_the_rows_below_it(tmp_path, preamble, separator):
@@ -54,6 +55,7 @@ def test_a_record_without_numbers_is_no_header(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.cold
 @pytest.mark.parametrize("separator", [",", "xlsx"])
 @pytest.mark.parametrize(
     "odd_lines",
