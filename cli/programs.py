@@ -38,6 +38,8 @@ def ask_about(folder: Path, question: Question[Answer]) -> Answer:
     Code that comes with the job runs confined. Raises ControlError, also if this machine's sandbox
     is weaker than the sandbox of the daemon's machine, for which the owner has approved the code.
     """
+    # The daemon has written about.json. Its "reach" is null for a job without code, and its
+    # "not_prevented" lists the gaps in the sandbox of the daemon's machine.
     about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
     limits = about.get("reach")
     # What this machine's sandbox cannot keep code from doing.

@@ -59,6 +59,8 @@ def local_data_dir(target: Target, arguments: argparse.Namespace) -> Path | None
     """Return the data directory of the target's daemon; None if it is not known to be on this
     machine."""
     folder = data_dir_of(arguments.data_dir)
+    # The folder is the daemon's if the user has named it, or if the target's socket lies in it.
+    # --socket overrides a folder that only the environment names.
     is_named = arguments.data_dir or (os.environ.get("GOSSIPD_DATA_DIR") and not arguments.socket)
     has_socket = target.socket_path.absolute() == folder.absolute() / "control.sock"
     is_meant = not target.url and (is_named or has_socket)

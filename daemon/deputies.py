@@ -3,14 +3,14 @@ machine.
 
 The *founder* is the member that created the network. It holds the private key of the network's
 certificate *authority*, with which members are admitted. A deputy gets that key in a *notice*, a
-signed message that all members pass on. `node` is the whole running daemon.
+signed message that all members pass on. With the key, it can later certify itself as a founder
+(`Credentials.take_over`), so no member has to be invited again. `node` is the whole running daemon.
 
 Rules kept here:
 - the founder encrypts the key for each deputy. A deputy that is away gets it later, from any
   member;
 - a deputy checks that the key is its network's key, keeps it in `deputy.key` (mode 0600), and tells
   all members;
-- a deputy that takes over certifies itself as a founder. No member has to be invited again;
 - a key cannot be taken back: a peer that has had it can certify members until the network ends.
 """
 

@@ -62,6 +62,8 @@ async def keep_members(node: Node) -> None:
     began = trio.current_time()
     while True:
         await trio.sleep(SAVE_MEMBERS_S)
+        # `keeper` stores the member table. If the clock was wrong at the start, it has held back
+        # the members whose certificates seemed invalid. Add them once they are valid.
         if node.signer is not None and (now_valid := node.keeper.returned(node.signer)):
             log.info("%d members have valid certificates now: the clock was set", len(now_valid))
             node.overlay.remember(now_valid)

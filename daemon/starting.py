@@ -18,7 +18,9 @@ from daemon.storage.store import Store
 from gossipd.system.machine import allow_open_files
 
 MANY_FILES = 65_536
-# At each start, a peer's SWIM incarnation rises by a random step up to this size.
+# A peer's *incarnation* is the version number of its entry in the member table, as in SWIM. At each
+# start, it rises by a random step up to this size. So two daemons with copies of one data directory
+# get different incarnations, and notice each other.
 MAX_INCARNATION_STEP = 100
 
 

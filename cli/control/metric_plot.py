@@ -76,6 +76,8 @@ def draw(histories: Sequence[History], wanted: Sequence[str] = ()) -> Figure:
     labels = [_legend_label(history.label) for history in histories]
     columns = min(len(names), PANELS_IN_ROW)
     rows = math.ceil(len(names) / columns)
+    # One legend lies below the panels. It gets as many columns as fit into their width, and more if
+    # a column would exceed MAX_LEGEND_LINES. The figure then grows to hold it.
     label_inches = 1 + CHARACTER_INCHES * max(map(len, labels))
     legend_columns = max(
         math.ceil(len(labels) / MAX_LEGEND_LINES),
@@ -103,6 +105,8 @@ def draw(histories: Sequence[History], wanted: Sequence[str] = ()) -> Figure:
                 linestyle=DASHES[number // COLOURS],
                 marker="." if len(points) <= MAX_DOTS else "",
             )
+    # Each panel has a line for every run, empty if the run lacks the metric. So the lines of the
+    # first panel match the labels.
     lines = figure.axes[0].get_lines()
     figure.legend(lines, labels, loc="outside lower center", ncols=legend_columns, frameon=False)
     return figure

@@ -147,8 +147,9 @@ def _pass_signals_on(script: subprocess.Popen[bytes], marker: Path, launcher: La
     has not.
     """
     signals = launcher.signals
-    handled = 0
+    handled = 0  # `signals` grows meanwhile; its first `handled` entries have reached the script
     while script.poll() is None or handled < len(signals):
+        # A witness can die only once, so each signal needs a new one, started before it comes.
         with _witness() as witness:
             while script.poll() is None and handled == len(signals):
                 time.sleep(POLL_S)

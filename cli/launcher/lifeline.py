@@ -6,6 +6,10 @@ The launcher holds one lock, and its daemon holds the other. The operating syste
 however its process ends. So the daemon waits for the launcher's lock, and saves and stops as soon
 as it gets it. The locks also tell the next launcher whether a running daemon is an orphan, whose
 end it must wait for, or a daemon that it can use.
+
+The launcher's lock is exclusive, so there is only one launcher. Processes that only wait for it or
+test it ask for a shared lock, so that they do not take each other for a launcher. The daemon's lock
+is shared, so a test for it must ask for an exclusive one.
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@ here.
 
 A peer sees only its neighbours, and the topology may give it different partners in each round. So:
 
-- a new partner counts as having joined only if the round had at least as many neighbours as there
-  are known partners. Otherwise the partners may just rotate, and it may have trained with others
-  all the time;
+- a new partner counts as having joined only if the round had at least as many partners as this peer
+  has met so far. Otherwise the partners may just rotate, and the new one may have trained with
+  others all the time;
 - a partner counts as having left only if its state or its departure from the network says so, and
   the run continues without it.
 """
@@ -29,6 +29,8 @@ class Partners:
         """Take note of a round. Returns the ids of the peers that have joined in it."""
         is_first = not self.round
         self.round = metrics["round"]
+        # "weights" has the peers whose models were mixed in, and "exchanged" those of completed
+        # exchanges that took several rounds. "neighbours" is the number of the round's partners.
         peers = [*(metrics.get("weights") or ()), *(metrics.get("exchanged") or ())]
         new_peers = sorted(set(peers) - set(self._last_rounds))
         self._last_rounds |= dict.fromkeys(peers, self.round)
@@ -39,7 +41,7 @@ class Partners:
         """Forget and return the partners that have left, each with the round of its last exchange.
 
         A partner in `absent` has left once a round has ended without it, or if this peer
-        `is_waiting`.
+        `is_waiting`, because its round number does not rise then.
         """
         departed = {
             peer: last_round

@@ -9,7 +9,13 @@ A second thread is for jobs with secure aggregation (`sums`). There, the owner a
 members that *count* as partners in a sum. The thread asks about members that the job needs and that
 have joined after the approval.
 
-In this module, `answer` is what the API's method `job.show` returns.
+In this module, `answer` is what the API's method `job.show` returns. These of its keys matter:
+- "unapproved": why the job waits for the owner; empty if it does not;
+- "data_change": a change of the owner's records, which needs an approval too. The records may
+  change again during the question; `with_further_change` then returns a new answer to ask about;
+- "lower_threshold": the job's request to share statistics of fewer records than the owner allows;
+- "is_added": the job computes sums over all sites' records, and its last version may have lacked
+  this site.
 """
 
 from __future__ import annotations
@@ -109,6 +115,8 @@ def _watch_members(target: Target, approves: bool, asks: bool) -> None:
     when the network's founder starts with a job. So a restart with the same flags approves no new
     member.
     """
+    # The event "circle.lacks" says that the sums need members that the owner has not approved.
+    # `runs` has the run of each such event that left something to approve.
     runs: list[str] = []
     for _ in follow(target, prefix="circle.lacks", since=0):
         with TERMINAL:
@@ -154,6 +162,7 @@ def _unseen_members(answer: ShownJob) -> dict[str, Any]:
 def _ask(target: Target, answer: ShownJob) -> None:
     reply = ask_owner(target, answer, _answer)
     if reply in (*YES, *LATER):
+        # Name what the owner was shown, so that the approval covers no later change.
         arguments = what_was_read(answer) | ask_about_threshold(answer, _answer)
         _approve(target, answer, arguments | ({"later": True} if reply in LATER else {}))
         if changed := with_further_change(target, answer):

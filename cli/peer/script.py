@@ -112,6 +112,7 @@ def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, 
     if arguments.set:
         variables[SET] = json.dumps(arguments.set)
     if arguments.fresh:
+        # --fresh asks for a new run in place of the present one, which the job's version names.
         variables[FRESH] = str(daemon.call("job.show")["version"])
     return variables
 
@@ -139,7 +140,8 @@ def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: 
     `waits` is set if the daemon ends with this command. Then wait until the other sites have their
     totals, or until a signal comes.
 
-    Returns whether the job has nothing else to do, because it computes only totals.
+    Returns whether the job has nothing else to do, because it computes only totals. Also returns
+    True if a call to the daemon fails.
     """
     # The job's section [statistics]. Its key "script" says that the script computes totals, and
     # "only" that the job trains no model.

@@ -7,6 +7,12 @@ The *template* is the job as its owner submitted it. A script then *plans* what 
 open, such as the length of the run, and the daemon *chooses* the keys of [algorithm] that are left
 open. So the network's job may differ from the file that it was made from. An *experiment* is a
 series of runs that a script makes from one template.
+
+`submit_job` tells three cases apart:
+- the job equals the template that this daemon has stored: nothing is submitted;
+- the daemon does not know the file exactly, because another member or an earlier release has
+  submitted it: the current run goes on if its job could have been made from this file;
+- otherwise, the job is submitted.
 """
 
 from __future__ import annotations
@@ -43,7 +49,9 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
         daemon.call("job.submit", job=as_submitted(job))
         return
     template = shown.get("template")  # only if this peer has submitted the job
-    length = shown.get("written_length")  # older daemons lack the key
+    # What the job's file said about the length of the run. "is_assumed" is true if an earlier
+    # release has posted the job without storing that. Older daemons lack the key.
+    length = shown.get("written_length")
     if template == as_submitted(job):
         return
     # Whether the daemon knows exactly what the job's file said, so that the comparison above is
@@ -64,6 +72,8 @@ def _may_be_file_of(shown: ShownJob, job: Job) -> bool:
     """Return whether the network's job may have been made from `job`, by another member or by an
     earlier release. If so, its run must not be disturbed.
     """
+    # A job whose exchanges are compressed by a plan cannot come from a file that neither asks for a
+    # plan nor leaves that choice to gossipd.
     if shown.get("has_plan") and not (job.leaves_plan or job.plan.is_named):
         return False
     if (table := shown.get("template")) is not None:
@@ -93,6 +103,8 @@ def _as_planned(job: Job, shown: ShownJob) -> Job:
     current = _network_job(shown)
     job = with_length_of(job, current, open_length_keys(job))
     weighting = current.algorithm.weighting  # a Flower client sets this key
+    # Keep the current weighting only if a script has set it: neither the file nor the daemon.
+    # `algorithm_keys` lists the keys of [algorithm] that the file sets; None means all.
     is_written = job.algorithm_keys is None or WEIGHTING in job.algorithm_keys
     is_chosen = WEIGHTING in shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing
     if is_written or is_chosen or weighting == job.algorithm.weighting:

@@ -50,5 +50,7 @@ def _is_link_wanted(node: Node, target: str) -> bool:
         return not overlay.all_links and not is_relay
     if target in overlay.all_links or node.is_revoked(target) or not overlay.table.get(target):
         return False
+    # `graph.wanted` has the members that should be neighbours of this peer. A dead member is
+    # reported too, because gossipd keeps dialling it.
     is_needed = target in overlay.table.relays or target in overlay.graph.wanted
     return is_needed or overlay.table.state(target) is State.DEAD

@@ -40,6 +40,10 @@ MAX_DIGITS = 18
 class TensorBody(Upload):
     """Reads the safetensors file of a request, from its body or from shared memory, and sends the
     answer in the same way. `size_bytes` is the file's size.
+
+    Call `read_into` for the file's header, then `read_values` once, and then `answer`. The base
+    class reads the HTTP body: its `read_into` fills a buffer with the next bytes, and its `finish`
+    reads the end of the request.
     """
 
     def __init__(self, scope: dict[str, Any], receive: Receive) -> None:

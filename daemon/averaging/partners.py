@@ -24,7 +24,8 @@ from daemon.job.state.topics import AVERAGES
 from overlay.runtime import Overlay
 from overlay.topology.mixing_graph import Choice
 
-# This is also how long a late caller that is no regular neighbour can still learn that it is late.
+# How long a peer stays a user after its last call. A caller that is late for a mean learns so over
+# a link, and only users and regular neighbours have one.
 LINKED_S = 3600.0
 # Four groups of the largest size. Each further user would cost all other users a link.
 MAX_USERS = 64
@@ -41,6 +42,7 @@ class Partners:
         self.overlay = overlay
         self.local = local
         self._notices = notices
+        # The members to which this peer has asked for links, each with the Trio time since when.
         self._wanted_since: dict[str, float] = {}
 
     def users(self) -> set[str]:
@@ -50,13 +52,17 @@ class Partners:
 
     def follow(self, *, is_in_use: bool) -> None:
         """Update this peer's notice and the links that it asks for. `is_in_use` says whether this
-        peer counts as a user.
+        peer counts as a user. Call this whenever that or the users may have changed.
+
+        With more than MAX_USERS users, the links that were asked for stay as they are.
         """
         self._notices.publish(AVERAGES, is_in_use)
         wanted = frozenset(self.users() if is_in_use else ())
         if wanted != self._wanted_since.keys() and len(wanted) <= MAX_USERS:
             now = trio.current_time()
             self._wanted_since = {peer: self._wanted_since.get(peer, now) for peer in wanted}
+            # The overlay keeps the links of each job's graph. So the users are registered like a
+            # job with a complete graph. An empty set removes that job.
             self.overlay.set_job(AVERAGES.name, Choice("complete"), wanted)
 
     def admitted(self, peers: Iterable[str], named: frozenset[str] | None) -> set[str]:

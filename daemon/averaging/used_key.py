@@ -6,7 +6,8 @@ messages.
 
 The members of a key's last mean are its *kept group*. A call waits only for them, and for the
 members that have called since. If no other member has called, the members skip the usual agreement
-on a group: each only sends an *offer* to sum with the kept group again (`callers`).
+on a group: each only sends an *offer* to sum with the kept group again. The module
+`daemon.averaging.callers` runs both the agreement and this shortcut.
 """
 
 from __future__ import annotations
@@ -38,12 +39,15 @@ class UsedKey:
         if number > self.number:
             self.number = number
             self.group = None if group is None else frozenset(group)
+            # Only offers from the new kept group can still be used.
             for peer in self.offers.keys() - (self.group or ()):
                 del self.offers[peer]
 
     def on_note(self, peer: str, note: AverageStep | AverageAgain, *, has_call: bool) -> None:
         """Record a note from an admitted member. It may arrive before this peer calls; `has_call`
         is true if this peer's call is open.
+
+        An `AverageAgain` is an offer. An `AverageStep` wraps a note of the usual agreement.
         """
         if note.is_calling:
             self.callers.add(peer)

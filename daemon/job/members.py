@@ -103,6 +103,7 @@ def members_of(reports: Reports, network: Network, *, before: Members, now: floa
     may_return = reports.trained - ended - reports.withdrawals.keys()
     away = {peer for peer in may_return if not network.is_live(peer)}
     interrupted = away | with_code(*INTERRUPTIONS).intersection(others)
+    # A member that only waits for its script, or for its owner's approval, is still `expected`.
     will_not_train = left_out - with_code(reasons.NO_SCRIPT, reasons.APPROVAL)
     return Members(
         # A silent member is presumed ready, unless it has given a reason for not training.

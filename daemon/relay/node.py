@@ -47,7 +47,13 @@ class NoRegistrar:
 
 
 class RelayNode:
-    """Implements the overlay's Host and Listener, and `daemon.identity.renewal.Renewing`."""
+    """A relay's stand-in for the daemon's `Node`. It implements three interfaces:
+
+    - the overlay's `Host`: `listener` and `registrar`;
+    - the overlay's `Listener`, which gets its callbacks: the methods from `report` to `provide`;
+    - `daemon.identity.renewal.Renewing`, with which the relay's certificate is renewed: the other
+      attributes and methods. `keeper` stores the member table.
+    """
 
     def __init__(
         self,
@@ -72,6 +78,7 @@ class RelayNode:
         return self
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
+        """Log an event."""
         level = logging.WARNING if kind in WARNINGS else logging.INFO
         if kind.startswith("link."):
             level = logging.DEBUG
@@ -86,12 +93,14 @@ class RelayNode:
         """Do nothing: a relay has nothing to tell a new neighbour."""
 
     def may_change_network(self) -> bool:
+        """Never leave this network for that of a peer that the relay dials."""
         return False
 
     def network_adopted(self, network_id: str) -> None:
         """Do nothing, because a relay's certificate determines its network."""
 
     async def provide(self, peer: str, want: Want) -> NoReturn:
+        """Refuse a neighbour's request for a large payload, such as a model."""
         raise FetchFailed("this member only relays")
 
     def use_certificate(self) -> None:
@@ -105,4 +114,5 @@ class RelayNode:
         return peer in self.overlay.table.revocations
 
     def restart(self) -> None:
+        """Note that the key was replaced, after which the old certificate is not renewed."""
         self.wants_restart = True

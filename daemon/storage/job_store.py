@@ -20,7 +20,16 @@ T = TypeVar("T")
 
 
 class JobStore(Protocol):
-    """The methods of `Store` that a job uses. `Store` documents them."""
+    """The methods of `Store` that a job uses.
+
+    - `in_thread` runs one of the other methods in a thread, one call at a time.
+    - `get`, `put`, `notices` and `put_notices` are separate for each job (see `PrefixedStore`).
+    - `runs` names the runs with metrics, and `add_rounds` stores the metrics of rounds. `rounds`
+      reads a range of them, `overview` about `points` evenly spread ones, and
+      `first_and_last_round` both ends. Their parameter `job` is the name of a run.
+    - `sent_in_run` says what each peer was sent.
+    - `add_private_steps` and `private_steps` count the steps of differentially private training.
+    """
 
     async def in_thread(self, call: Callable[..., T], *args: Any) -> T: ...
     def get(self, key: str, default: str = "") -> str: ...

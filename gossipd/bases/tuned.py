@@ -41,6 +41,7 @@ class Tuned(nn.Module):
     def forward(self, x: Tensor) -> Any:
         if not self._texts:
             return self.head(self._run(x))
+        # Replace each text's token ids by its features, and keep the columns between the texts.
         parts = []
         done = 0
         for start in self._texts:
@@ -50,9 +51,11 @@ class Tuned(nn.Module):
 
     def _features(self, tokens: Tensor) -> Tensor:
         """Compute the features of one text in each row. A missing text is all zeros, and gets
-        features of zeros. The body reads only one token of such a text.
+        features of zeros.
         """
         has_text = tokens.any(1, keepdim=True)
+        # The body would read the zeros of a missing text as TOKENS tokens. To save that work, all
+        # but the first become padding. Multiplying by `has_text` then discards the result.
         is_read = has_text | (torch.arange(TOKENS, device=tokens.device) == 0)
         return self._run(tokens.masked_fill(~is_read, PADDING)) * has_text
 

@@ -30,7 +30,11 @@ _AMOUNT = re.compile(r"^[\d.,]+\s*")  # a number in a denominator: ml/min/1.73 m
 
 
 def is_unit(text: str) -> bool:
-    """Whether a text is a unit of measurement."""
+    """Whether a text is a unit of measurement.
+
+    The text is split at slashes, numeric factors are dropped, and each remaining part must be a
+    known unit. "ml/min/1.73 m2" has the parts ml, min and m2, and "10^9/l" has only l.
+    """
     spelled = _POWER.sub("", unicodedata.normalize("NFKC", text).casefold().strip())
     numerator, *denominators = (part.strip() for part in re.split(r"/| per ", spelled))
     parts = [*filter(None, [numerator]), *(_AMOUNT.sub("", part) for part in denominators)]

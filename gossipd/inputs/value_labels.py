@@ -17,10 +17,12 @@ from gossipd.inputs.columns import Columns, folded, matched, number, yes_or_no
 
 def values_by_label(column: Mapping[str, Any]) -> dict[str, str]:
     """Map each unambiguous label of a column to its value. `column` is an entry of the job's
-    `data.columns`, and the keys are normalized by `folded`.
+    `data.columns`, and the keys are normalized by `folded`, which ignores case and outer spaces.
     """
     labels = column.get("labels", {})
     kind = column.get("kind", "number")
+    # A label is ambiguous if it equals another label or one of the column's `values`, or if `read`
+    # can parse it as a cell, like the label "2". `read` returns None if it cannot.
     counts = Counter(map(folded, [*labels.values(), *column.get("values", ())]))
     read = yes_or_no if kind == "yes/no" else number
     return {

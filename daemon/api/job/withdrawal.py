@@ -2,8 +2,7 @@
 owner can also have gossipd's copies of the data deleted (`copies`).
 
 Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- the *owner* is the person or organization that runs a peer;
+- a *secure sum* adds the members' masked model updates, so that only the sum is revealed;
 - a *record* is one example in the data, such as a table's row;
 - *totals* are sums over the records of all sites, from which a study computes its statistics;
 - a *site* is an institution that takes part, and a *study* is a job among such sites.
@@ -100,6 +99,7 @@ async def _end_participation(node: Node, job: LocalJob, kind: str, *, delete: bo
     }
     if is_exposed:
         answer |= {"warning": LEAVING, "page_warning": EXPOSED}
+    # `last_group` names the sites with which this peer last computed totals, if it has.
     elif job.extension.last_group():
         answer |= {"warning": IN_TOTALS, "page_warning": IN_TOTALS}
     return answer

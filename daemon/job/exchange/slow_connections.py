@@ -20,7 +20,8 @@ class Connection:
     """A connection that was slow when it was last used."""
 
     is_slow: bool = False  # False while it is tried again
-    retry_after: int = RETRY_ROUNDS // 2  # the number of rounds between two tries
+    # The number of rounds between two tries. `add` doubles it before its first use.
+    retry_after: int = RETRY_ROUNDS // 2
     # The round of the next try.
     retry_at: int = 0
 

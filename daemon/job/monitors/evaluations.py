@@ -38,6 +38,9 @@ class Evaluations:
         evaluation, this is used to estimate its cost.
         """
         if steps and not self._cost_s:
+            # seconds / samples is the time to train on one sample. An evaluation takes PASSES times
+            # that for each held-out sample. The job may choose its batch size from the number of
+            # records, so `round_length` computes it, as if for one site.
             records = TRAINED_PER_HELD_OUT * self._held_out
             samples = steps * round_length(self._settings, records, 1).batch
             self._cost_s = PASSES * seconds * self._held_out / samples
@@ -48,6 +51,7 @@ class Evaluations:
             return True
         if self._settings.evaluate_every:
             return number % self._settings.evaluate_every == 0
+        # With a SHARE of 5 %, an evaluation of 1 s is due 20 s after the last one.
         return now - self._last_s >= self._cost_s / SHARE
 
     def took(self, seconds: float, now: float) -> None:

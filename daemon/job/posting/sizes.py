@@ -50,5 +50,5 @@ def _announce_own_size(local: LocalPeer, notices: Notices, posted: PostedJob) ->
     if tally is not None and tally.model_sha256 and tally.records:
         # The run has ended. Keep the number that it trained on, even if the data change.
         records = tally.records
-    # `told` rounds the number, if the job asks for that.
+    # `announced` rounds the number, unless the mixing weights need it exactly.
     notices.publish(RECORDS, sizes.announced(posted.job, records), run=posted.run)

@@ -95,6 +95,7 @@ async def readable(file: Path, folder: Path, job: Job) -> AsyncIterator[Path]:
 
     For a sandboxed learner, that may be a temporary copy in the run's `folder`. Raises OSError.
     """
+    # `folder.parent` has the checkpoints of all runs, which the sandbox may read anyway.
     if not job.brings_code or file.is_relative_to(folder.parent):
         yield file
         return

@@ -7,6 +7,11 @@ a group, and then add up their tensors. These fields occur in several messages:
 - `number`: how many means have been computed for this key before.
 - `layout`: a digest of the sender's description of its tensors (names, types and shapes).
 - `peers`: the only members that the sender's call admits; None admits all members.
+
+Three messages of `daemon.job.state.sum_notes` are reused. `GroupTerms` has a caller's conditions
+for a group, and `SumState` says how far it has got. `Ready` has its public key, its weight, and
+here exactly two `exponents`: in a masked call, its floats are below 2**exponents[0] in magnitude,
+and its integers below 2**exponents[1].
 """
 
 from __future__ import annotations
@@ -59,7 +64,8 @@ class AverageAgain(Packed, frozen=True, tag="average again"):
     later `SumState` withdraws the offer.
 
     - `group`: a digest of the ids of these members.
-    - `session`, `smallest`: the same as in `GroupTerms`.
+    - `session`: a random number, as in `GroupTerms`.
+    - `smallest`: the sender's minimum number of members in the mean.
     - `ready`: the sender's public key, weight and value range for the sum.
     """
 

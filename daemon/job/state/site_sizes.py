@@ -4,6 +4,11 @@
 A *site* is a member that trains, and a *record* is one training example. *Mixing weights* are the
 weights with which a peer averages its own model and the models of its partners. A `Row` is this
 peer's row of the mixing matrix, before the numbers of records are considered.
+
+Peer i has n_i records, and v_i (`around`) is the sum over i and its partners. It gives partner j
+the weight n_j / max(v_i, v_j), and keeps the rest. These Metropolis–Hastings weights preserve the
+average of all models, weighted by records. On a complete graph, they are FedAvg's weights.
+`learner.job.sizes` has the formula for a graph that has its own weights.
 """
 
 from __future__ import annotations
