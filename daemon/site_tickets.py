@@ -8,7 +8,9 @@ that may make tickets.
 
 Terms:
 - a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *store* is the daemon's database on disk;
+- the *catalogue* holds all jobs of this peer. `shown()` lists the current ones, and `trained()`
+  those of them in which this peer takes part;
+- a member's record has `learner` set if that member trains;
 - `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 
 Rules kept here:
@@ -69,6 +71,9 @@ NO_SITE = "this peer is not certified for %s (%s); ask the founder for: gossipct
 class SiteTickets:
     """The tickets that this member has made for sites. Implements
     `daemon.identity.invitations.SiteRegister`.
+
+    When a ticket is made, `check` comes first, and then `bind`. When a peer redeems it,
+    `check_admission` comes before the ticket counts as used, and `admit` afterwards.
     """
 
     def __init__(
@@ -86,6 +91,7 @@ class SiteTickets:
         self._catalogue = catalogue
         self._exclude = exclude
         self._local = catalogue.first.local
+        # Knows the members of each site. `held()` lists the sites that have a certified member.
         self._sites = self._local.sites
         # By site: the hash of its newest ticket, and the Unix time at which that expires.
         self._tickets: dict[str, tuple[str, int]] = json.loads(store.get(STORED, "{}"))

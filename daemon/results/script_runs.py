@@ -1,13 +1,17 @@
 """Describes the runs of a job's training scripts, so that the user can compare them in a table. A
 *script* is a user's own training program, and a *run* is one training by it.
 
-Each submission of a job gets a new *version*. A *row* of the table is one run, which may have gone
-on over several versions. Its *outcome* is stored when it has finished. An *experiment* is all runs
-with the same hyperparameters (their *config*). A run's *owners* are the members that trained it, or
-were expected to. The *merge* is the averaging after the last round.
+Each submission of a job is a new *version*, with an id such as '3-1f…', where 3 counts the
+submissions. Beware that `posted.run` and the arguments named `run: str` hold such an id. A *row* of
+the table is one run, with its versions from the oldest to the newest; it has several if it was
+interrupted and submitted again. Its *outcome* is stored when it has finished.
 
-All of it comes from the table of runs (`daemon.job.state.run_table`). No checkpoint is opened
-and no job is checked, so that hundreds of runs take milliseconds.
+An *experiment* is all runs with the same hyperparameters (their *config*). A run's *owners* are the
+members that trained it, or were expected to. The *merge* is the averaging after the last round.
+
+The descriptions come from the table of runs (`daemon.job.state.run_table`). No checkpoint is opened
+and no job is checked, so that hundreds of runs take milliseconds. Earlier releases kept no such
+table, so `adopt_earlier_runs` builds it once from their checkpoints.
 """
 
 from __future__ import annotations
@@ -144,8 +148,8 @@ def versions_of_experiment(store: JobStore, number: int) -> set[str]:
 def rounds_of(
     store: JobStore, run: str, *, since: int, limit: int, before: int
 ) -> list[dict[str, Any]]:
-    """Like `Store.rounds`, but including the rounds that the run has trained under earlier
-    versions. This blocks.
+    """Return the metrics of the newest `limit` rounds with `since` <= number < `before`, the oldest
+    first. They are those of the version `run`, and of its row's earlier versions. This blocks.
     """
     if (row := row_of(read_rows(store), run)) is None:
         return store.rounds(run, since=since, limit=limit, before=before)

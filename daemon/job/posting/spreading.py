@@ -3,11 +3,15 @@
 On a new link, each side sends the rank (version and digest) of its job in a `JobState`. The side
 with the lower rank replies with a `JobRequest`, and gets the signed job in a `JobOffer`. A peer
 that submits or accepts a new job offers it to its other neighbours at once. `board.JobBoard` holds
-the current job and judges it; this module does the storing and sending.
+the current job and judges it; this module does the storing and sending. For a job that this peer
+submits, it also chooses the format of tensors (`wire_for`), and checks that the neighbours'
+protocol versions can read the job (`check_neighbours`).
 
-Each submission starts a new *run*. A job is *void* if its author is no longer accepted; any other
-job then replaces it. Of `LocalPeer`, `report` emits an event for the owner, and `remember` writes
-to the store on disk.
+Each submission starts a new *run*. A job's *author* is the member that has signed it. `Authors`
+signs this peer's jobs, and its `objection` says why a job's author is not accepted, or is ''. The
+current job is *void* if its author is no longer accepted, as after a revocation; any other job then
+replaces it. Of `LocalPeer`, `report` emits an event for the owner, and `remember` writes to the
+store on disk.
 
 A *snapshot* is an old copy of this peer's disk. Restoring it could undo a decision of the owner. So
 after such a decision, `timeline.mark()` sends all members a signed mark. If they later return a
@@ -441,8 +445,8 @@ class JobSpreader:
         approval = board.approval
         if not (posted.job.privacy.active and board.approval.is_for_same_job(posted)):
             return {}
-        # Check both the run that the owner approved, and the run to which the approval has moved
-        # since.
+        # `approval.run` stays the run that the owner approved, and `moved_to` is the last run that
+        # has inherited the approval. Neither may have spent any ε.
         approved_runs = (approval.run, approval.moved_to or approval.run)
         if has_spent(self._store, approved_runs):
             return {}

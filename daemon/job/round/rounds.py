@@ -11,14 +11,22 @@ Terms:
   which the code calls `vectors`;
 - a round *counts* if it advances the round's number. A peer that is *cut off* from its partners
   repeats the round instead (`RoundCounter.counts` has the exceptions);
+- an exchange is in *lockstep* (a sync job) if neighbours wait for each other in each round. In an
+  async job they do not, and a peer makes its message after the mixing;
 - an exchange is *joint* if all members have one model, as with secure aggregation. There, a round
   that does not count is *discarded*: its training is undone, and it has no result;
 - a round *rests* if it only mixes, without training, as when the privacy budget is used up;
 - a peer is *spent* if it will add no more updates: its script has ended, or its budget is used up.
 
-The *learner* is the child process that holds the model. This module sends it commands. A *turn* is
-the local training between two exchanges. With a *plan* for slow connections, one turn can span
-several rounds.
+The *learner* is the child process that holds the model. A *turn* is the local training between two
+exchanges. With a *plan* for slow connections, one turn can span several rounds.
+
+The data of a round flow as follows:
+1. The learner trains on the command `RunLocal`, and replies with `LocalDone` and its message.
+2. The exchange gets the message in a `Trained`. It collects the partners' messages and their mixing
+   weights in a `Gathered`, and passes that to this module's callback `mix`.
+3. The learner averages the messages on the command `Mix`, and replies with `Mixed`.
+4. `Averaged` holds the `Gathered` and the `Mixed`, whose metrics go into the `RoundResult`.
 """
 
 from __future__ import annotations
@@ -73,8 +81,9 @@ class Rounds:
         paces: Paces,
         lies: bool,
     ) -> None:
-        """`ledger` tracks the privacy budget, and so decides which rounds rest. `lies` is true if
-        this peer sends forged models, for tests of robustness.
+        """`work` sends the commands to the learner, and `counter` keeps the round's number.
+        `ledger` tracks the privacy budget, and so decides which rounds rest. `lies` is true if this
+        peer sends forged models, for tests of robustness.
         """
         local = setup.local
         learner = setup.learner
@@ -98,7 +107,7 @@ class Rounds:
         self._evaluator = Evaluator(local, learner, job.training, configured)
         self._spectral_gap = SpectralGap(setup.nursery)
         self._twins = Twins()  # detects a neighbour whose messages equal this peer's
-        self._sizes = KnownSizes(local, job)
+        self._sizes = KnownSizes(local, job)  # the sites' numbers of training records
         # The counters of sent and received bytes at the start of a discarded round. The next result
         # counts from there, so it includes that round's traffic.
         self._bytes_before_discarded: tuple[int, int] | None = None
@@ -175,7 +184,10 @@ class Rounds:
         self, number: int, turn: Turn, *, rests: bool, restart: bool, is_planned: bool
     ) -> tuple[LocalDone, Buffer]:
         """Let the learner take the turn that ends with round `number`, and record its steps.
-        Returns the learner's reply and this peer's message. The flags are those of `RunLocal`.
+        Returns the learner's reply and this peer's message.
+
+        `restart` tells the algorithm that the participating peers have changed. With `is_planned`,
+        the message is empty, because `planner.encode` makes it afterwards.
         """
         local = self._local
         command = RunLocal(
@@ -295,8 +307,11 @@ class Rounds:
     async def _mix(self, number: int, gathered: Gathered, *, counts: bool) -> Averaged:
         """Let the learner mix the gathered messages into its model."""
         payload: list[Payload] = [message.vectors for message in gathered.received.values()]
-        # This peer's own messages, which the learner subtracts from received messages.
+        # In an async job, and for an idle partner, the learner mixes in the difference between a
+        # received message and an earlier message of this peer. So it needs those messages too.
         payload += gathered.earlier
+        # `judged` names a sender whose effect on this peer's model is measured afterwards.
+        # `copies`, `own_place` and `bases` tell the learner what compressed messages refer to.
         command = Mix(
             number,
             # A secure sum already has its weights.
@@ -311,7 +326,8 @@ class Rounds:
             own_place=gathered.own_place,
             bases=gathered.bases,
         )
-        # These are not training steps, but vectors that are added to the model without a weight.
+        # These are not training steps. They are vectors from pairwise averaging with peers of older
+        # releases, and are added to the model without a weight.
         payload += gathered.steps
         mixed, vectors = await self._work.call(command, Mixed, payload)
         return Averaged(gathered.without_messages(), mixed, counts, self._outgoing(vectors))

@@ -7,19 +7,22 @@ may *attach*, which means connect to a run and train it. The table shows the ans
     is new, or was interrupted    submits it                  waits, or fetches its model
 
 A *plain* script has neither a config nor a name for its run. It attaches to the job as it is,
-unless that is a run of an experiment, or the script was started with --fresh.
+unless that is a run of an experiment, or the script was started with --fresh. That option asks to
+train again from new weights, although an equal run may exist.
 
 Terms:
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *leader* is the peer that submitted the current job, and whose script begins each new run;
+- a *run* is one training by the scripts;
+- the *leader* is the peer that submitted the current job, and whose script begins each new run.
+  While there is no job, it is the network's founder. The other peers *follow* it;
 - the *owner* is the person or organization that runs a peer;
 - an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
   folds of a cross-validation;
-- each submission of the job is a *version*, which trains one run. `posted.version` is its number
-  (1, 2, ...). `posted.run` is its name, and that name is what `Answer.version` holds;
-- an experiment's *number* is the number of the version that began it; 0 means no experiment;
-- the other peers *follow* the leader;
+- each submission of the job is a *version*. A run has several versions if it was interrupted and
+  submitted again. `posted` is the current version, and `posted.version` is its number (1, 2, ...).
+  Despite their names, `posted.run` and `Answer.version` both hold a version's id, such as '3-1f…';
+- an experiment's *number* is the number of the version that began it; 0 means no experiment. An
+  `Experiment` names one run, by that number, the config and the run's name;
 - the *template* is the job as the leader's owner wrote it.
 
 Rules kept here:
@@ -149,8 +152,8 @@ class RunFinder:
         """
         self._local = local
         self._board = board
-        self._experiments = experiments
-        self._final_models = final_models
+        self._experiments = experiments  # remembers the versions of each run, and which have ended
+        self._final_models = final_models  # knows which other members still train or merge
         # `_expected` knows at which members scripts are expected, and `_waits` puts a script's wait
         # into words.
         self._expected = expected

@@ -10,6 +10,9 @@ Terms:
 - a *notice* is a member's signed message to all other members, on a named *topic*;
 - a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
 - a *statement* is a member's signed report of how much it has trained in a run;
+- the *merge* is the averaging after the last round, which gives all peers the same model;
+- an owner's *report* (`Rounds`) sums up its notices. `trained` counts the rounds in which it took
+  steps, and `alone` those of them in which no partner used its update. `alone` is None if unknown;
 - the topics: SCRIPT says that a member's script is expected, and REASON why a member does not
   train. At its end, a member sends UNMIXED (the rounds in which no partner used its update), SCORES
   (its evaluation) and STEPS_SHARE (the fraction of its time in training steps).
@@ -62,6 +65,9 @@ CAME_LATE = "it has joined late, or was away for a while"
 class RunOwners:
     """Tracks the owners of one run. It does nothing for a job whose runs are not in the table of
     runs (`run_table`).
+
+    `follow` runs in the background, and `see_round` is called after each round. At the run's end,
+    `post` sends this peer's notices, and then `enter` stores an entry (`Owner`) for each owner.
     """
 
     def __init__(self, local: LocalPeer, notices: Notices, job: Job) -> None:
@@ -224,6 +230,7 @@ class RunOwners:
         local = self._local
         outcome = local.run_table.outcome_of(self._run)
         # Do nothing until the run has a final model, and its owners are stored or given.
+        # `shared_sha256` is the hash of those weights of that model that the peers exchange.
         if outcome is None:
             return
         has_shared_hash = bool(outcome.shared_sha256)

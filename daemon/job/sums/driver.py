@@ -7,6 +7,15 @@ A *note* is a small message between members: their conditions for a group (`Grou
 progress in a round (`SumState`, also called a *standing*). The *learner* is the daemon's child
 process that trains.
 
+`exchange.SumExchange` runs each sum, and tells the agreement its steps through `Driver.handle`:
+1. `Offered`: the learner has trained a new update.
+2. The agreement answers, at once or later, with the effect `Mask` (sum the update with this group)
+   or `GiveUp` (discard it). After `Mask`, the sum is *open* until it is complete or given up.
+3. `Summed`: the learner has added the sum to its model.
+
+The event `Holds` says that this peer has got a model in another way: at the start, or from a
+*donor*, which is a member with a later model.
+
 All members share one *joint* model. A member that has finished training puts a new public *key*
 into its standing (`ready`). Two models *fit* if they can be averaged: they have the same tensors
 and inputs. `local.touch()` wakes all tasks that wait for a change, and `local.touch_round()` only
@@ -205,7 +214,7 @@ class Driver:
         return max(0.0, since_s[len(peers) // 2])
 
     def ready_times(self, peers: Collection[str]) -> dict[str, float]:
-        """Return when these members had done their training."""
+        """Return the Trio time at which each of these members' newest key has arrived."""
         return {peer: self._ready_at[peer] for peer in peers if peer in self._ready_at}
 
     def still_summing(self, mask: Mask) -> list[str]:
@@ -213,6 +222,7 @@ class Driver:
         it up.
         """
         now = trio.current_time()
+        # A member's standing keeps its key for this sum until the sum has ended there.
         return [
             peer
             for peer, (standing, heard_at) in self._standings.items()

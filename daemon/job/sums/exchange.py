@@ -9,9 +9,7 @@ round waits for three one-way trips through the network: key, share, slice.
 
 Terms:
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *note* is a small message to one neighbour;
-- the *owner* is the person or organization that runs a peer;
-- this peer's *approval* lists the members that its owner accepts as partners in a sum;
+- this peer's *approval* lists the members that its owner (its user) accepts as partners in a sum;
 - a *share* is the part of one member's masked update that goes to one member. A *slice* is the sum
   of the shares that one member has got;
 - the *agreement* is the state machine by which the members find a group. The *driver* feeds it with
@@ -19,7 +17,8 @@ Terms:
 - the agreement has two results. `driver.mask` (a `Mask`) is the decision to mask for a certain
   group, and not the random numbers. `driver.given_up` says why this update will not be summed;
 - an update *counts* if it comes from training steps; otherwise it is empty, and hides nothing;
-- an update *repeats* if training the round again would give about the same values;
+- an update *repeats* if training the round again would give about the same values. That is a risk:
+  if two sums of such updates differ by one member, their difference is that member's update;
 - a member's *weight* is its factor in the sum.
 
 Rules kept here:
@@ -75,10 +74,15 @@ MAX_DELAY_S = 60.0
 
 
 class SumExchange:
-    """The `Exchange` of jobs with `privacy.secure_aggregation`."""
+    """The `Exchange` of jobs with `privacy.secure_aggregation`.
 
-    lockstep: ClassVar[bool] = True
-    is_joint: ClassVar[bool] = True
+    The training loop calls `take_up_model` whenever the learner gets a model from outside of a
+    round. Each round calls `before_training`, trains, and calls `average`. `finish_run` comes last.
+    """
+
+    lockstep: ClassVar[bool] = True  # all members train the same round, and wait for each other
+    is_joint: ClassVar[bool] = True  # all members have the same model after each round
+    # The only kinds of payload and of small message (*note*) that this exchange may send.
     allowed_messages: ClassVar[AllowedMessages] = AllowedMessages(
         (SHARE, SLICE, MODEL), (GroupTerms, SumState)
     )
@@ -110,7 +114,7 @@ class SumExchange:
     # The joint model.
 
     def leaders(self) -> tuple[str, ...]:
-        """The members that have a later joint model."""
+        """The members with a later joint model, which this peer must take before it trains."""
         return self._driver.agreement.donors if self._has_model else ()
 
     def on_not_given(self, peer: str) -> None:

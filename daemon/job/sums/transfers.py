@@ -14,7 +14,8 @@ same with the second thirds, and C with the last. Then each fetches the two othe
 the whole sum. A share and a slice have the same size.
 
 The `Agreement` is the state machine by which the members choose a group. Its effect `Mask` holds no
-random mask. It describes the agreed group: its members with their keys, and its digest (`group`).
+random mask. It describes the agreed group: its members with their keys, sorted by id (the *group's
+order*), and a digest of them (`sum_digest`).
 
 Training with secure aggregation and `daemon.averaging` both use this module, so it knows nothing
 about models.

@@ -1,5 +1,6 @@
 """Lists the checkpoint folders of all runs in the data directory, and decides which earlier run's
-model a new run may continue.
+model a new run may continue. The functions that choose among `runs` expect them in the order of
+`saved_runs`: the most recently saved run first.
 
 Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
@@ -274,8 +275,8 @@ def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
 def why_not_continued(job: Job, runs: Iterable[SavedRun]) -> str:
     """Say why a job must not be submitted; '' if it may.
 
-    The user expects the job to continue the last of the `runs` with the same model. If
-    `why_exposed` forbids that, the job is refused.
+    The user expects the job to continue the most recent of the `runs` that has trained the same
+    model. If `why_exposed` forbids that, the job is refused.
     """
     if job.training.start == "fresh":
         return ""

@@ -12,7 +12,7 @@ Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
 - the *merge* is the averaging after the last round, which gives all peers the same model;
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *owner* is the person or organization that runs a peer;
+- a *joint* model is equal at all peers after each round, as with secure aggregation;
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
 - the *tally* is this peer's count of how much it has trained in a run.
 """
@@ -86,19 +86,22 @@ class Conclusion:
         self._learner = setup.learner
         self._run = setup.run
         self._job = setup.job
-        self._has_plan = setup.has_plan
+        self._has_plan = setup.has_plan  # returns whether the run adapts to slow connections
         self._exchange = exchange
-        self._counter = counter
-        self._ending = ending
-        self._monitors = monitors
-        self._best = best
+        self._counter = counter  # keeps the round's number, and finds this peer's partners
+        self._ending = ending  # decides whether the run has had its last round
+        self._monitors = monitors  # watches the rounds' metrics, and raises the warnings
+        self._best = best  # keeps the model with the best evaluation
         self._checkpoints = checkpoints
-        self._final_models = final_models
+        self._final_models = final_models  # has the hashes that the members have announced
+        # Announces the hash of this peer's model (`post`), and fetches the model that prevails
+        # (`take`).
         self._one_model = one_model
-        self._owners = owners
+        self._owners = owners  # records which members have trained the run with their scripts
+        # Keeps the last model that all these members have trained, in case one stops early.
         self._last_complete = last_complete
-        self._round_lock = round_lock
-        self._stage = stage
+        self._round_lock = round_lock  # held while a round or the merge changes the model
+        self._stage = stage  # sets the activity that the job's status shows
 
     async def conclude(self, reason: str, *, is_new_model: bool) -> None:
         """Evaluate, save and report the final model.

@@ -4,6 +4,11 @@ daemon's child process that holds the model and runs PyTorch.
 A peer's jobs take *turns* if there are more of them than learners may run (`places`). An *obstacle*
 is the status that says why no learner is started.
 
+Two tasks run side by side. `supervise` waits until the job may run, runs a learner inside the
+cancel scope `_job_scope`, and repeats. `obey` watches for reasons to end that learner. It ends the
+learner by cancelling the scope, as the owner's commands do. That does not end the run: if the job
+is still the same, the next learner continues from the run's checkpoint.
+
 Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
 - the *owner* is the person or organization that runs a peer;
@@ -230,12 +235,14 @@ class Supervisor:
         self._places.set_waiting(self._config.job, self.people.status is not None)
 
     def restart(self) -> None:
-        """End the current run and start the next one, because something has changed."""
+        """End the current learner without saving, because something has changed. A new learner
+        starts if the job may run.
+        """
         self.people.try_again()
         self._end_run()
 
     def _end_run(self) -> None:
-        """End the current learner without saving. `_supervise` then goes on with the next run."""
+        """End the current learner without saving. `_supervise` then waits for a job again."""
         self.script.retry()
         if self._job_scope is not None:
             self._job_scope.cancel()
@@ -302,7 +309,10 @@ class Supervisor:
             await self._supervise(LearnerKeeper(self._start_learner, nursery, self._board))
 
     async def _supervise(self, learners: LearnerKeeper) -> None:
-        """Wait for a job, run its learner until it fails, wait for the delay, and repeat."""
+        """Wait for a job, run its learner until it fails, wait for the delay, and repeat.
+
+        `learners` keeps a learner process alive between the runs of a script's experiment.
+        """
         wait_s = FIRST_RESTART_S
         while True:
             posted = await self._next_job(learners)
