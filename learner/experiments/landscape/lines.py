@@ -7,6 +7,7 @@ section 2; Adilova et al., "Layer-wise linear mode connectivity", ICLR 2024 (sin
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
 import torch
@@ -27,7 +28,9 @@ class Line:
     @property
     def barrier(self) -> float:
         """How far the loss rises above the straight line between the losses of both ends, in nats;
-        0 if it never does."""
+        0 if it never does, and NaN if a loss is missing."""
+        if any(map(math.isnan, self.losses)):
+            return math.nan
         first = self.losses[0]
         last = self.losses[-1]
         steps = len(self.losses) - 1

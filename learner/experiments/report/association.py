@@ -47,7 +47,8 @@ def associate(runs: Sequence[Measures], measure: str, target: str) -> Associatio
         predictors = measures.get(measure, [])
         targets = measures.get(target, [])
         pairs = [(a, b) for a, b in zip(predictors, targets, strict=False) if math.isfinite(a + b)]
-        if len(pairs) >= 3 and len(set(predictors)) > 1 and len(set(targets)) > 1:
+        do_both_vary = len({a for a, _ in pairs}) > 1 and len({b for _, b in pairs}) > 1
+        if len(pairs) >= 3 and do_both_vary:
             correlations.append(float(spearmanr(*zip(*pairs, strict=True)).statistic))
     if len(correlations) < 2:
         return None

@@ -135,6 +135,7 @@ def test_a_barrier_is_what_rises_above_the_straight_line():
     assert Line([1.0, 2.0, 3.0]).barrier == 0
     assert Line([1.0, 4.0, 3.0]).barrier == 2
     assert Line([2.0, 1.0, 2.0]).barrier == 0  # a valley is none
+    assert math.isnan(Line([1.0, math.nan, 1.0]).barrier)
 
 
 def test_the_ends_of_a_line_are_the_models(evaluator, outcome):

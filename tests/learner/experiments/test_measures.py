@@ -106,3 +106,5 @@ def test_an_association_has_an_interval_that_draws_whole_runs():
     assert found.verdict == "no evidence"
     assert associate(rising[:1], "a", "b") is None
     assert associate(rising, "a", "missing") is None
+    constant = {"a": [1.0, 1.0, 1.0, math.nan], "b": [1.0, 2.0, 3.0, 4.0]}
+    assert associate([*rising, constant], "a", "b") == associate(rising, "a", "b")
