@@ -1,5 +1,9 @@
 """The learner process: `python -m learner.worker --fd N`, started by the daemon.
 
+The learner trains the model; the daemon does the networking. The daemon's first command decides
+what this process serves: a study's statistics, plain averages of tensors, or training. Only
+training imports PyTorch.
+
 Rules kept here:
 - blocking I/O: receive a command on the inherited socket, send exactly one reply;
 - between two batches of long work it sends `Working` and answers other commands until it receives
@@ -106,6 +110,7 @@ def serve(channel: Channel, learner: Learner) -> None:
     """Answer commands one after the other until the daemon closes the channel."""
 
     def pause(working: Working) -> None:
+        """Report the progress of long work, and answer other commands until it may go on."""
         channel.send(working)
         answer_until_go_on()
 
@@ -121,6 +126,9 @@ def serve(channel: Channel, learner: Learner) -> None:
             del outgoing
 
     def wait_for_command() -> None:
+        """Serve the learner's other sockets, through which training scripts connect, until a
+        command arrives. Without such sockets, return at once, because `receive` waits.
+        """
         while others := learner.idle_sources:
             sources: list[channels.Source] = [channel, *others]
             ready = channels.wait_readable(sources)

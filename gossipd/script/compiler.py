@@ -26,7 +26,7 @@ OnCall = Callable[[list[Any]], None]
 CALL_ATTRIBUTE = "_compiled_call_impl"  # if a module has it, `__call__` calls only this
 
 _lock = threading.Lock()
-_watched_classes = Counter[type]()
+_watched_classes = Counter[type]()  # for each diverted class, the blocks that are watching it
 _watchers: dict[int, OnCall] = {}  # by the id of the module
 
 
@@ -101,7 +101,9 @@ def _divert_class(module_class: type) -> Iterator[None]:
     copies of the instance, such as DataParallel's, would then call the original module.
     """
     if vars(module_class).get(CALL_ATTRIBUTE, _report_and_call) is not _report_and_call:
-        yield  # a bare `nn.Module`, which only contains others
+        # The class defines the attribute itself, so it is a bare `nn.Module`, which only contains
+        # others. Replacing the attribute there would divert the modules of all classes.
+        yield
         return
     with _lock:
         _watched_classes[module_class] += 1
@@ -117,6 +119,9 @@ def _divert_class(module_class: type) -> Iterator[None]:
 
 
 def _report_and_call(module: Any, /, *arguments: Any, _compiled: Any = None, **options: Any) -> Any:
+    """Stand in for CALL_ATTRIBUTE: report the arguments if this module is watched, and then run the
+    module as `__call__` would. `_compiled` is the function that `module.compile()` has put there.
+    """
     import torch
 
     if not torch.compiler.is_dynamo_compiling() and id(module) in _watchers:

@@ -6,11 +6,12 @@ gossipd installs no signal handler in the script, because the handlers belong to
 author. Instead, the launcher creates a marker file before it passes a signal on. The file's path is
 in an environment variable, which also reaches the workers of torchrun.
 
-Rules kept here:
+A preempted script follows two rules:
 - a preempted script does not wait for other peers: they may have left, and the script has little
   time to save its state;
 - a preempted script never tells its daemon that its training has ended, whatever its exit code. The
-  job would end for good once all scripts have said so.
+  job would end for good once all scripts have said so. `gossipd.script.connection` drops that
+  message if `is_preempted` is true.
 """
 
 from __future__ import annotations

@@ -25,7 +25,8 @@ class Turn:
       connection; 0 for an ordinary turn of one round;
     - `noise`: with differential privacy, the noise relative to the clipping norm; else 0;
     - `clip`: with differential privacy, the clipping norm; else 0;
-    - `mu`: if above 0, first replace the optimizer's momentum (`gossipd.script.momentum`);
+    - `mu`: if above 0, first blend the mixed model's last move into the optimizer's momentum, with
+      this weight (the algorithm `qg-dsgdm`, `gossipd.script.momentum`);
     - `discards`: true if the last turn was undone, so the optimizer's momentum must be dropped;
     - `seconds`: if above 0, train for this time instead of `steps` (`gossipd.script.by_clock`);
     - `share`: in such a timed turn, the factor for the learning rate, if it can be applied;
@@ -65,9 +66,12 @@ class Turn:
 class Snapshot:
     """Write the weights and the mean gradient to shared memory. On the wire, this is `write`.
 
-    The fields matter only after a timed turn with replaced momentum (`gossipd.script.momentum`):
-    - `carry`: the multiple of the momentum's movement to subtract from the weights first;
-    - `counts`: how many steps each of this peer's steps counts for.
+    The fields matter only after a turn with both `seconds` and `mu`. In timed turns, peers take
+    different numbers of steps, so the learner scales each peer's change of the weights. But the
+    part of that change which the momentum m has caused must stay equal at all peers.
+    - `carry`: to ensure that, the weights first move by −carry · m · (the sum of the turn's
+      learning rates);
+    - `counts`: the factor by which the learner scales the change.
     """
 
     carry: float = 0.0

@@ -32,7 +32,7 @@ TINY = 1e-30  # stands for an answer of 0, which no finite output gives
 
 class Amounts(Regression):
     """The targets y are float32 [n, k], and at least 0. A table's column is scaled as number /
-    spread. `Task` documents the methods.
+    spread, where `spread` is the job's estimate of its standard deviation.
     """
 
     name = "amount"
@@ -42,20 +42,28 @@ class Amounts(Regression):
     several_columns = "all have never_negative"  # completes "… can be predicted if …"
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
+        """Accept any number of predicted columns, if all have the setting `never_negative`."""
         return set(kinds) == {"amount"}
 
     def targets(self, y: Tensor) -> Tensor:
+        """Check a data source's targets, and return them as float32 [n, k]."""
         y = super().targets(y)
         if (y < 0).any():
             raise ValueError('y has negative numbers; correct them, or set data.target = "value"')
         return y
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
+        """Return each record's deviance, averaged over its k amounts. It is 0 if the answers equal
+        y.
+        """
         negative_part = outputs.clamp(max=0)
         positive_part = outputs.relu()
         y_to_knee = y.clamp(max=KNEE)
         # An output of 0 gives the answer KNEE. So the negative part of an output goes into the
-        # Poisson term, and the positive part into the squared error.
+        # Poisson term, and the positive part into the squared error. If the output is positive and
+        # y ≥ KNEE, `poisson` is 0 and `squared` is (answer − y)². If the output is negative and
+        # y ≤ KNEE, `squared` is 0 and `poisson` is KNEE·(answer − y + y·log(y / answer)). If the
+        # answer and y lie on different sides of KNEE, both terms contribute.
         poisson = (
             KNEE * (_amounts(negative_part) - y_to_knee + y_to_knee.xlogy(y_to_knee / KNEE))
             - y * negative_part
@@ -66,9 +74,11 @@ class Amounts(Regression):
         return (2 * poisson + squared).mean(-1)
 
     def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
+        """Return the predicted amounts and the targets in the columns' units."""
         return super().for_metrics(_amounts(outputs), y, scoring)
 
     def constant(self, y: Tensor, width: int) -> Tensor:
+        """Return the best output that ignores the inputs: the one whose answer is the mean."""
         return _outputs(y.mean(0))
 
     def error_in_unit(self, loss: float, spread: float) -> None:
@@ -76,6 +86,9 @@ class Amounts(Regression):
         return None
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
+        """Convert outputs to amounts in the columns' units. `Regression` would add each column's
+        `typical` value, but amounts are not centred.
+        """
         return super().answers(
             _amounts(outputs), [{**column, "typical": 0.0} for column in columns]
         )

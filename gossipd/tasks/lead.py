@@ -31,6 +31,7 @@ def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
     if not seen.outputs.isfinite().all():
         return 0.0
     groups = None if seen.groups is None else seen.groups.numpy()
+    # `paired` gives scores and targets, both [n, m], whose columns should correlate.
     if (paired := task.paired(seen.outputs, seen.y)) is None:
         gains = task.losses(constant.outputs, seen.y) - task.losses(seen.outputs, seen.y)
         return _ratio(float(gains.sum()), _squares(gains.double().numpy(), groups))
@@ -57,6 +58,8 @@ def _centred_ranks(columns: NDArray[Any]) -> NDArray[Any]:
     for ranks, values in zip(doubled_ranks, numpy.ascontiguousarray(columns.T), strict=True):
         order = values.argsort()
         ordered = values[order]
+        # The two searches count the smaller values, and the values that are not larger. Their sum
+        # is 2·rank − 1 for ranks from 1, and its mean is n. So [5, 7, 7] gives [1, 4, 4].
         ranks[order] = ordered.searchsorted(ordered) + ordered.searchsorted(ordered, "right")
     return doubled_ranks - len(columns)
 

@@ -24,18 +24,21 @@ class MultiLabel(Task):
     the k labels, and the accuracy is the fraction of correct labels.
     """
 
+    # The value of `data.target`, and three descriptions for help texts and reports.
     name = "labels"
     title = "multi-label classification"
     predicts = "0 or 1 for each of several labels"
     loss_name = "binary cross-entropy"
-    main_metric = "accuracy"
+    main_metric = "accuracy"  # the metric by which all releases of gossipd can compare models
     gives_probabilities = True
     several_columns = "all are yes/no"  # completes "several columns can be predicted if …"
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
+        """Accept two or more predicted columns of a table, if all are of the kind yes/no."""
         return len(kinds) > 1 and set(kinds) == {"yes/no"}
 
     def targets(self, y: Tensor) -> Tensor:
+        """Check a data source's targets, and return them as float32 [n, k]."""
         y = super().targets(y)
         if not ((y == 0) | (y == 1)).all():
             raise ValueError(f'y must be 0 or 1 for each label with data.target = "{self.name}"')
@@ -47,9 +50,11 @@ class MultiLabel(Task):
         return functional.binary_cross_entropy_with_logits(outputs, y, reduction="none").mean(-1)
 
     def correct(self, outputs: Tensor, y: Tensor) -> Tensor:
+        """Return the fraction of each record's labels that are right at the probability 0.5."""
         return ((outputs > 0) == (y > 0.5)).float().mean(-1)
 
     def main_figure(self, width: int) -> str:
+        """Name the metric that matters most."""
         return "auroc"
 
     def constant(self, y: Tensor, width: int) -> Tensor:
@@ -67,6 +72,7 @@ class MultiLabel(Task):
         return [[*compress(answers, row)] for row in zip(*applies, strict=True)]
 
     def truth_text(self, truth: Mapping[str, float]) -> str:
+        """List a record's true labels, for `gossipctl predict`."""
         return ", ".join(name for name, value in truth.items() if value > 0) or "none"
 
     def compared(
@@ -79,7 +85,9 @@ class MultiLabel(Task):
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring
     ) -> dict[tuple[str, str], float]:
-        """Count for each label the records for which it is decided rightly."""
+        """Count for each label the records for which it is decided rightly, for `gossipctl
+        predict`. `answers` has each label's probabilities, [n], by the label's name.
+        """
         sums = {}
         for name in truths[0]:
             decided = answers[name] > scoring.threshold

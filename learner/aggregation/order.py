@@ -55,6 +55,8 @@ def ordered(chunk: Tensor, first: int, last: int) -> list[Tensor]:
         elif not want_low:
             torch.maximum(lower, upper, out=upper)
         else:
+            # The maximum still needs `lower`, so the minimum goes into the spare row. The two rows
+            # then swap their roles, which saves a copy.
             torch.minimum(lower, upper, out=spare)
             torch.maximum(lower, upper, out=upper)
             rows[low] = spare
@@ -66,6 +68,9 @@ def ordered(chunk: Tensor, first: int, last: int) -> list[Tensor]:
 def network(rows: int, first: int, last: int) -> tuple[Compare, ...]:
     """Return the comparisons that sort out the rows first … last − 1, in order. Each is (i, j,
     whether row i needs the minimum, whether row j needs the maximum).
+
+    This walks through the whole network backwards. A comparison is kept if one of its results is
+    wanted later, and then both of its inputs are wanted.
     """
     wanted = set(range(first, last))
     kept: list[Compare] = []
@@ -77,7 +82,13 @@ def network(rows: int, first: int, last: int) -> tuple[Compare, ...]:
 
 
 def _merge_sort(rows: int) -> Iterator[tuple[int, int]]:
-    """Yield the row pairs that Batcher's network compares, for any number of rows."""
+    """Yield the row pairs that Batcher's network compares, for any number of rows.
+
+    Each pass merges sorted runs of `run` rows into runs of twice that length. It compares rows that
+    are `run` apart, then half as far, and so on down to neighbours. A pair counts only if both rows
+    are in the same merged run. For four rows, the first pass gives (0, 1), (2, 3), and the second
+    gives (0, 2), (1, 3), (1, 2).
+    """
     run = 1
     while run < rows:
         apart = run

@@ -2,8 +2,11 @@
 Byzantine-robust aggregator combines them: float32 [n, d] → [m, d]. The parameter f is the number of
 vectors that may be Byzantine.
 
-Clipping and ARC scale a few rows in place, which is many times faster than writing a new [n, d];
-the input changes only with `overwrite`.
+`of` computes a rule's result. Means of rows are one matrix product: `share(indices, n)` gives the n
+weights of the mean over these rows, and `combine` multiplies such weights with the vectors.
+
+Clipping and ARC scale a few rows in place, which is many times faster than writing a new [n, d].
+They set `is_in_place`, so that `Aggregator` gives them a copy unless its caller allows `overwrite`.
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ class NNM(Aggregator):
             raise LearnerError(
                 "job", f"NNM: f = {self.f} must be below the number of vectors, {len(vectors)}"
             )
+        # From the squared distances [n, n], the indices of the nearest vectors, [n, n − f].
         neighbours = nearest(gram(vectors).squares, self.f)
         return combine(torch.stack([share(row, len(vectors)) for row in neighbours]), vectors)
 

@@ -2,11 +2,16 @@
 
 The inner steps are a round's `local_steps` with the job's optimizer (SGD, Adam, AdamW). The outer
 optimizer takes one step per round along their total update, with `algorithm.outer_lr` and
-`algorithm.outer_momentum`.
+`algorithm.outer_momentum`. That momentum carries a fraction of the earlier rounds' updates into
+each outer step, as SGD's momentum does with gradients.
 
 In the formulas, x is the model and W is the mixing matrix: Wx is each peer's weighted average with
 its neighbours. In each round, `local` returns a peer's message, and `mix` gets W @ messages
 (`learner.algorithms.base`).
+
+The base class stacks the models of n peers in `self.x`, [n, d]; n is above 1 only in simulations.
+`_take_steps` takes the inner steps on them, and `trainer.put` replaces them. `memory` keeps tensors
+from round to round, and `split` cuts a message into its vectors.
 """
 
 from __future__ import annotations
@@ -29,7 +34,7 @@ class GossipNesterov(Algorithm):
         x ← W(x − ν(Δ + μm))     a Nesterov step, and then the average with the neighbours
     """
 
-    # `mix` replaces the model by the mixed message (see `Algorithm.takes_over`).
+    # `mix` replaces the model by the mixed message, so async peers may exchange differences.
     takes_over = True
 
     def local(self, round: int) -> Tensor:

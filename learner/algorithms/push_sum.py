@@ -8,6 +8,11 @@ This is needed on a directed graph. There the columns of the mixing matrix can s
 preserves the sum over all peers, while its rows do not. Plain averaging is then biased, but the
 ratio is not. If the initial masses are the peers' numbers of samples, the ratio also weights the
 peers by these numbers.
+
+In each round, `local` returns the messages, and `mix` gets their weighted sums. The base class
+stacks the models of n peers in `self.x`, [n, d]; n is above 1 only in simulations. `trainer.put`
+replaces them, and `memory` keeps tensors from round to round. `scalars` names the numbers that
+follow the model in a message, and `split` separates them from it.
 """
 
 from __future__ import annotations
@@ -22,6 +27,9 @@ class StochasticGradientPush(Algorithm):
     """x ← P(x − ηg(z)), w ← Pw, z = x / w, for column-stochastic P (Assran, Loizou, Ballas &
     Rabbat, "Stochastic Gradient Push", ICML 2019, Algorithm 1; push-sum: Kempe, Dobra & Gehrke,
     FOCS 2003).
+
+    P is the mixing matrix, w the mass, z the real model, g its gradient and η the learning rate.
+    `self.x` holds z; the formula's x exists only in the messages.
 
     The job's optimizer takes the local steps on z. With `algorithm.weighting` = samples, a peer's
     number of samples is its initial mass and multiplies its updates. Then the peers minimise the
@@ -48,6 +56,7 @@ class StochasticGradientPush(Algorithm):
         self.trainer.put(pushed / mass)
 
     def models(self, messages: Tensor) -> Tensor:
+        """Return the senders' real models, to measure how far they are apart."""
         pushed, mass = self.split(messages)
         return pushed / mass
 
@@ -73,9 +82,9 @@ class AgeMerging(Algorithm):
     The mixing weights only select the neighbours. A peer that just joined has little influence.
     """
 
-    takes_over = True
+    takes_over = True  # `mix` replaces the model by the mixed one
     scalars = ("age",)
-    reweighs = True
+    reweighs = True  # `weigh` is called before each mixing
 
     def local(self, round: int) -> Tensor:
         """Take the local steps. Returns each peer's message: its model, then its age."""
@@ -89,7 +98,10 @@ class AgeMerging(Algorithm):
 
     def weigh(self, weights: Tensor, scalars: Tensor) -> Tensor:
         """Replace the mixing weights by weights in proportion to the neighbours' ages (`scalars`).
-        If all these ages are 0, the weights stay as they are.
+        If all these ages are 0, the weights stay as they are. Each receiver also takes the highest
+        of these ages as its own.
+
+        `weights` is [receivers, senders], and `scalars` is [senders, 1].
         """
         ages = (weights > 0) * scalars[:, 0]
         self.memory = {"age": ages.amax(dim=1, keepdim=True).to(self.x.device)}

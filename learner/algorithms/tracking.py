@@ -4,9 +4,14 @@ Invariant: the sum of all trackers equals the sum of all gradients. It needs a d
 and a fixed set of peers. When a peer joins or leaves, all peers reset their trackers (`restart`).
 Until all have done so, peers that have reset mix only with each other.
 
-In the formulas, x is the model, g its gradient, s or y the tracker, and η the learning rate. W is
-the mixing matrix: Wx is each peer's weighted average with its neighbours. In each round, `local`
-returns a peer's message, and `mix` gets W @ messages (`learner.algorithms.base`).
+In the formulas, x is the model, g its gradient, s or y the tracker, and η the learning rate. ⁺
+marks the next round's value. W is the mixing matrix: Wx is each peer's weighted average with its
+neighbours. In each round, `local` returns a peer's message, and `mix` gets W @ messages.
+
+The base class stacks the models of n peers in `self.x`, [n, d]; n is above 1 only in simulations.
+`trainer.put` replaces them, and `trainer.gradients` computes g at the current models. `memory`
+keeps tensors from round to round, and `restart` empties it. `exchanged` names the vectors of a
+message, and `split` separates them.
 """
 
 from __future__ import annotations
@@ -120,10 +125,13 @@ class GTNSGDm(Algorithm):
             self.trainer.put(mixed)
 
     def models(self, messages: Tensor) -> Tensor:
-        """In odd rounds these are the trackers, and the consensus distance is theirs."""
+        """Return the vectors from which the distance between the peers is measured. In odd rounds
+        these are the trackers, because no models are sent.
+        """
         return messages
 
     def _track(self, tracker: Tensor) -> Tensor:
+        """Update the momentum v, and return the tracker to send, y + v − v_prev."""
         beta = self.settings.optimizer.momentum
         before = self.memory.get("momentum", self.zeros())
         momentum = beta * before + (1 - beta) * self.trainer.gradients()

@@ -28,14 +28,18 @@ OPTIMAL_TRIES = 20
 class Common(abc.ABC):
     """An attack that sends the same message to all victims."""
 
-    varies: ClassVar[bool] = False
+    varies: ClassVar[bool] = False  # whether the message depends on the attacker's number
 
     @abc.abstractmethod
     def __call__(self, honest: Tensor, *, round: int = 0, attacker: int = 0) -> Tensor:
-        """The forged message, float32 [m], from the honest messages, float32 [h, m]."""
+        """The forged message, float32 [m], from the honest messages, float32 [h, m]. `round` and
+        the number of the `attacker` seed random attacks.
+        """
 
     def forge(self, known: Knowledge) -> Tensor:
-        """The same message for each victim, float32 [v, m]."""
+        """Return the same message for each of v victims, float32 [v, m]. `known` is what the
+        attacker has seen in this round.
+        """
         forged = self(known.honest, round=known.round, attacker=known.attacker)
         return forged.expand(len(known.victims), -1)
 
@@ -129,6 +133,8 @@ class Optimal(Common):
     The search for τ doubles its step while the distance grows, and then shrinks the step.
     """
 
+    # The defence that the attacker assumes: an aggregator, and the rules that transform the
+    # messages before it, in ByzFL's format.
     aggregator_info: Mapping[str, Any] = field(default_factory=lambda: {"name": "Average"})
     pre_agg_list: Sequence[Mapping[str, Any]] = ({"name": "Clipping"},)
     f: int = 1  # the number of forged messages

@@ -56,11 +56,15 @@ class Attacker:
             return message.expand(len(peers), -1)
         current = {peer: self._observed.get(peer, message[0]) for peer in peers}
         victims = [peer for peer in peers if peer not in self._accomplices]
+        # The honest messages are those of the victims, of the last round's other neighbours, and
+        # last this peer's own. So the victims are the first rows.
         rest = [m for peer, m in self._observed.items() if peer not in current]
         honest = torch.stack([*(current[peer] for peer in victims), *rest, message[0]])
         count = len(honest)
         attackers = 1 + len(self._accomplices)
-        # All peers mix with equal weights. The attacker's own honest message is never sent.
+        # Assume that each victim gives the same weight to all honest peers and all attackers.
+        # `weights`, [victims, count], has the weights of the honest messages. The last one gets 0,
+        # because the attacker's own honest message is never sent.
         weight = 1.0 / (count - 1 + attackers)
         weights = torch.full((len(victims), count), weight)
         weights[:, -1] = 0.0

@@ -4,6 +4,11 @@ message.
 In the formulas, x_i is the true message (the model) of victim i, and W is the mixing matrix.
 W_attackers is the total weight that the victim gives to attackers. Each `forge` returns one message
 for each of v victims, float32 [v, m].
+
+Its argument `known` is what the attacker has seen. `honest` has the h honest messages, [h, m], and
+`victims` the indices of the victims' rows in it. `weights`, [v, h], has the weight that each victim
+gives to each honest message, and `attacker_weight`, [v], is W_attackers. `varies` says whether an
+attack depends on the attacker's number; these do not.
 """
 
 from __future__ import annotations
@@ -56,6 +61,9 @@ class Spectral:
         victims = list(known.victims)
         own = known.honest[victims]
         fiedler = _fiedler(known)
+        # The Fiedler vector splits the honest peers by its sign into two loosely connected halves.
+        # `mode`, [m], is the direction in which their models differ, and `away` is each victim's
+        # side.
         mode = fiedler @ known.honest
         away = torch.where(fiedler[victims] < 0, -1.0, 1.0)[:, None]
         return own + self.scale * _typical_distances(known)[:, None] * away * _unit(mode)

@@ -13,14 +13,14 @@ from gossipd.script.names import WRAPPERS, compared_name
 
 # opacus and Lightning Fabric have wrappers, too.
 PREFIXES = (*WRAPPERS, "_module.", "_forward_module.")
-# How many models an AveragedModel has seen. It is no tensor of the model.
 # The buffer in which torch's AveragedModel counts the averaged models. It is not a model tensor.
 COUNTER = "n_averaged"
 
 
 def names_in_file(stored: Collection[str], wanted: Collection[str]) -> dict[str, str]:
     """Map each `wanted` tensor name to its name among the `stored` names of a file. Tensors that
-    the file lacks are left out.
+    the file lacks are left out. Of several ways to remove prefixes, the first one that finds the
+    most tensors counts.
     """
     best: dict[str, str] = {}
     for known in _candidate_mappings(stored, wanted):
@@ -38,6 +38,7 @@ def _candidate_mappings(
     """Yield mappings from a possible model name to the name in the file, the most literal first."""
     known = {name: name for name in stored if name != COUNTER}
     yield known
+    # Remove one wrapper after the other, as long as all names begin with the same prefix.
     while prefix := next((p for p in PREFIXES if all(n.startswith(p) for n in known)), None):
         if not known:
             return
@@ -47,5 +48,6 @@ def _candidate_mappings(
     # scripts' models that earlier releases have exported.
     short = {compared_name(name): name for name in stored}
     own = {compared_name(name) for name in wanted}
+    # That is safe only if no two names become equal.
     if len(short) == len(stored) and len(own) == len(wanted):
         yield {name: short[compared_name(name)] for name in wanted if compared_name(name) in short}

@@ -117,9 +117,10 @@ class Mix:
     - In async jobs, each received message was exchanged for an earlier message of this peer. These
       own messages follow the received messages in the payload, in equal number. The reply's payload
       is this peer's new message, as in LocalDone.
-    - In sync jobs, `sizes` may have further entries, for earlier messages of this peer. The
-      messages of the last senders, which are idle, are compared with these earlier messages. The
-      weights of idle senders are not part of the sum of 1.
+    - In sync jobs, the last senders may be *idle*: they have taken no steps, so averaging with them
+      would undo training. Each adds weight · (its message − an earlier message of this peer)
+      instead, and its weight is not part of the sum of 1. These earlier messages follow the
+      received ones, and have further entries in `sizes`.
     - With gossip.wire topk, each sender's part of the payload is either its whole copy (float32
       [values] and the last changes), or the changes of the last rounds, `message_bytes` each.
     """

@@ -23,11 +23,13 @@ VARIANCE = "running_var"  # the buffer of torch's normalisation layers
 
 
 class JointValues:
-    """Extracts the exchanged values from a model. `words` is their layout as integers in the
-    sum.
+    """Extracts the m exchanged values from a model of d values. `words` is a message's layout as
+    integers in the sum.
     """
 
     def __init__(self, algorithm: Algorithm) -> None:
+        # `fragments` describes the exchanged values of a model, and `message` those of a message.
+        # In both, `values` is their number, and `exact` counts the buffers and scalars among them.
         fragments = algorithm.fragments
         layout = algorithm.trainer.layout
         bits = 16 if algorithm.settings.gossip.wire == "bf16" else 32
@@ -40,6 +42,8 @@ class JointValues:
         self._is_whole = fragments.values == layout.dimension
         self._variances = torch.empty(0, dtype=torch.long)  # their places in a message
         if fragments.exact:
+            # Mark the variances in a whole model, and select from the marks as from a model.
+            # `parts` gives a view for each tensor.
             flags = torch.zeros(layout.dimension, dtype=torch.bool)
             for entry, part in zip(layout.entries, layout.parts(flags), strict=True):
                 part.fill_(entry.name.endswith(VARIANCE))

@@ -167,13 +167,17 @@ class LocalTraining(Protocol):
         """Do `steps` optimizer steps. Raises LearnerError."""
 
     def gradients(self, batches: int = 0) -> Tensor:
-        """`mean_gradients` plus weight decay."""
+        """Return `mean_gradients` plus weight decay, for an algorithm that updates the models
+        itself. 0 `batches` means `round_steps`. The learning rate schedule advances by the batches.
+        """
 
     def mean_gradients(self, batches: int) -> Tensor:
         """The mean of the clipped gradients at x over `batches` batches, float32 [n, d]."""
 
     def apply(self, gradients: Tensor, steps: int = 1) -> None:
-        """One optimizer step with `gradients`, float32 [n, d]."""
+        """Take one optimizer step with `gradients`, float32 [n, d]. The learning rate schedule
+        advances by `steps`.
+        """
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
         """Replace the models, or `ranges` of them, by a copy of `x`, float32 [n, …]."""

@@ -8,7 +8,8 @@ trouble. The third pauses its accusations of silence.
 
 A process that shares its core with many others never stalls for long, but every pass of its event
 loop is slow, and a message needs many passes. So the usual lag also gives an estimate of the
-round-trip time, which replaces that of the profile if it is longer.
+round-trip time. The timeouts are based on it if it is longer than the configured round-trip time
+(`overlay.timing`).
 
 Source: Dadgar, Phillips & Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
 Detection", DSN-W 2018, section IV-A (the multiplier; S = 8 there and in memberlist). That paper
@@ -85,6 +86,7 @@ class LocalHealth:
         """
         self._silences = [at for at in self._silences if now - at < self.memory_s]
         silent = len(self._silences) + 1
+        # The caller closes the link of a silent neighbour, so `links` lacks the earlier ones.
         neighbours = links + len(self._silences)
         if silent == 1:
             self._has_held = False

@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("gossipd.overlay")
 
 RETRY_S = 0.5
+# A *punched* address is reached by hole punching through NAT routers, which may keep failing. So it
+# is dialled only this many times in a row. Other addresses are dialled without a limit.
 PUNCHES = 4
 
 
@@ -87,6 +89,7 @@ class DataLinks:
                         answer = await socket.receive()
                         if answer is None or not isinstance(DATA.decode(answer), DataWelcome):
                             raise HandshakeFailed("the answer to the data hello is not a welcome")
+                        # The timeout is only for the handshake.
                         scope.deadline = float("inf")
                         punches_left = PUNCHES
                         await self.run(link, socket)
@@ -119,7 +122,9 @@ class DataLinks:
             socket.close()
 
     async def run(self, link: Link, socket: DataSocket) -> None:
-        """Run a data link until it ends."""
+        """Run a data link until it ends. `DataLink` does the transfers, and counts the neighbour's
+        requests against the control link's rate limits. Without TLS, it uses checksums.
+        """
         data = DataLink(
             socket,
             partial(self._provide, link.peer),

@@ -36,15 +36,17 @@ class Duplicate:
     """What one peer knows of a daemon with the same key."""
 
     def __init__(self) -> None:
-        self._record: Record | None = None
-        self._heard_at = -math.inf
-        self._answered_at = -math.inf
+        self._record: Record | None = None  # the other daemon's; None until a duplicate is proved
+        self._heard_at = -math.inf  # when that record arrived
+        self._answered_at = -math.inf  # when this peer last refuted a record
 
     def hear(self, record: Record, now: float) -> bool:
         """Handle a record of this peer that this peer did not write, and whose incarnation is at
         least the current one. Returns whether to refute it now.
         """
         is_known = self._record is not None
+        # Only a record after a refutation proves a duplicate. The first two records are refuted at
+        # once, and later ones at most once in ANSWER_S.
         if self._answered_at > -math.inf:
             self._record = record
             self._heard_at = now

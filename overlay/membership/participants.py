@@ -15,8 +15,8 @@ from overlay.wire.records import Member, Record, State
 
 
 class Participants:
-    """Answers the queries of `overlay.membership.table.Membership`, which documents them, as if the
-    relays were unknown.
+    """Answers the queries of the member table as if the relays were unknown. A *record* is a
+    member's signed name and addresses. A member is *live* if its state is alive or suspect.
     """
 
     def __init__(self, table: Membership) -> None:
@@ -24,6 +24,7 @@ class Participants:
 
     @property
     def me(self) -> Record:
+        """This peer's own record."""
         return self._table.me
 
     @property
@@ -32,10 +33,12 @@ class Participants:
 
     @property
     def version(self) -> int:
+        """A number that grows with every change of the table, also with that of a relay."""
         return self._table.version
 
     @property
     def revocations(self) -> Revocations:
+        """The known revocations of members, including those of relays."""
         return self._table.revocations
 
     @property
@@ -52,12 +55,14 @@ class Participants:
         return self._table.is_participant(peer)
 
     def records(self) -> list[Record]:
+        """The records of all members, live or not, in the order of their ids."""
         return self._without_relays(self._table.records())
 
     def live(self) -> list[Record]:
         return self._without_relays(self._table.live())
 
     def members(self) -> list[Member]:
+        """Like `records`, but each with its state."""
         relays = self._table.relays
         return [member for member in self._table.members() if member.record.peer_id not in relays]
 

@@ -27,6 +27,8 @@ def spanning_tree(n: int, neighbours: Callable[[int], Iterable[int]]) -> Schedul
     parents = _parents(n, neighbours)
     free = [0] * n  # for each position, the first round in which it is free
     upwards: list[tuple[int, int, int]] = []  # (round, child, parent)
+    # `parents` is in breadth-first order. So in reverse, a position has met all its children before
+    # it meets its parent. Each exchange takes the first round in which both sides are free.
     for child in reversed(parents):
         if (parent := parents[child]) is not None:
             at = max(free[child], free[parent])
@@ -34,6 +36,8 @@ def spanning_tree(n: int, neighbours: Callable[[int], Iterable[int]]) -> Schedul
             upwards.append((at, child, parent))
     # The number of rounds on the way up.
     count = max(free, default=0)
+    # `rounds[r][i][j]` is the weight that position i gives to its partner j in round r. Its own
+    # vector has the remaining weight.
     rounds: list[list[dict[int, float | None]]]
     rounds = [[{} for _ in range(n)] for _ in range(max(1, 2 * count))]
     # How many positions each position's vector is the average of.

@@ -30,11 +30,11 @@ TEXTS_AT_ONCE = 1024
 
 
 class Prepared:
-    """An `Encoding` that prepares the base's inputs, and does not run the base. `report` is called
-    with the progress.
+    """Turns a data set's pictures or texts into the base's inputs (an `Encoding`), and does not run
+    the base. `report` is called with the pictures done, their total, and the seconds left.
     """
 
-    width = tuned.TOKENS
+    width = tuned.TOKENS  # the length to which each text is cut or padded
 
     def __init__(self, encoder: Encoder, report: Report) -> None:
         self._encoder = encoder
@@ -42,7 +42,9 @@ class Prepared:
         self.notes: list[str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        """Return a reader of the prepared pictures, and their marks, uint64 [n]."""
+        """Return a reader of the prepared pictures, and their marks, uint64 [n]. `look` has the
+        job's settings for decoding. Each picture is decoded once here, to compute its mark.
+        """
         marks = numpy.zeros(len(files), numpy.uint64)
         damaged = []
         began = time.monotonic()
@@ -71,9 +73,11 @@ class Prepared:
 
 
 class PreparedPictures:
-    """A `Reader` of float32 [n, channels, height, width]."""
+    """Stands in for a tensor of pictures, float32 [n, channels, height, width], and decodes each
+    batch when it is read (a `Reader`).
+    """
 
-    thread_safe = True
+    thread_safe = True  # several threads may read at the same time
 
     def __init__(self, encoder: Encoder, files: Sequence[Path], look: Look) -> None:
         self._encoder = encoder
@@ -82,6 +86,7 @@ class PreparedPictures:
         self.shape: tuple[int, ...] = (len(files), *self._prepared(0).shape[1:])
 
     def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
+        """Return the pictures with the indices `chosen`. They are the same in each epoch."""
         none = torch.empty(0, *self.shape[1:])
         return torch.cat([none, *map(self._prepared, chosen.tolist())])
 

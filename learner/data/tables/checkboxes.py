@@ -4,6 +4,9 @@ CDISC files and hand-made sheets.
 An empty cell means "no" only if the job says so, with the column's key `checkbox`. If a table
 writes "no" in some cells of such a column, its empty cells must have another reason, and stay
 missing values.
+
+`Cells` holds one column. Its `written` has the texts as they stand in the file, and its `counts`
+the number of rows with each text, where '' is an empty cell.
 """
 
 from __future__ import annotations
@@ -52,4 +55,5 @@ def fill_checkboxes(
 
 
 def _writes_no(cells: Cells) -> bool:
+    """Whether any cell says no, in a word or as 0. `yes_or_no` gives −1 for such a text."""
     return any(yes_or_no(text) == -1 for text in cells.counts)

@@ -7,9 +7,9 @@ follow-up times, and the other says whether the event happened. A row without th
 
 The time column's key `censored_at` can name another column, from which censored rows take their
 time. If their cell there is empty, they use the time column, unless its value looks like a code for
-a missing value. A row with the event
-never uses `censored_at`, because the day of the last visit is not the day of death.
-If the key `since` names a column, the times are dates, and count in days from the date there.
+a missing value. A row with the event never uses `censored_at`, because the day of the last visit is
+not the day of death. If the key `since` names a column, the times are dates, and count in days from
+the date there.
 
 A time of 0 is valid. A row with a negative time is left out, with a note.
 """
@@ -53,6 +53,9 @@ def followed(
     """
 
     def read(source: str) -> Numbers:
+        """Convert a column to times or days, with NaN for a missing one. A *placeholder* is a date
+        that stands for no date; its rows are noted in `placeholders`.
+        """
         if not column.since:
             return cells[source].converted(lambda text: number(text, column.unit))
         dates = cells[source].converted(days)
@@ -60,6 +63,7 @@ def followed(
         return numpy.where(placeholders[source], numpy.nan, dates)
 
     def explain(source: str, rows: Mask) -> None:
+        """Note in `lacking` that these rows have no time because of the column `source`."""
         if column.since:
             lacking[Message(f"a placeholder date in {source}")] = rows & placeholders[source]
             lacking[Message(f"no date in {source}")] = rows
@@ -74,6 +78,7 @@ def followed(
         explain(column.since, numpy.isnan(starts))
     if column.censored_at in cells:
         censoring_times = read(column.censored_at)
+        # Numbers such as 9999 that lie apart from the other times probably mean "missing".
         codes = [] if column.since else [*usual_codes(known_sample(times))]
         uses_time_column = numpy.isnan(censoring_times) & ~numpy.isin(times, codes)
         times = numpy.where((has_event == 1) | uses_time_column, times, censoring_times)
@@ -88,6 +93,7 @@ def without_negative(times: Numbers, table: Table) -> tuple[Numbers, Message, bo
     is_negative = times < 0
     if not (count := int(is_negative.sum())):
         return times, NO_MESSAGE, False
+    # MOSTLY is the fraction of the known times that must be valid.
     are_many = count > max(1, (1 - MOSTLY) * int((~numpy.isnan(times)).sum()))
     finding = (
         f"{count} time{'s are' if count > 1 else ' is'} negative ({table.places(is_negative)})"
@@ -98,7 +104,8 @@ def without_negative(times: Numbers, table: Table) -> tuple[Numbers, Message, bo
 
 def happened(column: Column, values: Numbers) -> Numbers:
     """Convert the event column's values to 1 for an event, 0 for a censored row, and NaN if
-    unknown.
+    unknown. A category's values are indices into `column.classes`. A yes/no column has −1 and 1,
+    which become the indices 0 and 1.
     """
     places = (values > 0) if column.kind == "yes/no" else values
     wanted = [column.classes.index(event) for event in column.events]

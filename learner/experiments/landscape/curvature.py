@@ -2,7 +2,7 @@
 
 The Hessian is too large to build, so both are estimated from Hessian-vector products, with the
 library `curvlinops`. A model is given as a flat `vector` of weights, and the `Evaluator` has the
-network and the loss. `measures` reports both values for each simulated peer.
+network and the loss. `learner.experiments.landscape.measures` calls this for each simulated peer.
 """
 
 from __future__ import annotations

@@ -30,8 +30,9 @@ NO_LOSS = 'a landscape needs a loss: let the script\'s evaluate return {"loss": 
 
 
 class ScriptEvaluator:
-    """A `ModelLosses` for a script. Its "samples" are the indices of owners, because each owner's
-    `evaluate` chooses the records itself.
+    """Gives a landscape the losses of its points (the interface `ModelLosses`). In that interface,
+    "samples" say on which data to evaluate. Here they are the indices of owners, because each
+    owner's `evaluate` chooses the records itself. `owners` has the scripts' running processes.
     """
 
     def __init__(self, owners: Owners) -> None:
@@ -42,7 +43,9 @@ class ScriptEvaluator:
             raise LearnerError("script", NO_LOSS)
 
     def samples(self, on: str = HELD_OUT, limit: int = 0) -> Sequence[int]:
-        """Return all owners, or the one that `on` names. Raises LearnerError for another word."""
+        """Return all owners if `on` is HELD_OUT, or owner K for "peer:K". `limit` is ignored.
+        Raises LearnerError for another word.
+        """
         count = len(self._owners.trainers)
         return range(count) if on == HELD_OUT else [peer_in(on, count)]
 
@@ -71,13 +74,18 @@ class ScriptEvaluator:
 
 @contextmanager
 def open_evaluator(stored: StoredRun) -> Iterator[ModelLosses[Any]]:
-    """Return the evaluator for a stored run's models. Raises LearnerError."""
+    """Yield the evaluator for a stored run's models: a `ScriptEvaluator`, or the built-in
+    `Evaluator` if the run has no script. Raises LearnerError.
+    """
     script = stored.spec.script
     if script is None:
         yield Evaluator(stored.job, stored.spec.data_dir)
         return
+    # A run's key is a hash of its settings and its script. So another key means another script.
     if Keys(stored.written.threads or 1).of(stored.spec, stored.written) != stored.key:
         print(f"{script.file} has changed since run {stored.run}", file=sys.stderr)
+    # The scripts only evaluate here, so they need neither the run's algorithm nor its plan for
+    # compression. They get this job, whatever they propose when they start.
     job = replace(stored.job, algorithm=Algorithm(name="dpsgd"), plan=PlanSettings())
     with open_owners(script, job, lambda proposal: job, at_once=usable_cores()) as owners:
         yield ScriptEvaluator(owners)
