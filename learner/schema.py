@@ -1,5 +1,11 @@
 """Parse a TOML or JSON table into a frozen dataclass, strictly, and report every mistake at once.
 
+A *table* is a dictionary, and a *section* is a table within a table. A dataclass declares its
+fields with `setting`, `section` and `found`, and `parse` builds it from a table.
+
+This module also goes the other way. `as_table` turns such a dataclass back into a table, `declared`
+lists its settings, and `commented_toml` writes a template with all keys and their help.
+
 Rules kept here:
 - the dataclass is the schema: types, defaults, choices and bounds are read from its fields;
 - unknown keys, wrong types and values out of bounds are collected and raised together;
@@ -94,9 +100,10 @@ def setting(
     - `minimum` and `maximum` bound a number, both inclusive.
 
     The remaining arguments are for the settings of a job:
-    - `since` is the protocol version that added the setting: 0 if the first release had it, and 12
-      for all other settings up to that version.
-    - `values_since` has the versions that added single values.
+    - `since` is the protocol version that added the setting. It shows whether an older peer can
+      read a job that uses the setting. It is 0 if the first release had the setting. Later settings
+      up to version 12 all have 12.
+    - `values_since` has the same for single values, such as a new entry of `choices`.
     - `continues`: if a new job differs from the previous job only in such settings, it continues
       that job's training.
     """

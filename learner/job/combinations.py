@@ -12,12 +12,15 @@ The settings are:
 Each conflict has a reason and a remedy for the user. `source` names the job in these messages. An
 algorithm *from outside* is a user's own class.
 
+Two further jobs are at the end of the file. `weakness` warns of combinations that are allowed but
+work badly. `added_in_13` and `refused_in_17` name the combinations that older peers refuse.
+
 `job.traits` has the properties of the job's algorithm (`learner.job.algorithms`), and
 `job.message_fields` lists the vectors and scalars that the algorithm sends in a round
 (`learner.job.fields`). A *code reference* is a name such as `package.module:Class`, which points to
-a user's own code. A *script* is a user's own training program. A *record* is one training example.
-`algorithm.contraction` turns on accelerated averaging, and `job.accelerates` says whether the job's
-algorithm may use it.
+a user's own code. A *script* is a user's own training program. `algorithm.contraction` turns on
+Chebyshev acceleration of the averaging, and `job.accelerates` says whether it is set for an
+algorithm that may use it.
 """
 
 from __future__ import annotations
@@ -113,10 +116,12 @@ def check_wire(job: Job, source: str) -> list[Problem]:
     wire = job.gossip.wire
     algorithm = job.algorithm
     conflicts: list[tuple[str, str]] = []
+    # fp32 is exact. For "auto", `learner.job.wires` later chooses an encoding without conflicts.
     if wire in ("fp32", "auto"):
         return []
-    # With the trait `over_rounds`, a user's own algorithm states that it tolerates inexact models.
-    # `only_averages` requires that trait, and no robust rule or weighting by quality.
+    # A user's own algorithm is exempt from some checks below if it tolerates inexact models. It
+    # states that with the trait `over_rounds`. `only_averages` is true if the algorithm has that
+    # trait, and the job has neither a robust rule nor weighting by quality.
     is_tolerant = is_code_reference(algorithm.name) and job.only_averages
     # `pairs` marks an algorithm in which two peers average with each other, as in AD-PSGD.
     if job.traits.pairs and not is_tolerant:
@@ -403,7 +408,8 @@ def added_in_13(job: Job) -> list[str]:
     name = job.algorithm.name
     is_from_outside = job.algorithm.name not in TRAITS
     # Version 12 allowed compression and fragments only with an algorithm that simply averages
-    # models, with equal weights, and without a robust rule.
+    # models, with equal weights, and without a robust rule. It also refused weighting by records,
+    # and a script with an algorithm that has its own update rule (the trait `own_steps`).
     algorithm_fits = averages_steps(job.message_fields) or (
         is_from_outside and job.traits.over_rounds
     )

@@ -5,9 +5,13 @@ its *pin* is the hashes of its files. A *script* is a user's own training progra
 `source` names the job in error messages.
 
 A `Problem` is one mistake: (source, key, what is wrong, hint). A SchemaError carries a list of
-them. The *plan* is the compression and the overlap of training with communication that gossipd
-chooses for a script. An algorithm's *traits* are its properties (`learner.job.algorithms`). *Liars*
-are Byzantine peers.
+them. An algorithm's *traits* are its properties (`learner.job.algorithms`). *Liars* are Byzantine
+peers.
+
+A job for a script may leave three things *open*, to be chosen after it is read: the algorithm, the
+length of the run, and the *plan*, which is the compression and the overlap of training with
+communication. Parsing gives every key a value, so a `Job` alone would not show what was open. This
+module records that in the job's fields `algorithm_keys`, `length_keys` and `leaves_plan`.
 
 Rules kept here:
 - a job from the network is checked as strictly as a file;
@@ -138,8 +142,9 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     written_training = table.get("training", {})
     table = with_defaults(table)
     job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
-    # Step 3: record what the user left open: the algorithm, the plan, and the length of the run.
-    # `length_keys` has the keys about the length that the user did write.
+    # Step 3: record what the user left open. `algorithm_keys` and `length_keys` have the keys that
+    # the user did write, or are None if nothing can be open. The plan can be open only if the
+    # algorithm's name is open too.
     leaves_name = algorithm_keys is not None and "name" not in algorithm_keys
     length_keys = None
     if job.trains_script and not is_posted:
@@ -167,9 +172,11 @@ def _with_script_defaults(table: dict[str, Any]) -> tuple[dict[str, Any], tuple[
 
 
 def _leaves_plan(table: dict[str, Any]) -> bool:
-    """Whether a valid table leaves the plan (compression and overlap) to gossipd. It does if it
-    says nothing about the exchange, or has an empty [plan]. The table that is sent to a daemon has
-    all keys about the exchange, so it needs the second form (`learner.job.defaults.as_submitted`).
+    """Whether a valid table leaves the plan to gossipd.
+
+    A user's file does so by having no [plan] and none of training.local_steps, training.delay and
+    gossip.wire. The table that is sent to a daemon has values for such keys in any case, so it has
+    an empty [plan] instead (`learner.job.defaults.as_submitted`).
     """
     if "plan" in table:
         return not table["plan"]
@@ -178,8 +185,8 @@ def _leaves_plan(table: dict[str, Any]) -> bool:
 
 
 def _is_complete(algorithm: dict[str, Any]) -> bool:
-    """Whether an [algorithm] has all keys that the text of a posted job has. Keys that were added
-    in later protocol versions (`since`) may be absent.
+    """Whether an [algorithm] has all keys, as in a posted job or a copy of one, and so leaves
+    nothing open. Keys that were added in later protocol versions (`since`) may be absent.
     """
     return all(setting.key in algorithm for setting in declared(Algorithm) if not setting.since)
 

@@ -192,7 +192,8 @@ class Lockstep:
         # 3. The messages are compressed and mixed.
         sent = self._as_sent(message)
         mixed = self._mixed(sent)
-        # Each peer adds back what the compression has removed from its own message.
+        # Each peer adds back what the compression has removed from its own message. Otherwise it
+        # would lose the part of its training that it has not sent.
         if sent is not message:
             mixed += message - sent
         message = sent  # frees the uncompressed messages
@@ -318,6 +319,8 @@ class Lockstep:
             self._sites.add(joined, self._weights)
         for group, is_present in self._groups_and_presence(self.present):
             if is_present:
+                # Reset any state whose sum over all peers must stay constant, such as the trackers
+                # of gradient tracking.
                 group.restart()
         for peer in joined:
             self._copies.pop(peer, None)
@@ -348,7 +351,7 @@ class Lockstep:
         group = self.groups[peer]
         average = average_of(self.shared[donors], weights, robust)[None]
         group.trainer.put(average, group.shared_ranges)
-        group.forget()
+        group.forget()  # the algorithm's and the optimizer's state belong to the old model
         self._rounds_done[peer] = max(self._rounds_done[other] for other in donors)
 
     def _groups_and_presence(self, peers: Collection[int]) -> list[tuple[Algorithm, bool]]:
@@ -406,8 +409,9 @@ class Lockstep:
         pushes = algorithm.traits.pushes
         remaining = self._faults.without_failed(planned, push=pushes, round=self.round)
         remaining = self._slow_lines.left_out(remaining, push=pushes)
-        # Only a merge that weighs the peers by their records has masses. They are averaged along
-        # with the models.
+        # Only a merge that weighs the peers by their records has masses. `by_masses` scales each
+        # weight by the sender's mass, and averages the masses too, as in push-sum. The models then
+        # approach their mean weighted by records.
         if self._masses:
             remaining, self._masses = remaining.by_masses(self._masses)
         if self._mixes_per_peer:
@@ -420,7 +424,13 @@ class Lockstep:
         return matrix @ message
 
     def _mixed_copies(self, top_k: TopK, means: Tensor, weights: Round) -> Tensor:
-        """Mix the public copies for each peer, given their weighted `means`, float32 [n, m]."""
+        """Move each peer's public copy towards its row of `means`, float32 [n, m], which is the
+        weighted mean of the copies. The results overwrite `means`.
+
+        Most values of a copy are old, and a full step to their mean in every round can make
+        training diverge. So `TopK.mix` takes the full step only for the values that were just sent,
+        and a small step for the others.
+        """
         for peer in self.present:
             row = weights.rows[peer]
             neighbours = [(weight, self._copies[other]) for other, weight in row.items()]
@@ -440,9 +450,9 @@ class Lockstep:
             mixed[peer] = mixture.vector
             if self._top_k is None:
                 continue
-            # With top-k, the mean is corrected with the senders' public copies. The job's checks
-            # allow that only with rules that give each sender a weight
-            # (`learner.job.combinations`).
+            # With top-k, the peer moves only partly to the rule's result, as in `_mixed_copies`.
+            # That needs a weight for each sender, so the job's checks allow only rules that give
+            # such weights (`learner.job.combinations`).
             assert mixture.weights is not None
             # Find the sender of each row of the inbox: the neighbours, and then the added liars.
             neighbours = list(remaining.rows[peer])

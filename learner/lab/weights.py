@@ -73,7 +73,9 @@ class Round:
     def by_masses(self, masses: Sequence[float]) -> tuple[Round, list[float]]:
         """Return W for one step of the final averaging, and the peers' masses after that step.
 
-        A *mass* is the weight of a peer's model in the average. It starts as the peer's size.
+        A *mass* is the weight of a peer's model in the average. It starts as the peer's size. The
+        new masses are m' = W m, and the new weights are W[i, j] · m[j] / m'[i]. So matrices that
+        give all peers the plain mean of the models give them the mean weighted by size instead.
         """
         mass_of = dict(enumerate(masses))
         steps = [
@@ -304,14 +306,19 @@ class Weights:
         return Round(rows, [1.0 - sum(row.values()) for row in rows])
 
     def _by_records(self, graph_rows: list[dict[int, float | None]]) -> Round:
-        """Build the matrix that weighs each peer by its number of records (`learner.job.sizes`)."""
+        """Build the matrix that weighs each peer by its number of records (`learner.job.sizes`).
+
+        Let v[i] be the total size of peer i and its neighbours. Then W[i, j] is size[j] divided by
+        max(v[i], v[j]), which keeps the size-weighted mean of the models. On a complete graph,
+        these are FedAvg's weights. Weights that the graph prescribes enter W and v as factors.
+        """
         # Neighbours outside the graph get the numbers −1, −2, …, and the size of the largest peer.
         outside_sizes = dict.fromkeys(range(-self._extra_neighbours, 0), max(self._sizes.values()))
         own_sizes = [self._sizes.get(peer, 1) for peer in range(len(graph_rows))]
         neighbour_sizes = [
             {other: own_sizes[other] for other in row} | outside_sizes for row in graph_rows
         ]
-        # For each peer, the records in its neighbourhood, by which its weights are normalised.
+        # This is v. The neighbours outside the graph count in it, but get no entry in `rows`.
         records_nearby = list(map(records_around, own_sizes, neighbour_sizes, graph_rows))
         rows = [
             weights_by_records(
@@ -338,8 +345,11 @@ class Weights:
     def _weighed(
         self, graph_row: dict[int, float | None], degree: int, out_degrees: list[int]
     ) -> Row:
-        """Compute one peer's weights for its `degree` neighbours by the job's rule, such as
-        Metropolis. Except with push-sum, a weight that the graph prescribes takes precedence.
+        """Compute one peer's weights for its `degree` neighbours by the job's rule.
+
+        A neighbour with the out-degree k gets 1 / (1 + max(degree, k)) with Metropolis weights,
+        1 / (1 + degree) with uniform weights, and 1 / (1 + k) with push-sum. Except with push-sum,
+        a weight that the graph prescribes takes precedence.
         """
         degrees = {other: out_degrees[other] for other in graph_row}
         if self._rule == "push":

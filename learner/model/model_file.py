@@ -4,6 +4,9 @@ The file is either a state_dict or a checkpoint of gossipd. A model's *layout* l
 its flat *vector*; *kept* buffers are those outside the vector. A *base* is a pretrained encoder,
 and *additions* are LoRA adapters (`learner.model.trained_part`).
 
+`read` is the entry point. `checkpoint_metadata`, `is_without_privacy` and `base_in` read only the
+file's metadata, which say where its model comes from.
+
 A safetensors file has the length of its header (PREFIX_BYTES), the header, and then the values. For
 each tensor, the header has the dtype, the shape, and `data_offsets`: where its bytes begin and end,
 counted from the end of the header. A tensor's *form* is its dtype and shape. The first argument of

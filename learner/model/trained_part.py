@@ -68,8 +68,9 @@ def freeze(
     # The layers are the modules that directly hold parameters.
     layers = [module for module in model.modules() if any(True for _ in module.parameters(False))]
     head_ids = {id(model.get_parameter(name)) for name in head}
-    # Freeze every parameter outside the head. If `head` is empty, as in runs of earlier releases,
-    # the last layer is the head, and the loop skips it.
+    # There are two cases. If `head` is given, visit all layers, and freeze each layer's own
+    # parameters unless they are in the head. If `head` is empty, as in runs of earlier releases,
+    # skip the last layer, and freeze all others together with their submodules.
     candidates = layers if head else layers[:-1]
     for layer in candidates:
         has_head = any(id(weight) in head_ids for weight in layer.parameters())
@@ -284,8 +285,12 @@ def _replaced(
 
 
 def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
-    """The tensors from which a layer without additions computes this weight [out, …], by their
-    names in the layer; None if no tensors give it."""
+    """Find the tensors from which the user's own parametrizations of `layer` compute `weight`.
+
+    For weight_norm, these are the weight's norm and direction. If the layer has only an addition,
+    the result is {"weight": weight}. The keys are the tensors' names within the layer. Returns None
+    if the parametrizations cannot produce this weight.
+    """
     weight = weight.to(layer.weight)
     # The prefix of the last parametrization's tensors, which are the addition if there is one.
     addition_prefix = f"{ORIGINALS}{len(layer.parametrizations.weight) - 1}."

@@ -11,6 +11,11 @@ The session joins these parts:
   them for a slow network;
 - the *guard* discards steps that would wreck the model.
 
+A usual round is two commands. `run_local` trains and returns this peer's message, the daemon
+exchanges it with the neighbours, and `mix` averages the received messages. Between the two, there
+may be `encode` (with a plan), `run_ahead` (with `training.delay`) or `exchange` (with secure
+aggregation). Long work *pauses* between two batches, so that the worker can answer other commands.
+
 *Marks* are hashes of frozen weights. Peers compare the hashes, and do not exchange these weights.
 A *run* is one training of a job, and may continue from the model of an earlier run. The *merge* is
 the final averaging, which gives all peers the same model. For tests, a peer can be configured to
@@ -214,7 +219,11 @@ class Session:
         return self._model.layout
 
     def configured(self) -> Answer:
-        """Build the reply to Configure, with a JSON description of the model as its payload."""
+        """Build the reply to Configure, with a JSON description of the model as its payload.
+
+        Peers compare the reply's hashes to see whether their models fit together: `layout` covers
+        the tensors, `frozen` the marks, and `facts` and `meaning` cover `_facts`.
+        """
         marks = self._script.model.frozen_hashes if self._script else self._marks
         reply = messages.Configured(
             layout=assembly.compatibility_digest(self._layout, self._data, self._trainer.x[0]),
@@ -265,7 +274,9 @@ class Session:
 
     @property
     def _facts(self) -> dict[str, tuple[str, ...]]:
-        """Facts of the data and the script that the job does not fix, and that peers compare."""
+        """Named lists of strings that the job does not fix, but on which peers must agree: the
+        model's inputs, and properties of a script's model, such as the names of its labels.
+        """
         properties = self._script.model.properties if self._script else {}
         return {"inputs": self._data.inputs, **properties}
 
@@ -334,7 +345,9 @@ class Session:
 
     @property
     def _base(self) -> str:
-        """With a plan, the hash of the weights that the next changes refer to; else ''."""
+        """With a plan, a message has only the changes from a *base*, weights that the receivers
+        have too. This is the hash of the next base if all peers share one; else ''.
+        """
         return "" if self._planned is None else self._planned.base
 
     @property
@@ -412,9 +425,11 @@ class Session:
         return messages.Finished(was_called), NO_PAYLOAD
 
     def offer_merge(self, command: messages.OfferMerge, payload: Received) -> Answer:
+        """Return this peer's message for one step of the merge."""
         return self._merging.offer(command)
 
     def merge(self, command: messages.Merge, payload: Received) -> Answer:
+        """Complete a step of the merge: average the model with the models in `payload`."""
         return self._merging.merge(command, payload), NO_PAYLOAD
 
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> Answer:
@@ -424,6 +439,8 @@ class Session:
     def snapshot(self, command: messages.Snapshot, payload: Received) -> Answer:
         """Return the current model, for example for a peer that joins."""
         self._run_data.write()  # other processes evaluate this model on the same split
+        # With a plan, leave out local steps that are not mixed yet. If a joining peer started with
+        # them, the average would count them twice.
         weights = None if self._planned is None else self._planned.weights_before_turn
         return self._joining.snapshot(command, weights)
 
@@ -496,6 +513,7 @@ class Session:
         return self._files.import_model(command.path), NO_PAYLOAD
 
     def save(self, command: messages.SaveCheckpoint, payload: Received) -> Answer:
+        """Write a checkpoint. First store the data's split, also if that has failed before."""
         self._run_data.write(again=True)
         return self._files.save(evaluates=command.evaluates), NO_PAYLOAD
 

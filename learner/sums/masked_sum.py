@@ -298,6 +298,7 @@ class Update:
         """
         if not self._words.has_gradient_section:
             return
+        # `joint` has zeros for the gradients and scalars, so there the update is the message.
         gradient_indices = self._words.sections[GRADIENTS].values
         if not _sums_gradients(group):
             # The gradients were left out of the sum. Write the mean that would result if all

@@ -6,7 +6,13 @@ encoder, and the *head* is the small network on top of it. A *private* job train
 privacy.
 
 This module also computes the digests by which peers check that their models fit together. A *mark*
-is a hash of frozen weights, which peers must have in common but do not exchange.
+is a fingerprint of frozen weights, which peers must have in common but do not exchange. There are
+two kinds: `frozen_mark` is one coarse mark of all these weights, and `frozen_marks` has one for
+each tensor.
+
+A model is one flat vector of d values, and its *layout* lists the tensors in it. The first
+`layout.trained` values are the parameters, frozen or not, and the rest are buffers. The last
+`layout.fixed` of the parameters are the weights that `model.trained` freezes.
 """
 
 from __future__ import annotations
@@ -115,6 +121,8 @@ def one_peer_on(
     # Samples that are not one tensor are read from disk, ahead of the steps that need them.
     inputs = x if isinstance(x, Tensor) else UpcomingBatches(x, batches)
     dropout = seeds.generator(job.seed, part, "dropout").get_state()
+    # `compute` runs the forward and backward passes. In a private job, `PrivateGradients` wraps it
+    # for DP-SGD: it clips each record's gradient, and adds noise.
     computation_class = OneModule if device == CPU else Accelerated
     compute: Computation = computation_class(
         model, layout, inputs, samples.y_train, dropout, Objective.of(job), secret=random
@@ -249,7 +257,7 @@ def describe(layout: Layout, dataset: Dataset, x: Tensor) -> str:
 
 def frozen_mark(layout: Layout, x: Tensor) -> str:
     """Return a short fingerprint of the frozen weights that ignores rounding errors. Return '' if
-    the frozen weights are exchanged, or if there are none.
+    the vector has no weights that `model.trained` freezes.
 
     This fingerprint is weak: fine-tuning hardly changes it. It is kept for peers of earlier
     releases. Newer peers also compare `frozen_marks`.
@@ -266,6 +274,7 @@ def frozen_mark(layout: Layout, x: Tensor) -> str:
 def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
     """Hash each weight that `model.trained` freezes, and each buffer of the frozen layers that is
     not exchanged (`gossipd.script.frozen`). A base needs no marks, because the job has its digest.
+    A job that freezes as earlier releases did (`freezes_as_released`) has no marks of buffers.
     """
     if not job.model.freezes:
         return ()

@@ -1,8 +1,9 @@
 """Computes gradients and evaluates models for the built-in trainer.
 
 `Computation` is the interface. `OneModule` implements it for one peer with any torch module.
-`ManyPeers` implements it for many simulated peers in one batched computation. A model is a row of
-the matrix x; its *layout* says where each tensor is in that row.
+`ManyPeers` implements it for many simulated peers in one batched computation. `ValuesOnly` is a
+stub for plain numbers that are only averaged. A model is a row of the matrix x; its *layout* says
+where each tensor is in that row. An `Objective` computes the task's loss.
 
 gossipd's network for tables has three layers of its own. `Bends` expands the input columns into
 many features. `Beside` holds a linear layer, and appends that layer's activations to its input.
@@ -282,8 +283,10 @@ class ManyPeers:
         """Run the n models `weights` on their inputs [n, b, …], and return float32 [n, b, k]. If
         `layers` is given, store each linear layer's input and output in it.
         """
-        parts = self._layout.stacked(weights)
-        beside = None  # a `Beside` joins the next linear layer's input and output
+        parts = self._layout.stacked(weights)  # by name: each tensor of all n models, [n, …]
+        # The loop visits a `Beside` just before its linear layer. It is kept here for that one
+        # step, to join the layer's input and output.
+        beside = None
         # Go through the layers, and replace each layer with weights by a batched product over the n
         # peers. A layer without weights may occur several times in the sequence, so duplicates are
         # kept.
@@ -291,6 +294,7 @@ class ManyPeers:
             if isinstance(layer, Beside):
                 beside = layer
             elif isinstance(layer, nn.Linear):
+                # [n, samples, in] @ [n, in, out] gives [n, samples, out].
                 matrix = parts[f"{name}.weight"].transpose(1, 2)
                 bias = parts.get(f"{name}.bias")
                 flat = inputs.flatten(1, -2)  # Linear works on the last of any dimensions
@@ -300,6 +304,8 @@ class ManyPeers:
                     else torch.baddbmm(bias[:, None], flat, matrix)
                 )
                 outputs = flat.view(*inputs.shape[:-1], -1)
+                # For DP-SGD, `weights` is not tracked by autograd. The loss is differentiated with
+                # respect to each linear layer's outputs instead.
                 if layers is not None:
                     layers[name] = inputs, outputs.requires_grad_()
                 inputs = outputs if beside is None else beside.joined(inputs, outputs)

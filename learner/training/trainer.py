@@ -9,6 +9,16 @@ A model is one flat vector of d values. Its first `layout.trained` values are th
 the rest are buffers, such as BatchNorm's statistics. The *penalty* is an L2 regularisation term.
 The *merge* is the final averaging, which gives all peers the same model.
 
+After `begin`, an algorithm trains in one of three ways:
+- `run` takes ordinary optimizer steps;
+- `gradients` returns a gradient and takes no step, for an algorithm with its own update rule;
+- `mean_gradients` returns a gradient that the peers average, and `apply` takes a step with that.
+
+The algorithm `scaffold` changes the steps of `run` by a `Correction` with two vectors. One is added
+to every gradient, so that the model does not drift towards this peer's own data. The other is added
+to the weights once in a round. It is the step of an *outer momentum*, a momentum of the changes of
+the averaged model from round to round.
+
 Rules kept here:
 - the models are the rows of one float32 matrix x [n, d]. A peer in the network has n = 1, the
   laboratory may have thousands. Every operation treats each row separately, so the results agree;
@@ -203,7 +213,7 @@ class Trainer:
         return min(1.0, self._training.batch_size / self.samples[0])
 
     def use_noise(self, noise: float) -> None:
-        """See `PrivateGradients.use_noise`."""
+        """Set the noise multiplier of DP-SGD in a private job (`PrivateGradients.use_noise`)."""
         assert isinstance(self.compute, PrivateGradients)
         self.compute.use_noise([noise] * len(self), self.x)
 
@@ -280,6 +290,7 @@ class Trainer:
         loss_count_before = len(self._losses)
         # Move the schedule to the start of the next round.
         self._schedule_step = self._round * self.round_steps
+        # The outer momentum's step depends on the running exchange, so it comes after these steps.
         self._correction.delay = steps
         yield steps
         # Store what the steps have done, and then undo them.
@@ -521,7 +532,9 @@ class Trainer:
     @contextmanager
     def rehearsing(self) -> Iterator[torch.optim.Optimizer]:
         """Undo the steps of this block, and give back the batches and random numbers that it draws.
-        Yields the copy of the optimizer that takes them."""
+        Yields the copy of the optimizer that takes them. The guard uses this to try out whether a
+        suspicious batch harms the following steps.
+        """
         x = self.x.to(CPU, copy=True)
         schedule_step = self._schedule_step
         optimizer = self._optimizer

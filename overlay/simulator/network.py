@@ -7,7 +7,9 @@ lists the members that it knows, with one *record* (id, addresses, incarnation) 
 is a peer that passes on a connection between two peers that cannot dial each other. The methods
 that cause failures name a peer by its *number*, which the caller chooses in `start`.
 
-The module `connections` delivers the messages, and the module `clock` schedules them.
+The module `connections` delivers the messages. The base class `Timeline` is the simulated clock:
+`now` is its time, `later(delay_s, action, *arguments)` schedules a call, and `run_for` runs the
+calls that are due.
 
 As in the real overlay, a newer link between two peers replaces an older one (the module `dials`
 opens links). When a process is killed, its kernel resets its links and refuses dials. When a
@@ -119,7 +121,12 @@ class SimulatedNetwork(Timeline):
         return peer
 
     def settle(self, records: Sequence[Record]) -> None:
-        """Start these peers in a steady state: all tables are equal, all links are up."""
+        """Start these peers in a steady state: all tables are equal, and all links open within one
+        heartbeat interval.
+
+        The table and the *rings*, the circular orders of all peers that determine their neighbours,
+        are built only once. Each peer gets a *fork*, a copy that shares memory until it changes.
+        """
         table = Membership(records[0])
         for record in records[1:]:
             table.merge(record, self.now)
@@ -145,7 +152,9 @@ class SimulatedNetwork(Timeline):
             )
             peer.connections[other_id] = connection
             # Pretend that the network has run quietly for a while, so that each end has already
-            # dialled the other end successfully, if that is possible.
+            # dialled the other end successfully, if that is possible. A `target` in LinkUp tells
+            # the machine that it has dialled. On a direct link, it has one if the other end can be
+            # dialled. On a relayed link, only the connection's `dialler` has one.
             is_dialled = connection.dialler == peer.id if relay else not record.relays
             target = other_id if is_dialled else ""
             digest = peer.machine.table.digest
