@@ -1,5 +1,8 @@
 """Builds the details that a peer's *owner* (the person who runs it) reads before approving a job.
-They are shown in the terminal, and on the peer's web *page*.
+They are shown in the terminal, and on the peer's web *page*. `terms` is the entry point.
+
+The module also builds the arguments of `job.approve` (`what_was_read`), so that the owner approves
+only the members, data and code that were shown.
 
 These details follow the short text of `consent_summary`. Most functions take an `answer`: the reply
 of the API method `job.show`. It may come from a daemon of an earlier release, so some keys may be

@@ -58,9 +58,12 @@ BAD_NUMBER = "NaN, an infinity or an integer beyond 2**53"
 class Call:
     """This peer's part in the next mean of a key.
 
-    `last_number` is the number of the last mean that this peer knows of. `exponents` come from
-    `check_values`, and bound this peer's values. `request.after` is the number of the mean from
-    which these values come, or None if the caller has not said that.
+    `values` are the bytes of the caller's tensors, and `layout` has their names, types and shapes.
+    `exponents` come from `check_values`. `request.after` is the number of the mean from which the
+    values come, or None if the caller has not said that. `used` is what this peer remembers of the
+    key, and `arithmetic` is the child process that does all computing.
+
+    `last_number` is the number of the last mean that this peer knows of.
     """
 
     def __init__(
@@ -178,7 +181,7 @@ class Call:
             incoming.on_group(mask)
             parts = await self._sum(mask, secret, incoming)
             if parts is not None:
-                self._served.keep_slice()
+                self._served.keep_slice()  # slower members may still have to fetch it
                 self._keep_mean(mask, parts)
                 return
         finally:
@@ -228,7 +231,8 @@ class Call:
             command = means.ReduceShares(runs, group, is_masked, own_index)
             return await self._compute(mask, command, own_values, *shares)
 
-        # Exchange the shares, add them up to this peer's slice, and exchange the slices.
+        # Exchange the shares, add them up to this peer's slice, and exchange the slices. `shares`
+        # is cut into equal parts: the i-th member of the group gets part i from all members.
         shares = memoryview(own_values)[: len(group) * self._slice_bytes(len(group))]
         own_slice = await all_reduce(mask, shares, self._served, incoming, add=add, wait=self._wait)
         if own_slice is None:
@@ -241,7 +245,8 @@ class Call:
         if is_masked:
             return [mean]
         size = self._slice_bytes(len(group))
-        # Cut off the padding at the end of the last slices.
+        # All slices have the same size, so the last ones end with padding. Cut that off: for 40
+        # bytes in three slices of 16, keep 16, 16 and 8.
         used_sizes = (
             max(0, self._layout.size_bytes - index * size) for index in range(len(slices))
         )
@@ -375,8 +380,10 @@ class Call:
 async def check_values(
     arithmetic: Arithmetic, local: LocalPeer, *, layout: Layout, values: memoryview, is_masked: bool
 ) -> tuple[int, int]:
-    """Check this peer's values, and return the exponents of the powers of two that bound them.
-    Raises AverageFailed if the values cannot be averaged.
+    """Check this peer's values. Raises AverageFailed if they cannot be averaged.
+
+    Returns two exponents (f, i): all floats are below 2**f in magnitude, and all integers below
+    2**i. A masked sum needs them to round the values to integers. Without masks, both are 0.
     """
     checked, _ = await arithmetic.compute(means.CheckValues(layout.runs, is_masked), values)
     me = [local.overlay.my_id]

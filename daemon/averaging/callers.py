@@ -18,7 +18,9 @@ Terms:
 The agreement is a state machine: `handle` gives it events, and performs its effects. It sends two
 kinds of notes. `GroupTerms` says which members the sender hears from and approves. `SumState` (a
 member's `standing`) says how far the sender is; it has `ready` once the sender's values wait for a
-group.
+group. When all members of a group are ready and propose that same group, the agreement has the
+effect `Mask`, which means "sum with this group", even in a sum without masks. The effect `GiveUp`
+ends an attempt. The event `TakesPart` says whether the others are to wait for this peer.
 
 There is a shortcut. A call that expects only the kept group (`used_key`) sends one note to each
 member: its *offer* to sum with that group again (`AverageAgain`). This is not the agreement's event
@@ -75,6 +77,10 @@ def digest(value: object) -> str:
 
 class Callers:
     """One call's view of the other callers.
+
+    A call (`call.Call`) invokes `begin`, then `agree` for each attempt, and `leave` at its end.
+    Meanwhile, `run` sends the notes in the background. `on_note` and `follow` are invoked when a
+    note arrives or a link changes.
 
     `mask` and `given_up` hold the agreement's decision about this peer's current attempt: the group
     to sum with, or why the attempt is over. Both are None until it has decided.
@@ -295,7 +301,9 @@ class Callers:
         self._changed.unpark_all()
 
     async def run(self) -> None:
-        """Send the agreement's notes, and give it its ticks, until cancelled."""
+        """Send the agreement's notes, until cancelled. The agreement has no timer, so also give it
+        a `Tick` at the time that it asks for (`wake_at`).
+        """
         while True:
             self._send_notes()
             with trio.move_on_at(self.agreement.wake_at) as timer:
@@ -355,6 +363,7 @@ class Callers:
         return frozenset.intersection(*limits) if limits else None
 
     def _heard_callers(self) -> dict[str, Member]:
+        """Return the other members whose notes of the agreement keep arriving."""
         now = trio.current_time()
         members = self.agreement.members.items()
         return {peer: member for peer, member in members if member.is_heard(now)}

@@ -2,6 +2,9 @@
 request, calls the method, and returns the text of the response. This module knows nothing about
 HTTP or websockets.
 
+It also defines `Method`, which describes one method of the API: its handler, whose signature gives
+the parameters, and how other modules treat its calls (`Audit`, `WithoutDaemon`).
+
 The library jsonrpcserver only validates each request and its arguments. docs/architecture.md says
 why the dispatching is done here. A `hint` is a type annotation.
 

@@ -1,4 +1,5 @@
-"""Makes tickets, and gives a certificate to each new member that redeems one.
+"""Makes tickets, and gives a certificate to each new member that redeems one. It also renews the
+certificates of members (`Registrar.renew`), which needs no ticket.
 
 A *ticket* is a secret line of text that admits a peer. An *invitation* is what this peer stores
 about a ticket that it has made. An *issuer* is a member that may make tickets; the founder is one.

@@ -8,6 +8,10 @@ model, that a neighbour fetches from a named *stream*.
 Every job of the network is a `LocalJob`, the first one too. It builds the job's parts, executes
 the owner's commands, and serves the blobs that neighbours request.
 
+The parts share their state in `local` (a `LocalPeer`): this peer's progress, what the neighbours
+have reported, and the owner's decisions. After a change, `local.touch()` wakes the tasks that wait
+for one. The *owner* is the person or organization that runs this peer.
+
 Terms:
 - a *snapshot* is an older state of this peer's disk, to which it may be restored. After a change
   that a restore would undo, `local.timeline.mark()` sends a *mark* to the other members. They
@@ -20,6 +24,7 @@ Terms:
 - the *board* (`JobBoard`) holds the network's current job, as `posted`;
 - a network has a *first* job, and can have *added* jobs that run beside it;
 - the *merge* is the averaging after the last round, which gives all peers the same model;
+- an *order* is a command to all peers, such as pause, from a member that may submit jobs;
 - an *exchange* is the part of a round that sends and receives models;
 - the *extension* is the study package's part of a job, which computes statistics;
 - the *template* is the job as its owner wrote it, before a script filled in its length (its
@@ -322,7 +327,9 @@ class LocalJob:
     ) -> PostedJob:
         """Make `job` the network's job. Raises the same errors as `JobSpreader.submit`.
 
-        If the job leaves its wire format or its algorithm to gossipd, they are chosen here.
+        If the job leaves its wire format (the encoding of the models that are sent) or its
+        algorithm to gossipd, they are chosen here. A posted job does not show which settings were
+        left open, so `defaults.announce` tells the members that separately, as a `Choice`.
 
         - `is_repeat`: the owner repeats the job on purpose.
         - `script`: given if this peer's training script submits its plan. If the plan changes
@@ -336,7 +343,9 @@ class LocalJob:
             runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir, related)
             if copy_of and copy_of != self.run:
                 raise JobRejected("another job was submitted meanwhile, and that one stays")
-            # Step 2: complete the job with its plan, its wire format and its algorithm.
+            # Step 2: note the template for later runs. Then complete the job with its wire format
+            # and its algorithm. An owner's job that continues the current run also gets that run's
+            # plan, because the peers would otherwise train to the default length.
             is_by_script = script is not None or bool(copy_of)
             template = self.templates.after(job, is_by_script=is_by_script)
             if not is_by_script:
@@ -345,7 +354,8 @@ class LocalJob:
             job, choice = self.defaults.choose(job, runs, script)
             current = self.posted
             # Step 3: a script's plan starts no new run if the current run has the same settings, or
-            # if the plan comes too late. The exception is a run that is known to need replacing.
+            # if that run has trained a round already. The exception is `replaced_run`, which the
+            # script was told to replace even by an equal job.
             if script is not None and current and current.run != self.run_finder.replaced_run:
                 if current.job == job:  # only announce the choices, with the length unchanged
                     length = (self.defaults.current() or choice).length
@@ -356,6 +366,7 @@ class LocalJob:
             # Step 4: refuse a job that cannot continue the saved run, and otherwise post it.
             if reason := why_not_continued(job, runs):
                 raise JobRejected(reason)
+            # The length that the owner wrote travels in the `Choice`, and not in `length_keys`.
             choice = replace(choice, length=written_length(template))
             posted = await self._post(replace(job, length_keys=None), choice, is_repeat=is_repeat)
             self.templates.on_submitted(posted, template)
@@ -369,6 +380,7 @@ class LocalJob:
         choice = self.defaults.current()
         posted = await self.spreader.submit(posted.job)
         if choice is not None:
+            # `gives_way` says that a run is about to be replaced, which the new run is not.
             self.defaults.announce(posted, replace(choice, gives_way=False))
         self.templates.on_submitted(posted, template)
         return posted
@@ -379,6 +391,7 @@ class LocalJob:
         """
         posted = await self.spreader.submit(job, is_repeat=is_repeat)
         self.defaults.announce(posted, choice)
+        # With a joint exchange, as in secure aggregation, all peers have the same model anyway.
         can_merge = job.trains and job.can_merge and not exchange_of(job).is_joint
         # A sync job that sets `training.merge` needs no order, because that setting decides. An
         # async job always needs the order (`LocalPeer.ends_with_merge`).

@@ -1,5 +1,5 @@
 """Implements `AsyncExchange`: how peers average their models in an *async* job, in which no peer
-waits for another peer. `interface` describes the methods that a round calls.
+waits for another peer. A round calls `before_training`, trains, and calls `average` (`interface`).
 
 Theory of operation. Two neighbours swap their current models (their *messages*) in the background,
 while both go on training. Such a swap is an *exchange* over an *edge* (`edges`). After each round
@@ -8,8 +8,10 @@ of local training, a peer applies its completed exchanges. For each, it adds a *
 exchanges, and delays no other peer. If all peers are equally fast, this equals gossip with a mixing
 matrix, W @ X, delayed by one round.
 
-A peer is *idle* if it takes no training steps. Idle peers get other weights (`idle_async`). The
-*merge* is the averaging after the last round.
+A peer is *idle* if it takes no training steps. Its model lacks the newest steps, so it gets other
+weights (`idle_async`). Its *lag* is its distance in the graph from the nearest peer that trains.
+The *merge* is the averaging after the last round. The *view* (`local.view`) has what the neighbours
+have reported.
 
 Rules kept here:
 - as many exchanges are open at a time as fit into a round, but at least two. With one at a time,
@@ -60,8 +62,9 @@ MAX_OPEN = 64
 class AsyncExchange:
     """The `Exchange` of async jobs."""
 
-    lockstep: ClassVar[bool] = False
-    is_joint: ClassVar[bool] = False
+    lockstep: ClassVar[bool] = False  # neighbours may be in different rounds
+    is_joint: ClassVar[bool] = False  # each peer has its own model, and not one that all share
+    # The streams and notes that this exchange uses. `daemon.job.state.gate` forbids all others.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)) + MERGING
     )
@@ -74,6 +77,8 @@ class AsyncExchange:
         self._local = local
         self._run = run
         self._job = setup.job
+        # Keeps this peer's newest message. `newest(UNFORGED)` returns the true message, even at a
+        # peer that sends forged ones for tests of robustness.
         self._outbox = Outbox(
             layout=configured.layout,
             samples=configured.samples,
@@ -111,11 +116,13 @@ class AsyncExchange:
         return tolerated_lead(self._local.overlay.graph.topology.period)
 
     def leaders(self) -> tuple[str, ...]:
-        """Return no peers: in gossip, the round numbers alone show who is ahead."""
+        """Return the neighbours whose model this peer must take before its next round. There are
+        none, because in gossip the round numbers alone show who is ahead.
+        """
         return ()
 
     def on_not_given(self, peer: str) -> None:
-        """No-op: there are no `leaders`."""
+        """Called if one of the `leaders` gave no model. No-op, because there are none."""
 
     # Messages and requests from neighbours.
 
@@ -153,7 +160,9 @@ class AsyncExchange:
     # The steps of a round.
 
     async def take_up_model(self) -> None:
-        """No-op: each peer has its own model."""
+        """Called when the learner has a model that comes from no round of this peer, such as the
+        first model. No-op, because that matters only if all peers share one model.
+        """
 
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
@@ -175,7 +184,10 @@ class AsyncExchange:
         self.on_model_replaced()
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Mix the messages that have arrived, and offer the result."""
+        """Let the learner add the steps of the completed exchanges (`mix`), and offer the result as
+        the next message. A peer that is cut off from its partners adds nothing, and its round does
+        not count, which means that it is repeated.
+        """
         if trained.is_cut_off:
             self.on_model_replaced()  # no neighbour gets the message of this round
             return await mix(Gathered(), counts=False)
@@ -185,7 +197,9 @@ class AsyncExchange:
         return averaged
 
     async def finish_run(self) -> bool:
-        """Accept no further exchange. The job's last round has waited for the open ones."""
+        """Accept no further exchange. Returns False (the model has not changed), because the job's
+        last round has already waited for the open exchanges.
+        """
         self._is_ending = True
         return False
 
@@ -194,7 +208,8 @@ class AsyncExchange:
     async def _gather(self, trained: Trained) -> Gathered:
         """Collect the exchanges that have completed since the last round, with their weights."""
         number = trained.round
-        # Step 1: find the partners, and which of them still train.
+        # Step 1: find the partners, and which of them still train. With `lead=math.inf`, a
+        # neighbour is a partner however many rounds it is ahead or behind.
         self._row, self._receivers = row_and_receivers(self._local.overlay.graph, number)
         linked = self._row.keys() & self._local.overlay.links.keys()
         own_state = self._local.train_state()
@@ -237,11 +252,13 @@ class AsyncExchange:
     def _weighed(self, gathered: Gathered) -> Gathered:
         """Change the weights where this peer or a sender is idle."""
         if self._lags.is_idle and (newest := self._outbox.newest(UNFORGED)) is not None:
-            # Compute the weights anew. The weights of the edges cannot be used, because an active
-            # peer may have proposed the weight 0 for this idle peer.
+            # `follow` replaces an idle peer's model by the mean of the senders' messages, if a
+            # sender has a smaller lag. It needs new weights, because an active peer may have
+            # proposed the weight 0 for its edge to this idle peer.
             weights = {peer: self._weight(peer) for peer in gathered.received}
             if followed := self._lags.follow(replace(gathered, weights=weights), newest.data):
                 return followed
+        # Otherwise only the steps towards idle senders change, so that they undo no training.
         return self._lags.weigh(gathered, self._round_s)
 
     def _offer(self, number: int, outgoing: Outgoing) -> None:
@@ -310,6 +327,8 @@ class AsyncExchange:
                 peer,
                 *(others[: self._at_once() - 1] if graph_weight is None else others),
             ]
+            # The last argument has the records in the neighbour's own group. With 0 there, only
+            # this peer's group limits the weight.
             _, weights = sizes.weights(weighted_group, self._row, {peer: 0.0})
             return min(1.0, weights[peer])
         # With k exchanges open at a time, each gets 1 / (1 + k), which leaves this peer as much.

@@ -3,6 +3,8 @@ training step, for example because their training scripts have ended. The other 
 
 In a sync job, all peers train the same round, and then average (*mix*) their *messages* (models)
 with those of their neighbours. A *robust rule* is a way of mixing that tolerates Byzantine peers.
+The graph of who mixes with whom may change in each round. It repeats after `period` rounds, which
+is 1 for a fixed graph. `local.view` has what the neighbours have announced.
 
 Theory of operation. An idle peer's message lacks the newest training steps, so averaging with it
 undoes a part of these steps. But giving it the weight zero would disconnect a graph such as a ring.
@@ -11,9 +13,9 @@ at an active peer. At an idle peer, it becomes the number of edges to the neares
 
 - a peer takes the mean of the messages with the smallest lag. At an idle peer, these are messages
   of other peers;
-- for each remaining message, the peer adds w × (that message − its own message of the same lag).
-  This difference holds what other peers have learnt, and undoes no steps. On a complete graph it
-  holds nothing new, and is left out.
+- for each remaining message, the peer adds w × (that message − its own message of the same lag),
+  where w comes from the sender's usual weight. This difference holds what other peers have learnt,
+  and undoes no steps. On a complete graph it holds nothing new, and is left out.
 
 Example: in the ring A-B-C-D, only A trains. The lags are A 0, B 1, C 2 and D 1. B takes A's
 message, which has the smallest lag, and adds w × (C's message − B's own message of the round
@@ -55,13 +57,18 @@ MAX_COMPARED_IDLE = 0.25
 
 
 def heeds_lags(job: Job, number: int) -> bool:
-    """Whether the lags change the mixing weights in round `number` of a job."""
+    """Whether the lags change the mixing weights in round `number` of a job.
+
+    They do only if the algorithm averages the trained models by the graph's weights, and without a
+    robust rule. Nor do they in the last rounds of a private job, in which no peer trains (`rests`).
+    """
     return mixes_by_graph(job.message_fields) and not job.robust.active and not job.rests(number)
 
 
 def newest_lag(local: LocalPeer, peer: str) -> int:
     """Return the lag that a neighbour has announced last, 0 if there is none."""
     view = local.view
+    # A peer announces a round before it completes it, so look at the following round first.
     completed = view.round_of(peer)
     note = view.announced(peer, completed + 1) or view.announced(peer, completed)
     return 0 if note is None else note.lag
@@ -73,6 +80,7 @@ def is_complete(local: LocalPeer, number: int) -> bool:
     """
     graph = local.overlay.graph
     learners = graph.learners()
+    # `graph.mixing` returns a peer's partners, and counts rounds from 0.
     return all(
         (peer == graph.me or peer in local.overlay.links)
         and len(graph.mixing(peer, number - 1)) == len(learners) - 1
@@ -113,7 +121,11 @@ class OwnMessage:
 
 
 class LockstepLags:
-    """The lag of this peer in a sync job, and the weights that follow from its partners' lags."""
+    """The lag of this peer in a sync job, and the weights that follow from its partners' lags.
+
+    A round calls `on_trained` after its training, `own` for its announcement, and `weigh` before
+    the mixing. `Gathered` holds the received messages and their usual weights.
+    """
 
     def __init__(self, local: LocalPeer, job: Job) -> None:
         self._local = local

@@ -89,8 +89,17 @@ MAX_EXTRA_BYTES = 1 << 16
 
 
 class PlannedExchange(RoundExchange):
-    """The `Exchange` of jobs that may have a plan. Without one, it is a `RoundExchange`."""
+    """The `Exchange` of jobs that may have a plan. Without one, it is a `RoundExchange`.
 
+    A turn calls `before_training`, takes its steps, and then calls `encode` and `average`. While
+    `turn` is None, the round is a normal one, and `encode` is not called.
+
+    The base class sends and receives the messages. Its `_inbox` downloads them, its `_gathering`
+    decides how long to wait for them, and its `_lags` sets the weights of peers without new steps.
+    `_local.view` has what the neighbours have announced.
+    """
+
+    # Besides a round's messages, a peer may send probes (test downloads) and its conditions.
     allowed_messages: ClassVar[AllowedMessages] = RoundExchange.allowed_messages + AllowedMessages(
         streams=(PROBE,), notes=(Conditions,)
     )
@@ -103,6 +112,7 @@ class PlannedExchange(RoundExchange):
         """The turn that has begun; None without a plan."""
         self._learner = setup.learner
         self._has_plan = setup.has_plan  # a function: whether the run uses a plan now
+        # The sizes from which a plan is computed. `group_plan` sets `can_overlap` for each plan.
         self._workload = Workload(
             setup.configured.fragment_values,
             size,
@@ -118,7 +128,9 @@ class PlannedExchange(RoundExchange):
         # True if the exchange is among all members; false if only among the neighbours in the
         # graph.
         self._is_with_all = True
-        # The last decision: the form of its exchange's messages, and the turn that follows it.
+        # The last decision: the `form` of its exchange's messages, their `bits` per weight, and the
+        # turn that follows. `is_joint` says that the mean of these messages is the joint model. At
+        # the start, the first turn covers the rounds whose steps a checkpoint has not mixed yet.
         self._decision = Decision(next_turn=Turn(setup.configured.resumed_span))
         # The other members that have taken part in the decision.
         self._members: Collection[str] = ()
@@ -151,15 +163,18 @@ class PlannedExchange(RoundExchange):
 
     @property
     def _span(self) -> int:
+        """The number of rounds in the current turn."""
         return 1 if self.turn is None else self.turn.span
 
     @property
     def _next_number(self) -> int:
+        """The round whose messages this peer mixes next; in a turn, that is its last round."""
         return max(super()._next_number, self._exchange_round)
 
     # Messages and requests from neighbours.
 
     def on_note(self, peer: str, note: Note) -> None:
+        """Keep a neighbour's newest conditions. The base class handles all other notes."""
         if not isinstance(note, Conditions):
             super().on_note(peer, note)
             return
@@ -169,19 +184,27 @@ class PlannedExchange(RoundExchange):
             self._send_conditions([peer])
 
     def on_linked(self, peer: str) -> None:
+        """Repeat the conditions over a new link. They must come before the announcement, or the
+        neighbour would conclude that this peer has no plan (`_await_conditions`).
+        """
         self._send_conditions([peer])
         super().on_linked(peer)
 
     def on_lost(self, peer: str) -> None:
+        """Forget a neighbour that is gone, with its conditions and its measured speed."""
         super().on_lost(peer)
         self._conditions_of.pop(peer, None)
         self._rates.forget(peer)
 
     def on_restarted(self, peer: str) -> None:
+        """Forget the messages and conditions of a neighbour whose learner has restarted."""
         super().on_restarted(peer)
         self._conditions_of.pop(peer, None)
 
     async def provide(self, peer: str, want: Want) -> Blob:
+        """Return what a neighbour requests: a probe, by which it measures the line, or else a
+        message or model. Raises FetchFailed.
+        """
         if want.stream.startswith(PROBE):
             return self._rates.provide(want.stream)
         return await super().provide(peer, want)
@@ -189,7 +212,9 @@ class PlannedExchange(RoundExchange):
     # The steps of a round.
 
     async def before_training(self, number: int) -> bool:
-        """Begin the turn whose first round is `number`."""
+        """Begin the turn whose first round is `number`. Returns whether the participating peers
+        have changed since the last round.
+        """
         # Step 1: decide whether this turn is planned, and open the links that it needs.
         has_plan = self._has_plan()
         self._is_with_all = has_joint_model(self._job, len(self._local.overlay.graph.learners()))
@@ -292,10 +317,12 @@ class PlannedExchange(RoundExchange):
         return averaged
 
     def on_model_replaced(self) -> None:
+        """Discard the earlier messages and the plan, because this peer's model was replaced."""
         super().on_model_replaced()
         self._begin_anew()
 
     def on_rounds_skipped(self, rounds: int) -> None:
+        """Discard the earlier messages and the plan, because this peer has jumped ahead."""
         super().on_rounds_skipped(rounds)
         self._begin_anew()
 
@@ -309,6 +336,7 @@ class PlannedExchange(RoundExchange):
 
     @property
     def _last_round(self) -> int:
+        """The run's last round: that of the job, unless the peers agree to end early."""
         return self._local.progress.ending.last_round or self._job.training.rounds
 
     async def _link_with_all(self, is_wanted: bool) -> None:
@@ -485,6 +513,7 @@ class PlannedExchange(RoundExchange):
 
     @property
     def _form(self) -> str:
+        """The form of this peer's message, which its announcement tells the partners."""
         return self._decision.form
 
     def _check_offer(self, stream: str, offer: Offer) -> None:
@@ -551,6 +580,9 @@ class PlannedExchange(RoundExchange):
         return row, partners, partners
 
     def _expected_senders(self, number: int) -> Collection[str]:
+        """Return the peers whose messages are requested in advance: with a joint model, the members
+        of the last decision, and otherwise the neighbours in the graph.
+        """
         return self._members if self._decision.is_joint else super()._expected_senders(number)
 
     def _ask_early(self, number: int, partners: Sequence[str]) -> None:

@@ -1,8 +1,10 @@
 """Implements `RoundExchange`: how peers average (*mix*) their models in a round of a sync job, in
 which neighbours wait for each other. After its local training, a peer makes its message available,
 and *announces* it to the neighbours. It then waits for the messages of its *partners* (the
-neighbours that it mixes with in this round), and computes the mixing weights. `interface` describes
-the methods that a round calls.
+neighbours that it mixes with in this round), and computes the mixing weights.
+
+A round calls `before_training`, trains, and calls `average` (see `interface`). It *counts* if it
+advances the round number; otherwise it is repeated.
 
 Terms:
 - the *view* (`local.view`) has what the neighbours have announced and reported;
@@ -91,8 +93,9 @@ MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics
 class RoundExchange:
     """The `Exchange` of sync jobs."""
 
-    lockstep: ClassVar[bool] = True
-    is_joint: ClassVar[bool] = False
+    lockstep: ClassVar[bool] = True  # neighbours are in the same round
+    is_joint: ClassVar[bool] = False  # each peer has its own model, and not one that all share
+    # The streams and notes that this exchange uses. `daemon.job.state.gate` forbids all others.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Receipt, Have)) + MERGING
     )
@@ -164,15 +167,19 @@ class RoundExchange:
 
     @property
     def lead(self) -> int:
-        """How many rounds neighbours may be apart."""
+        """How many rounds neighbours may be apart. That is 1 on a fixed graph. It is more if the
+        graph changes from round to round, and repeats after a `period`.
+        """
         return tolerated_lead(self._local.overlay.graph.topology.period)
 
     def leaders(self) -> tuple[str, ...]:
-        """Return no peers: in gossip, the round numbers alone show who is ahead."""
+        """Return the neighbours whose model this peer must take before its next round. There are
+        none, because in gossip the round numbers alone show who is ahead.
+        """
         return ()
 
     def on_not_given(self, peer: str) -> None:
-        """No-op: there are no `leaders`."""
+        """Called if one of the `leaders` gave no model. No-op, because there are none."""
 
     # Messages and requests from neighbours.
 
@@ -247,7 +254,9 @@ class RoundExchange:
     # The steps of a round.
 
     async def take_up_model(self) -> None:
-        """No-op: each peer has its own model."""
+        """Called when the learner has a model that comes from no round of this peer, such as the
+        first model. No-op, because that matters only if all peers share one model.
+        """
 
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
@@ -297,7 +306,9 @@ class RoundExchange:
         self._slow.postpone(rounds)
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Offer this peer's message, wait for the partners' messages, and mix them."""
+        """Offer this peer's message, and wait for the partners' messages. Then call `mix`, which
+        lets the learner average them into the model, and return its result.
+        """
         number = trained.round
         copies = self._copies
         self._lags.on_trained(trained)
@@ -383,9 +394,10 @@ class RoundExchange:
             await self._copies.prepare(
                 [peer for peer in receivers if not self._gathering.is_slow(peer)]
             )
-        await self._background.begin(partners)
+        await self._background.begin(partners)  # opens exchanges with the slow partners
         received = await self._gathering.gather(number, partners, local_s)
-        # Step 3: confirm the messages, and deal with slow connections.
+        # Step 3: confirm the messages. If this peer's line is slow, `keep_pace` may prolong the
+        # round, so that the run does not end before any background exchange is complete.
         self._send_receipts(number, received)
         await self._background.keep_pace(began - local_s)
         # Measure this peer's line only where a slow line can be skipped. Along one-way edges,
@@ -484,7 +496,9 @@ class RoundExchange:
         own_state = self._local.train_state()
         row, receivers = row_and_receivers(overlay.graph, number)
         linked = overlay.links.keys()
-        # The neighbours that this peer did not choose as partners in its last announcement.
+        # The neighbours that this peer did not choose as partners in its last announcement. The
+        # view takes such a neighbour back if it is just one round too far behind and still chooses
+        # this peer. It does not notice that it is behind, so the two could stay apart for ever.
         left_out = [
             peer
             for peer, notes in self._last_notes.items()

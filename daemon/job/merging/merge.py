@@ -11,17 +11,23 @@ lowest *digest* (the hash of its bits) spreads to all peers. A last period only 
 there as a difference, and the period is repeated. A peer that comes too late takes the model of the
 peers that have finished.
 
+After the steps, `OneModel.settle` checks the result: each peer posts the hash of its model to all
+members. If the hashes differ, the peers take the model whose holders have trained the most rounds.
+
 If the job weights peers by their numbers of training records, each model travels with a weight, its
-*mass*, and the result is the weighted average (`learner.job.sizes`). With a Byzantine-robust rule,
-the average is not *exact*: the peers only mix for a fixed number of steps.
+*mass*, which begins as that number. A step averages the models in proportion to their masses, and
+averages the masses too. So the result is the weighted average (`learner.job.sizes`).
+
+With a Byzantine-robust rule, the average is not *exact*. Such a rule needs several partners at
+once, so the peers only mix over the job's normal graph, for a fixed number of steps.
 
 Example with the peers A, B, C and D, and a period of two steps. Step 1 averages the pairs A-B and
 C-D. Step 2 averages the pairs A-C and B-D. Now each model is (A + B + C + D) / 4.
 
 Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
 - a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment.
+  So does each step, which makes a period that many times longer.
 """
 
 from __future__ import annotations
@@ -133,7 +139,8 @@ class MergeAtEnd:
         await self._wait_for_links()
         self._masses = [float(local.sizes.own)] * self._fragments
         period = self._graph.period * self._fragments
-        # A peer that comes late skips the steps before the graph that the others have reached.
+        # A peer that comes late skips the steps before the graph that the others have reached. For
+        # example, if there are 2 fragments and the others are at step 6, it begins with step 5.
         skipped_steps = self._graph_index(self.exchange.first_step(period)) * self._fragments
         merged: MergeState = {"models": 0, "equal": False}  # shown in the job's status
         local.progress.results.merged = merged
@@ -182,8 +189,9 @@ class MergeAtEnd:
             await before_step()
             step += 1
             outcome, digest = await self._step(step)
-            # `digests` has an entry for each fetched model that differs only by rounding. If all
-            # do, averaging would round again, so take the model with the lowest digest.
+            # `outcome.models` has the partners' models that differ from this peer's, and `digests`
+            # has an entry for each that differs only by rounding. If all do, averaging would round
+            # again, so take the model with the lowest digest.
             if outcome.models and outcome.models.keys() == outcome.digests.keys():
                 await self._keep_lowest(step, outcome, digest)
                 outcome.models.clear()  # free the memory for the next step's models
@@ -313,6 +321,7 @@ class MergeAtEnd:
         partners = (
             {*outcome.models, *outcome.records} if weighs_by_records else outcome.models.keys()
         )
+        # `outcome.records` has the number that each partner has sent (see `_records`).
         records = {peer: max(1.0, outcome.records.get(peer, 0.0)) for peer in sorted(partners)}
         # A robust merge weighs by records as a normal round does, without masses.
         if weighs_by_records and not self._is_exact:

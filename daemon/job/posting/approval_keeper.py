@@ -5,6 +5,11 @@ among members that really are other parties. So the owner approves a list of mem
 the job, and each sum must contain a minimum number of them: the job's "smallest group". This module
 keeps that list up to date in `LocalPeer.approvals` (`daemon.job.state.approved_members`).
 
+It also fills in the smallest group of a submitted job. And it stores the smallest group and the
+recipients of the last job that could run here, so that the board notices a job that protects less.
+The *store* is the daemon's database. `record_of` and `group_of` build entries for it, and
+`local.remember` writes them.
+
 Terms:
 - a *run* is one submission of a job. The `JobBoard` holds the current one as `posted`;
 - a network has a *first* job. Further jobs can be *added*, and members join those one by one;
@@ -24,8 +29,9 @@ Rules kept here:
   that are present. If they are too few, and this owner is not asked about such jobs, the approval
   stays open;
 - a later version of the job that needs no new approval gets the members of the last approval;
-- a job that only has dpsgd in place of scaffold keeps the members of the run before, also at its
-  author: a member that joins can cause that change, and must not count because of it;
+- a job that only has the algorithm dpsgd in place of scaffold keeps the members of the run before,
+  also at its author. gossipd submits such a job by itself when a member with an older release
+  joins, so a newcomer can cause that change, and must not count because of it;
 - so does a run that this peer's script submits: its owner is not shown who has joined meanwhile;
 - a member that changes its key stays approved under its new id, and a revoked one does not. A
   member that is offline stays approved, because it may return;
@@ -71,6 +77,7 @@ class ApprovalKeeper:
 
     def possible(self) -> frozenset[str]:
         """Return the live members that could take part, even if they have not joined this job."""
+        # `closed_group.whole` has all members, also those that a closed study hides from its job.
         in_network = able_to_sum(self._first_job.closed_group.whole)
         return in_network | able_to_sum(self._local.closed_group.whole)
 

@@ -1,5 +1,5 @@
 """Compares the models with which the members end a run, so that an owner knows whether all have the
-same model.
+same model. It also counts in how many rounds each member has taken part (`rounds_by_member`).
 
 Each member posts a notice on the topic FINAL: MERGING when its rounds are done, then the hashes of
 its final model. Only equal hashes count as the same model.
@@ -13,6 +13,8 @@ Terms:
 - the *shared* tensors are those that the peers exchange. `shared_sha256` is their hash, and
   `sha256` that of the whole model;
 - `local.members.left_out` has the members that have said that they do not train;
+- a round is *unmixed* if no partner has used the member's update. The topic UNMIXED has their
+  number;
 - a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
 - the *owner* is the person or organization that runs a peer.
 
