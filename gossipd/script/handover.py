@@ -16,6 +16,13 @@ turn's mean gradient, and `correction` the correction. If the script has several
 first has the segments; in the others, `attachment.segments` is None. `attachment.welcome` is the
 learner's first message, and says which features the job uses.
 
+A turn calls `take_correction` at its start, `after_step` after each step, and `are_finite` and
+`measure` at its end. The learner then asks for a `snapshot`, or for an `undo` if it rejects the
+turn. `apply` loads the mixed model in one of two ways:
+- without a lag, the script has waited, and the mixed model replaces its weights;
+- with a lag, the script has trained on. It adds `model` − `sent` to its weights, which keeps these
+  steps. The segment `sent` is used only from the first call of `expect_lag` on.
+
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
 `gossipd.script.unshared` finds tensors that are trained and not exchanged.
@@ -62,7 +69,9 @@ class Handover:
         ranks: Ranks,
         correction: WholeTurnCorrection | None = None,
     ) -> None:
-        """`correction` is given only by a script that makes a new optimizer in each turn."""
+        """`trained` is the exchanged part of the script's model, and `ranks` are the script's
+        processes. `correction` is given only by a script that makes a new optimizer in each turn.
+        """
         # Measures and restores the weights and the optimizers' state for the guard.
         self._recovery = Recovery(trained, optimizers, ranks)
         self.guard = ScriptGuard(trained, self._recovery, ranks)
@@ -91,11 +100,11 @@ class Handover:
         return self._trained.weights
 
     def exchanged(self) -> list[torch.Tensor]:
-        """Return the torch tensors that take part."""
+        """Return the torch tensors that are exchanged with other peers."""
         return self._trained.exchanged()
 
     def writable(self) -> list[Any]:
-        """See `TrainedModel.writable`."""
+        """Return the exchanged parameters, to be changed in place; [] if any of them cannot be."""
         return self._trained.writable()
 
     def on_attached(self, attachment: Attachment) -> None:
@@ -103,6 +112,8 @@ class Handover:
         self._has_lag = False
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
+        # A layer that the script unfreezes later is trained before it is first exchanged. Secure
+        # aggregation must hide those steps too, so the layer's earlier values are kept for a reset.
         if attachment.welcome.has_secure_aggregation:
             self._trained.keep_originals()
         if (
@@ -173,6 +184,7 @@ class Handover:
         buffers = attachment.welcome.exchanges_buffers
         self._check_replaced()
         has_moved = self._weights.write(segments.model if segments else None, buffers=buffers)
+        # The learner has accepted the turn, so the guard may later return to this state.
         if attachment.welcome.has_guard:
             self._recovery.keep(attachment)
         if segments is None:  # only the script's first process has the shared memory
@@ -223,12 +235,12 @@ class Handover:
             self._correction.begin_turn(None if is_zero else segments.gradient)
         else:
             # During a lag, the learner uses the shared memory while the script takes steps. So the
-            # sums can be kept there only without a lag.
+            # sums of the turn's gradients can be kept there only without a lag.
             in_place = None if self._has_lag else segments
             self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
 
     def end_correction(self) -> None:
-        """Drop the turn's sum. Until the next turn, the script's gradients stay its own."""
+        """Drop the sum of the turn's gradients, and correct no gradient until the next turn."""
         if self._correction is not None:
             self._correction.end()
 

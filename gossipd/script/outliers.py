@@ -1,5 +1,7 @@
 """The *guard* of a training script (`training.guard`): it discards steps that have wrecked the
-model, such as those after a batch with a corrupt record.
+model, such as those after a batch with a corrupt record. Such a batch may leave the weights intact,
+and still inflate Adam's second moments or BatchNorm's running statistics. The guard then keeps the
+steps, and repairs only these.
 
 Terms:
 - a *turn* is the script's local training in one round. At its end, the script *hands in* its
@@ -115,6 +117,7 @@ class ScriptGuard:
         # The recent values with which a new value is compared. It is replaced by a
         # `GradientHistory` if the script reports no losses.
         self._history = LossHistory()
+        # The changes of the recent turns. It decides whether this turn's change is unusually large.
         self._turn_changes = ChangeHistory()
         self._inquiry: Inquiry | None = None
         # The suspected model, set aside while the script has the good model; otherwise None.
@@ -175,6 +178,8 @@ class ScriptGuard:
         # has skipped are subtracted only when they become known.
         self._signals.add_steps(max(1, steps - turn.checked_steps))
         turn.checked_steps = steps
+        # Before the first turn has ended, the good size of the second moments is the size after the
+        # first step. `distrust_first_step` withdraws it if that step may have been the accident.
         self._recovery.measure_first_step()
         # In the first turn, there is no earlier turn to compare with. Measure the first two steps
         # instead.
@@ -254,7 +259,9 @@ class ScriptGuard:
         return self._ranks.largest([self._recovery.change(turn.attachment)])[0]
 
     def _movement(self, turn: _Turn) -> Movement:
-        """Classify the turn's change so far, by comparing it with earlier turns."""
+        """Classify the turn's change so far as USUAL, FAR or WRECKED, by comparing it with earlier
+        turns and with the norm of the parameters.
+        """
         return self._turn_changes.movement(self._change(turn), turn.norm)
 
     def _judge(
@@ -400,12 +407,15 @@ class ScriptGuard:
         self.finding = "worse"
         self._turn_changes.on_discard()
         self._history.forget_turn()
+        # Remember the jump. If a moderate one recurs, it is taken for a rare class with a large
+        # class weight, which has to be learnt. A `StepInquiry` has no loss or gradient to remember.
         if inquiry.jump is not None and not isinstance(inquiry, StepInquiry):
             self._history.on_undone(inquiry.jump)
         elif not turn.earlier_losses:
             # The first turn's large change has opened the inquiry, so all recorded values may come
             # from a spoilt model. Begin an empty history of the same kind.
             self._history = type(self._history)()
+        # `is_single_batch` means that one value was far above those after it, as for a bad record.
         if inquiry.is_single_batch and not self._recovery.knows_optimizers:
             self._bad_momentum_steps = BAD_MOMENTUM_STEPS
 

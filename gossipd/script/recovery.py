@@ -9,6 +9,14 @@ The learner has the last good model, so the script needs no copy of it. The scri
 tensors that are trained but not exchanged. During an inquiry, it also copies the suspected model
 and the state of its optimizers. All copies are on the CPU.
 
+The learner judges each turn too. `measure` gives it the norms for that: of the turn's change, of
+the second moments (Adam's running mean of squared gradients), and of BatchNorm's statistics. If the
+learner accepts the turn, `keep` makes the measured state the good one. Otherwise `undo` is called.
+
+A `WeightState` is an optimizer's state for one weight: `entries` is the optimizer's own dictionary,
+and `floats` has its float tensors under torch's names. `editing` yields such a tensor's values for
+a change in place, even if the tensor is quantized.
+
 Rules kept here:
 - an optimizer's good state is not copied. After an accident, the optimizer loses its momentum, and
   each tensor of second moments is *cut* (clamped) to the largest value that it had after the last
@@ -254,6 +262,8 @@ class Recovery:
         )
         self._change = None
         self.undo()
+        # Optimizers with their own copies of the weights, such as Lookahead, would otherwise bring
+        # the discarded steps back.
         make_equal(self._optimizers)
 
     def cut_moments(self) -> bool:
@@ -280,7 +290,9 @@ class Recovery:
         return True
 
     def undo(self) -> None:
-        """Put back the tensors that are not exchanged, and repair the optimizers."""
+        """Put back the tensors that are not exchanged, and repair the optimizers. The caller has
+        already replaced the exchanged weights by the learner's.
+        """
         _put_back(self._unshared_copies)
         self._repair_optimizers()
 
@@ -364,6 +376,7 @@ class Recovery:
     def _unshared_tensors(self, attachment: Attachment) -> list[Tensor]:
         """List the tensors that training may change, and that the learner does not have."""
         trained = self._trained
+        # The script has declared these *personal*: they are never exchanged.
         tensors = [*trained.declared.personal().values()]
         for group in self._groups():
             tensors += [weight for weight in group["params"] if weight.requires_grad]

@@ -97,7 +97,12 @@ class Weights(Protocol):
 
 
 class Tensors:
-    """The trainable tensors of a torch module, or of a dictionary."""
+    """Implements `Weights` for the trainable tensors of a torch module, or of a dictionary.
+
+    With several processes, `ranks.whole` gathers a tensor from its shards, and `own_part`
+    broadcasts a part of the vector. Both are collective operations. So a process without the
+    vector goes through the same tensors in the same order, with None for each part.
+    """
 
     def __init__(
         self,
@@ -148,6 +153,7 @@ class Tensors:
         self._bucket_values = min(MAX_VALUES, dimension(self.parameters)) // 4
 
     def write(self, out: memoryview | None, *, buffers: bool) -> bool:
+        """Copy the weights to `out`. Returns whether that changed it."""
         if buffers:
             self._look_for_more_buffers()
         is_changed = False
@@ -159,11 +165,13 @@ class Tensors:
     def replace(
         self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
     ) -> None:
+        """Copy `source` to the weights: to all, or to the tensors with values in `ranges`."""
         self._assign(self._parts(source, buffers, ranges), rounds_alike=True)
 
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
+        """Add `source` − `sent` to the tensors with values in `ranges`. This overwrites `sent`."""
         import torch
 
         new_parts = list(self._parts(source, buffers, ranges))
@@ -188,6 +196,8 @@ class Tensors:
         A buffer whose mixed values are all non-negative may be a variance. Where the addition would
         not leave such a buffer's value positive, the mixed value is used instead.
         """
+        # Every process helps to gather each buffer. Only the process with the vector goes on to
+        # compute the new values, and `_assign` then broadcasts them.
         wholes = (
             (self._ranks.whole(tensor), new, change)
             for (tensor, new), (_, change) in zip(mixed, changes, strict=True)
@@ -205,6 +215,7 @@ class Tensors:
         self._assign(changes, rounds_alike=False)
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
+        """Check that this process's shards of these tensors have no NaN or infinity."""
         tensors = self._current_parameters() if parameters else []
         if buffers:
             tensors += self._current_buffers()
@@ -216,11 +227,13 @@ class Tensors:
         )
 
     def distance(self, source: memoryview | None) -> float:
+        """Compute the Euclidean distance of the parameters from those in `source`; 0 for None."""
         return math.hypot(
             *(distance(values, part) for values, part in self._on_host(source, False))
         )
 
     def sample(self) -> list[float]:
+        """Return the first 64 values of this process's shard of the largest parameter."""
         local = local_part(max(self._current_parameters(), key=lambda tensor: tensor.numel()))
         values: list[float] = plain(local).flatten()[:64].float().tolist()
         return values

@@ -6,6 +6,11 @@ The *learner* is the daemon's process that mixes the script's weights with those
 *lag* is the steps that the script takes while its weights are being mixed. A *plan* makes turns
 longer, or overlaps them with the exchange, on slow connections.
 
+The state machine's `Phase` says where the script is. It is TRAINING during a turn. It is OFFERING
+until the learner asks for a `Snapshot` of the weights, or for an `Undo` of the turn. It is then
+EXCHANGING, which includes the lag, until the next `Turn` comes. Without a learner, it is DETACHED.
+`Script` names the events that the script causes, and `Do` the effects that carry no data.
+
 The *guard* discards steps that have wrecked the model (`gossipd.script.outliers`). It may extend a
 turn by a few steps to decide. These steps are *borrowed* from the next turn, which is shorter by as
 many.
@@ -101,6 +106,7 @@ class Turns:
         for the script's processes. `on_left` is called when the job is finished, or the script has
         left it for good.
         """
+        # Collects the turn's losses, metrics and times, which the learner gets with the offer.
         self.local = LocalSteps(handover, optimizers, ranks)
         # The counters of the current turn: `taken` has the steps since the last offer, `per_turn`
         # is the turn's planned length, and `per_round` is the length of one round.
@@ -158,6 +164,7 @@ class Turns:
             while self.steps.borrowed and self.has_done_turn():
                 self._offer()
         self._update_peer_round()
+        # Once in each turn, this event starts the check for newly unfrozen layers.
         self._handle(Script.STEPPED)
 
     def end_turn(self, samples: int) -> None:
@@ -165,7 +172,7 @@ class Turns:
         next turn.
         """
         self.steps.taken = self.steps.per_turn
-        self._handle(Script.WAITS)
+        self._handle(Script.WAITS)  # sets the lag to 0, so `_offer` blocks until the next turn
         self._handover.after_turn()
         self._offer(samples=samples)
 
@@ -410,7 +417,7 @@ class Turns:
         self.local.begin_turn(self._attachment, turn)
         self._update_peer_round()
         if self._privately is not None:
-            # WAITS sets the lag to 0. Daemons of release 0.1.0 give even a private script a lag.
+            # Set the lag to 0, because daemons of release 0.1.0 give even a private script a lag.
             self._handle(Script.WAITS)
             try:
                 self._privately.on_turn(asdict(turn))
@@ -437,7 +444,7 @@ class Turns:
         # Attaching begins the turn anew. With a plan, the script has taken some of the turn's steps
         # during the lag. Count them as borrowed, or they would be taken twice.
         overlap_steps = self.steps.position_in_turn() if self._is_planned_turn else 0
-        self._handle(Script.GREW)
+        self._handle(Script.GREW)  # disconnects and attaches again, with a longer shared vector
         if self._is_attached:
             self.steps.borrowed = overlap_steps
             self._update_peer_round()

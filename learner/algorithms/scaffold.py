@@ -14,12 +14,16 @@ all peers less the own one, as measured in the last round (Karimireddy et al., "
 2023). With d the mean of a round's own gradients, a peer sends the tracker t = d + λc beside its
 model, and computes c ← λc + Σ_j W_ij (t_j − t_i). The partners' corrections add up to zero.
 
-An outer Nesterov momentum (Douillard et al., "DiLoCo", 2023) makes up for the smaller batches. It
-follows the change of the mixed model, so it has no owner's bias. It moves the weights within a
-round's first step, so a mixed model is a plain average, and keeps the bounds that scripts clamp to.
+An *outer momentum* works over rounds instead of steps: each round repeats the fraction beta of the
+mixed model's last move (Nesterov's method; Douillard et al., "DiLoCo", 2023). That makes up for a
+peer's batch being smaller than the batch of all peers together. The momentum follows the mixed
+model, so it has no owner's bias. It moves the weights within a round's first step, so a mixed model
+is a plain average, and keeps the bounds that scripts clamp to.
 
 Only the own gradient can resist c, and Adam follows even a tiny c at full speed. So c is capped,
-for each weight, at a multiple of |d|. `scaffold_evidence` lowers c and the momentum further.
+for each weight, at a multiple of |d|. Both c and the momentum come from the last round, and may be
+out of date. So `scaffold_evidence` adapts each weight's gain and beta in each round: they rise
+while c or the momentum helps that weight, and fall when it does not.
 
 Rules kept here:
 - d comes from real gradients, and is divided by the steps that were really taken;
@@ -98,13 +102,17 @@ OF_THE_MESSAGE = ("gradient", "has_tracker", "tracker")
 
 
 class Scaffold(Algorithm):
-    """The algorithm with the methods that users may override. `ScaffoldRound` does the work."""
+    """The algorithm with the methods that users may override. `ScaffoldRound` does the work.
 
-    # See `Algorithm` for these attributes. The message's "gradient" is the tracker t.
+    For this class itself, `round_of` returns a `ScaffoldRound`, which changes the memory in place.
+    A user's subclass is run through `local` and `mix`, which build whole messages and new tensors.
+    """
+
+    # The names of the vectors and of the scalars in a message. "gradient" is the tracker t.
     exchanged = ("model", "gradient")
     scalars = (HAS_GRADIENT.name, LOG_NORM.name)
-    takes_over = True
-    only_averages = True
+    takes_over = True  # `mix` replaces the model by the mixed model
+    only_averages = True  # `mix` gets and changes only the exchanged part of the model
 
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
         super().__init__(trainer, settings)
@@ -121,16 +129,20 @@ class Scaffold(Algorithm):
         return Part.packed(self.fragments, fields)
 
     def models(self, messages: Tensor) -> Tensor:
+        """Return the exchanged weights and buffers, with which each message begins."""
         return messages[:, : self.fragments.values]
 
     def local(self, round: int) -> Tensor:
+        """Take the round's steps, and return the messages as one tensor."""
         message = ScaffoldRound(self).snapshot(round)
         return dense(message, self.message_values)
 
     def mix(self, mixed: Tensor) -> None:
+        """Update the models and the memory from the weighted means of the messages."""
         ScaffoldRound(self, in_place=False).apply(mixed.cpu())
 
     def state(self, *, copy: bool = True) -> dict[str, Tensor]:
+        """Return all that later rounds depend on: a copy, or the tensors themselves."""
         state = super().state(copy=copy)
         if copy:
             # The rounds change the memory's tensors in place, so a copy needs clones of them.
@@ -140,6 +152,7 @@ class Scaffold(Algorithm):
         return without(state, "memory.gradient")  # a resumed round does not read it
 
     def restore(self, state: dict[str, Tensor]) -> None:
+        """Continue from a result of `state`."""
         super().restore(state)
         # The tensors will be changed in place, and may be views of a checkpoint's file.
         self.memory = {name: tensor.clone() for name, tensor in self.memory.items()}

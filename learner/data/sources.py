@@ -1,17 +1,18 @@
 """Reads data sets, with one function for each kind of *source*: built-in data, .npz files, tables,
 folders of images, and the owner's own code.
 
-The *preparation* is the versioned preprocessing of the inputs. A *base* is a pretrained encoder,
-and an `Encoding` applies it. A *group* is the records of one person. A message's `page=` wording is
-for the browser page.
+`learner.data.loading` calls `read`, and then holds some samples out for evaluation. That split must
+keep the samples of one person (a *group*) together, and must recognize a sample after the data have
+changed. So a source may also give `Records`: hashes (*digests*) of each sample and of its group.
 
-`learner.data.loading` calls `read`. The *owner* is the person who runs the peer. A *sample* or
-*record* is one example. *Held-out* samples are used for evaluation only. A *reader* stands in for
-an array that is too large for memory, and reads samples when they are needed. A `Look` says how a
-picture is decoded: its size and its colours. *Notes* are warnings for the owner.
+The *preparation* is the versioned preprocessing of the inputs. A *base* is a pretrained encoder,
+and an `Encoding` applies it. A *reader* stands in for an array that is too large for memory, and
+reads samples when they are needed. A `Look` says how a picture is decoded: its size and its
+colours. *Notes* are warnings for the peer's owner. A message's `page=` wording is for the browser
+page.
 
 Rules kept here:
-- each function returns the arrays unchanged; `loading` checks and splits them;
+- no function here chooses samples to hold out, but a source's own test set is passed on;
 - nothing is downloaded unless the job allows it, and nothing is unpickled;
 - a missing path, an empty class or an unreadable file raises LearnerError with advice.
 """

@@ -3,9 +3,12 @@ messages.
 
 A *message* is the vector of m values that the algorithm sends in a round, usually the model. The
 learner's session calls this module; the daemon does the sending. With top-k compression, peers send
-only changes and keep *copies* of each other's messages (`copies`). An *idle* sender is a neighbour
-that is not training. An *attacker*, which exists for tests, sends forged messages but mixes like an
-honest peer.
+only changes and keep *copies* of each other's messages (`copies`). An *attacker*, which exists for
+tests, sends forged messages but mixes like an honest peer.
+
+An *idle* sender is a neighbour that is not training. Its message lacks the newest steps, so
+averaging with it would undo a part of them. Instead, this peer adds the weighted difference between
+that message and its own earlier message that lacks the same steps.
 
 A round calls `begin_round`, `snapshot` (the local steps), `hand_over` and `apply`. In a *sync* job,
 `hand_over` sends the message, and `apply` mixes it with the neighbours' messages of the same round.
@@ -86,7 +89,9 @@ class Outcome:
 
 
 class GossipExchange:
-    """The messages of one peer. See `learner.exchange.interface.Exchange`."""
+    """The messages of one peer. This is the `Exchange` (`learner.exchange.interface`) for plain
+    gossip. `serving`, `may_start_from` and `answer` are hooks that only other exchanges need.
+    """
 
     def __init__(
         self,
@@ -146,7 +151,9 @@ class GossipExchange:
             self.copies.on_model_replaced()
 
     def serving(self, command: Message) -> AbstractContextManager[None]:
-        """Every command sees this peer's own model, as its neighbours do."""
+        """Return the context in which the session runs a command. It changes nothing, because every
+        command may see this peer's own model, as its neighbours do.
+        """
         return nullcontext()
 
     def state(self) -> State:
@@ -162,7 +169,7 @@ class GossipExchange:
         return True
 
     def begin_round(self) -> Callable[[], None]:
-        """Returns a function that undoes the local work."""
+        """Return a function that undoes the round's local steps, to be called if they fail."""
         return self._algorithm.savepoint(mixes=False)
 
     def snapshot(self, round: int) -> Vector:
@@ -173,7 +180,7 @@ class GossipExchange:
 
     def hand_over(self, message: Vector, command: RunLocal, steps: int) -> memoryview:
         """Encode the message with `send`. An async job only keeps it here, and sends after the
-        mixing.
+        mixing. `steps`, the number of local steps, is not needed for gossip.
         """
         if not self.is_async:
             return self.send(message, command.round, command.lie_to)
@@ -229,6 +236,9 @@ class GossipExchange:
     def apply_late(self, command: Meet, payload: Received) -> bool:
         """Apply an exchange with one neighbour that has taken several rounds. Return False, and
         change nothing, if one of the two messages has NaN or infinity.
+
+        `payload` has both messages as they were sent. The model moves by `command.share` times
+        their difference, which keeps the steps that this peer has taken since.
         """
         own_message: Vector
         neighbour_message: Vector

@@ -1,8 +1,12 @@
 """Reads a folder of images that has one sub-folder for each class, like torchvision's ImageFolder.
 
 The class folders can be directly in the folder, or in two *parts*, such as train/ and test/. The
-*preparation* is the versioned preprocessing: AS_STORED is version 1, and BY_RECORD is version 3. A
-*group* is the images of one patient. A *base* is a pretrained encoder. `Inputs` is a tensor, or a
+*preparation* is the versioned preprocessing. Version 1 (AS_STORED) takes pixels as they are stored.
+Version 2 (UNNAMED, for a job that names none) turns pictures upright and scales them by their bit
+depth. Version 3 (BY_RECORD) also converts colour profiles and transparency. Old versions must keep
+giving the same inputs, because trained models depend on them.
+
+A *group* is the images of one patient. A *base* is a pretrained encoder. `Inputs` is a tensor, or a
 *reader* that decodes images on demand. In a message, `page=` is the wording for the web UI.
 
 Rules kept here:
@@ -69,7 +73,7 @@ class Files:
 
     def by_class(self) -> list[list[PurePath]]:
         """Return the relative paths for each class, without files whose DICOM header names the
-        patient.
+        patient. The caller searches these paths for patients' ids.
         """
         by_name: dict[str, list[PurePath]] = {}
         # `telling` replaces ids that tell no patients apart, such as "anonymous", by ''.
@@ -168,9 +172,9 @@ class Look:
 
 
 class ImageFiles:
-    """Images that are decoded when they are needed."""
+    """A reader: it stands in for a tensor of images, and decodes them when they are needed."""
 
-    thread_safe = True
+    thread_safe = True  # several threads may call `read` at the same time
 
     def __init__(self, files: Sequence[Path], look: Look) -> None:
         self._files = files
@@ -179,6 +183,9 @@ class ImageFiles:
         self.shape: tuple[int, ...] = (len(files), channels, look.size, look.size)
 
     def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
+        """Decode the images with these indices to float32 [b, channels, size, size], from 0 to 1.
+        `epoch` is for readers with random transforms, and is not used here.
+        """
         import torch
 
         # With numpy, because torch would start threads for each thread that reads.

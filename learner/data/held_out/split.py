@@ -6,10 +6,16 @@ without the records' hashes, and `Past` is what the run's folder has of both (se
 *unit* is a set of records that stay together, such as one patient's records. The *preparation* is
 the versioned preprocessing of the data. A message's `page=` wording is for the browser page.
 
-A history has two hashes. Its `reading` covers all that goes into the split, including the order of
-the records; while it stays the same, the stored sides are used again. Its `fingerprint` covers the
-records with their sides, in any order; if it changes, the owner is told. A *doubt* is a stored
-warning that held-out records may have been trained on. A *private* job has differential privacy.
+`Records` has hashes for each record: `keys` of its inputs, `groups` of its person's id, `names` of
+its picture's file name, and `contents` of its inputs, target and group together. For a mask of
+records, `units.having(mask)` marks the units with such a record, and `units.for_records` expands
+that to their records again. So both together extend a mask to whole units.
+
+A history also has two hashes of all records. Its `reading` covers all that goes into the split,
+including their order; while it stays the same, the stored sides are used again. Its `fingerprint`
+covers the records with their sides, in any order; if it changes, the owner is told. A *doubt* is a
+stored warning that held-out records may have been trained on. A *private* job has differential
+privacy.
 
 Rules kept here:
 - a record that a run has trained on is never held out in that run, or in a run that continues it;
@@ -101,8 +107,9 @@ class Split:
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     """Split the records. `past` is None outside a run. Raises LearnerError (data) if nothing can be
     held out."""
-    # 1. Prepare the records. If different people often have equal inputs, `counted` gives equal
-    # records different hashes. A run keeps the choice that it has stored.
+    # 1. Prepare the records. Equal records normally form one unit, because they are copies. But if
+    # different people often have equal inputs (age, sex, smoker), `counted` numbers the equal
+    # records, which gives them different keys. A run keeps the choice that it has stored.
     stored = (past.history or past.summary) if past is not None else None
     is_counted = stored.is_counted if stored is not None else records.are_equal_by_chance()
     if is_counted:
@@ -284,6 +291,8 @@ def _earlier_sizes(old_run: ByPosition, max_held_out: float, count: int) -> list
     training records. Because of rounding, there may be several.
     """
     training = old_run.samples
+    # Solve size − held out = training for the size, where the held-out records are the fraction
+    # `holdout`, but at most `max_held_out`. Then test the sizes near that solution.
     estimate = int(min(training / (1 - old_run.holdout), training + max_held_out))
     candidates = range(max(estimate - 1, training + 1), min(count, estimate + 12))
     return [

@@ -12,8 +12,9 @@ values that the job does not list. The column that the model learns to predict h
 MOSTLY is the fraction that counts as nearly all rows.
 
 `Cells` is one column as it was read, with its distinct `texts` and the `counts` of their rows.
-`rules` parses single cells, and `suspicions` has the statistical tests. `known` is always a sample
-of a column's numbers, without the missing ones.
+`cells.converted(parse)` gives one number for each row, and NaN where `parse` returns None. `rules`
+parses single cells, and `suspicions` has the statistical tests. `known` is always a sample of a
+column's numbers, without the missing ones. `named` lists a few values for a message.
 
 For example, the job lists the values "female" and "male", and the owner's table has "f" and "m".
 The owner then writes `sex = {female = "f", male = "m"}` under [data.values]. An empty entry,
@@ -106,11 +107,12 @@ class Conversion:
     notes: list[Note] = field(default_factory=list)
 
     def before_labels(self, cells: Cells) -> Cells:
-        """Replace the owner's words early, if some cells have the job's *value labels* (names for
-        its codes, such as "female" for 1).
+        """Replace the owner's words now, if some cells have the job's *value labels* (names for
+        its codes, such as "female" for 1). Otherwise the method `values` replaces them later.
 
-        The caller turns these labels into codes next. After that, `values` would mistake such a
-        code for one of the owner's words.
+        The caller turns these labels into codes between the two calls. Suppose that the owner's
+        word for the job's 0 is "1". A cell "female" would become 1, and `values` would then
+        mistake that for the owner's word, and make it 0.
         """
         words = self.own.values.get(self.name)
         if not words or by_labels(cells, self.column, all_words(words)) is None:
@@ -377,7 +379,7 @@ class Conversion:
         )
 
     def _answers(self, cells: Cells, empty: Mask) -> Numbers:
-        """Convert a yes/no column."""
+        """Convert a yes/no column: 1 for yes, −1 for no, and NaN for any other cell."""
         values = cells.converted(rules.yes_or_no)
         if (odd := numpy.isnan(values) & ~empty).any():
             own_numbers = _sorted_numbers(

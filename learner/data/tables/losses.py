@@ -7,9 +7,9 @@ table; a *partner* is any other owner, who must fit a table to that job. A messa
 is for the browser page.
 
 `cells` are a column as the table has it, and `values` are the converted numbers, with NaN for no
-value. A category's value is the index of its class. MOSTLY (0.9) is the fraction that counts as
-nearly all rows. In survival analysis, the outcome is a time and a status; a row is *censored* if
-its status says that no event has happened by that time.
+value. A category's value is the index of its class, and a yes/no column has 1 and −1. MOSTLY (0.9)
+is the fraction that counts as nearly all rows. In survival analysis, the outcome is a time and a
+status; a row is *censored* if its status says that no event has happened by that time.
 
 A `Column` is the job's description of a column. Its `typical` and `spread` are the *scale* by which
 numbers are standardized; a spread of 0 means that the job has no scale for it. Its `events` are the
@@ -127,6 +127,7 @@ def _count_merged(
     # and 1, or 1.10 and 1.1. In that case, use the file's original texts.
     may_hide_zeros = cells.numbers is not None and (cells.are_codes or has_fractions(cells.numbers))
     texts_as_written = cells.written if may_hide_zeros else cells.as_texts
+    # `places` has each row's index into `texts`. So each row writes its value's index to its text.
     index_of_text = numpy.full(len(texts_as_written.texts), numpy.nan)
     index_of_text[texts_as_written.places] = indices
     spellings: dict[float, list[str]] = {}
@@ -195,6 +196,7 @@ def unread_class(name: str, column: Column, cells: Cells, values: Numbers) -> It
     """
     has_no_value = numpy.isnan(values)
     few_rows = (1 - MOSTLY) * len(values)
+    # If a yes/no column has a "no" already, the word is not taken for its way of saying no.
     if has_no_value.sum() <= few_rows or (column.kind == "yes/no" and (values < 0).any()):
         return
     counts = (cells if cells.numbers is None else cells.written).only(has_no_value).counts

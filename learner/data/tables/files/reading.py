@@ -5,6 +5,11 @@ also compressed. It chooses the reader, and turns its raw `Contents` into a `Tab
 preprocessing that the job uses. `Unclear` is the error for a file that cannot be read, with a
 message for its owner. A long file can be read in *parts*, to save memory.
 
+`Cells` is one column. It has either `numbers`, or its distinct `texts` with `places`, each row's
+index into these texts. `Contents` may have two `Cells` for a column: `typed` has the cells that the
+file declares to be numbers or dates, and `columns` has the other cells, or None if there are none.
+Only the latter are rewritten in *standard form*, with decimal points and dates as 2024-03-21.
+
 Rules kept here:
 - the contents of a file tell what it is, not its name;
 - a cell whose file says that it is a number or a date is just that;
@@ -261,8 +266,7 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
     columns: dict[str, Cells] = {}
     for name, place in index_by_name.items():
         column = contents.columns[place]
-        # `typed` has the cells of this column that the file itself stores as numbers or dates. They
-        # are not rewritten, and are joined with the other cells afterwards.
+        # The typed cells are not rewritten, and are joined with the other cells afterwards.
         typed = contents.typed.get(place)
         if column is None or name not in text_columns:
             columns[name] = contents.typed[place] if column is None else column
@@ -273,7 +277,7 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
             unclear[name] = Message.of(question)
             rewritten = column
         else:
-            has_dates = rewritten is not column
+            has_dates = rewritten is not column  # `plain_dates` returns other columns as they are
             # A column from another program may have decimal points where the others have commas.
             # It is left as it is.
             keeps_points = mark == "," and not own.decimal and has_points_only(column.texts)

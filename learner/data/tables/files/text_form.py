@@ -366,6 +366,7 @@ def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]
         # below it, the widths are the problem, and the owner must know.
         if len(names) != width:
             if len(names) > 1 and looks_like_header and len(full_rows) > len(rows_below) / 2:
+                # A message joins its parts with "; ", so this reads "Save it with ; between …".
                 raise Unclear(
                     Message(
                         f"line {row.begin} has {len(names)} column names, the rows have {width}"
