@@ -74,12 +74,12 @@ class SubmittedJob(JobVersion):
     """A version that was sent to the network, with what its author should know."""
 
     withdrawal: NotRequired[Annotated[str, "says that this peer stays withdrawn"]]
-    approval: NotRequired[Annotated[str, "says that the run asks this peer's own owner, and why"]]
+    approval: NotRequired[Annotated[str, "why this peer's owner has to approve the run too"]]
     threshold: NotRequired[
-        Annotated[str, "says that it asks for a lower threshold than this owner's"]
+        Annotated[str, "says that its threshold for small cells is lower than this owner's"]
     ]
     wire: NotRequired[Annotated[str, "the format that was chosen for its messages, and why"]]
-    algorithm: NotRequired[Annotated[str, "why a script's job that names none has not scaffold"]]
+    algorithm: NotRequired[Annotated[str, "why a job for scripts has not got scaffold"]]
     secure_aggregation: NotRequired[Annotated[str, "what secure aggregation hides, and among whom"]]
     budget: NotRequired[Annotated[str, "what earlier runs and the owner's limit mean for its ε"]]
     warning: NotRequired[Annotated[str, "a weakness of its settings"]]
@@ -104,7 +104,7 @@ class RepeatedJob(ResubmittedJob):
     """A job that is trained anew."""
 
     continues: Annotated[bool, "whether it begins with the last model"]
-    closed: Annotated[bool, "the job's study.closed"]
+    closed: Annotated[bool, "whether only its sites train and get results"]
     added: Annotated[list[str], "sites that are new on the roster"]
     dropped: Annotated[list[str], "sites that are no longer on it"]
     still_members: Annotated[list[str], "dropped sites that are still in the network"]

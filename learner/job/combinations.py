@@ -12,7 +12,7 @@ The settings are:
 Each conflict has a reason and a remedy for the user. `source` names the job in these messages. An
 algorithm *from outside* is a user's own class.
 
-Two further jobs are at the end of the file. `weakness` warns of combinations that are allowed but
+Two further checks are at the end of the file. `weakness` warns of combinations that are allowed but
 work badly. `added_in_13` and `refused_in_17` name the combinations that older peers refuse.
 
 `job.traits` has the properties of the job's algorithm (`learner.job.algorithms`), and

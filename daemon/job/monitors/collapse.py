@@ -6,7 +6,6 @@ compared with the median of its recent values. A drop must be large, far beyond 
 noise, and more than a single bad round. It lasts until the metric has recovered.
 
 Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
 - *held-out* records are used for evaluation, and not for training;
 - a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
@@ -172,10 +171,13 @@ class Series:
         # Each of the four checks below rules out a collapse. First: the fall is too small.
         if level - value <= LOST_SHARE * abs(level):
             return None
-        if value >= min(self._recent) and level - self._first < LOST_SHARE * abs(level):
-            # The score has been this low recently, and not because the model was still learning.
+        # The score just swings: it has been as low recently. That excuse does not hold if the score
+        # has risen much since its first value, because the low values may be from before that rise.
+        has_risen = level - self._first >= LOST_SHARE * abs(level)
+        if value >= min(self._recent) and not has_risen:
             return None
-        # A model that was wrong more often than right may only have guessed another class.
+        # The first few values do not show the noise yet. An untrained model's score can jump when
+        # it guesses another class, so a fall from below one half proves nothing then.
         if len(self._recent) < MIN_VALUES and level < 1 / 2:
             return None
         # The fall may be chance. An accuracy p on n records has the standard error sqrt(p (1 - p) /
@@ -195,17 +197,19 @@ class Series:
         # The loss has clearly fallen since its first value. Ratios mean nothing for negative
         # losses.
         has_learnt = min(self._recent) >= 0 and self._first > LOSS_FACTOR * level
-        # To be a collapse, the loss must grow by LOSS_FACTOR, and lose half of its improvement so
-        # far.
+        # One limit decides both that a collapse begins, and that it is over. Above it, the loss has
+        # grown by LOSS_FACTOR, and has lost half of its improvement so far.
         limit = max(LOSS_FACTOR * level, (self._first + level) / 2)
         # A training loss that has never fallen may swing widely. Only an explosion counts for it
         # (next check), and it has recovered when it is near its largest normal value again.
         if self._name == TRAINING_LOSS and not has_learnt:
             limit = LOSS_FACTOR * self._largest
-        # An explosion is a collapse in any case.
+        # An explosion is a collapse in any case. A multiple of a level that is not positive would
+        # be no useful limit, so the largest normal value serves as the limit then.
         if self._largest and value > max(MIN_EXPLODED, EXPLOSION * self._largest):
             return limit if level > 0 else self._largest
         # A late joiner's first loss is that of a trained model, so a return to it is no collapse.
+        # Its loss must become as bad as guessing, which is about MIN_EXPLODED.
         if self._name == TRAINING_LOSS and self._first_round > 1 and value < MIN_EXPLODED:
             return None
         # A smaller rise counts only with enough values, and if there was progress to lose.
@@ -251,7 +255,8 @@ class Collapse:
         # reported figures. Keep the last known count if this round has no evaluation.
         halves = (result.choosing or {}, result.reporting or {})
         self._records = sum(half.get("groups") or 0 for half in halves) or self._records
-        # Figures that come without `scores` are those of a script's own evaluation. Watch them too.
+        # Only gossipd's own evaluation sets `result.scores`, so this one is a script's. Its metrics
+        # are on held-out records too. Noting only those with a series limits their number.
         if result.evaluation is not None and result.scores is None:
             self._evaluated |= result.evaluation.figures.keys() & self._series.keys()
         metrics = metrics_of(result.to_json())
@@ -320,7 +325,8 @@ class Collapse:
         """
         if name == TRAINING_LOSS or name in self._evaluated:
             return True
-        # The other metrics of gossipd's own evaluation are not watched.
+        # The other metrics of gossipd's own evaluation are not watched. gossipd also evaluates for
+        # a script that hands over its outputs; only then is the number of records known.
         if not self._job.trains_script or (self._records and name in METRICS):
             return False
         # Of a script's reports, watch the metric that chooses the best model, and all scores.

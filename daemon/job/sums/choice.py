@@ -10,13 +10,13 @@ all its approved members, and `whole` is their number.
 
 No member coordinates. Each member finds the best group that contains itself. A group's rank depends
 only on the terms of its own members, who all hear each other. So all members of the overall best
-group find that same group. Every other member sees that they do not follow its own proposal.
+group find that same group. A member outside it sees that its own proposal is not followed.
 
 A group is possible if its members all hear each other, and each has approved enough of them.
 The best one is that in which, by this order:
 1. no member wants another one to sit out. So sitting out never stops the training;
-2. most members are approved by all. So newcomers do not displace a member that needs all
-   its approved members;
+2. the largest number of members is approved by all. So newcomers do not displace a member that
+   needs all its approved members;
 3. there are the most members;
 4. the members have excluded most others. If one member no longer hears another, or wants it to sit
    out, then the other one stays out, and not the one that noticed;

@@ -1,30 +1,28 @@
 """Decides each record's *side*: training, held out, or unused. `learner.data.loading` calls
 `split`.
 
-A *run* is one training of a job. It stores its sides in a *history*; a *summary* is the history
-without the records' hashes, and `Past` is what the run's folder has of both (see `history`). A
-*unit* is a set of records that stay together, such as one patient's records. The *preparation* is
-the versioned preprocessing of the data. A message's `page=` wording is for the browser page.
+An owner may add, correct or reorder records while a run goes on. A held-out record must still never
+be one that was trained on. So the run stores a `History`: each record's side, and hashes by which
+the record is recognised later (`keys` of its inputs, `groups` of its person's id, `names` of its
+picture's file). If that guarantee is lost, the history keeps a warning, its `doubt`.
 
-`Records` has hashes for each record: `keys` of its inputs, `groups` of its person's id, `names` of
-its picture's file name, and `contents` of its inputs, target and group together. For a mask of
-records, `units.having(mask)` marks the units with such a record, and `units.for_records` expands
-that to their records again. So both together extend a mask to whole units.
+Two hashes of the whole data set answer two questions:
+- can the stored sides be used as they are? Yes, while `reading` is the same: the hash of the
+  records in the order in which they were read, and of the settings of the split;
+- must the owner be told of a change? Yes, if `fingerprint` differs: the hash of the records with
+  their sides, in any order.
 
-A history also has two hashes of all records. Its `reading` covers all that goes into the split,
-including their order; while it stays the same, the stored sides are used again. Its `fingerprint`
-covers the records with their sides, in any order; if it changes, the owner is told. A *doubt* is a
-stored warning that held-out records may have been trained on. A *private* job has differential
-privacy.
+A *unit* is a set of records that stay on one side, such as one patient's records.
+`units.for_records(units.having(mask))` extends a mask of records to their whole units.
 
 Rules kept here:
 - a record that a run has trained on is never held out in that run, or in a run that continues it;
 - a peer's own data are split by the records' hashes (`drawing`), and then keep their sides
   (`changes`);
 - peers that share a data set must train on the same records, so only the job decides their split:
-  by hashes from version 3 of the preparation on, and by row number before. Simulations do the same;
+  by hashes from `data.preparation` 3 on, and by row number before. Simulations do the same;
 - if such a split, or the source's own test set, holds out a record that was trained on, the record
-  is unused;
+  is unused. But a test set that only repeats the training set stays, with a warning;
 - a run keeps its split while its data stay the same, even a split made by an earlier release.
 """
 
@@ -51,7 +49,7 @@ from learner.data.held_out.records import Records, Units, units_of
 from learner.errors import LearnerError
 from learner.metadata.fingerprints import one_way
 
-# Texts for the owner.
+# Texts for the owner. Those for the page replace the others in the browser.
 ANEW = 'for an honest split of all records, submit the job with training.start = "fresh"'
 ANEW_ON_PAGE = "for an honest split of all records, the model has to be trained anew"
 DOUBT_ON_PAGE = (
@@ -80,7 +78,7 @@ class Wanted:
     most: float  # the maximum number of records to hold out
     seed: int
     by_record: bool  # whether to draw by the records' hashes, not by row number and `seed`
-    is_private: bool = False  # whether these are a peer's own data in a private job
+    is_private: bool = False  # a peer's own data, in a job with differential privacy
 
     @property
     def share(self) -> float:
@@ -105,8 +103,9 @@ class Split:
 
 
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
-    """Split the records. `past` is None outside a run. Raises LearnerError (data) if nothing can be
-    held out."""
+    """Split the records. `past` is what the run has stored: a history, or only its *summary*,
+    which lacks the records' hashes. It is None outside a run. Raises LearnerError (data) if nothing
+    can be held out."""
     # 1. Prepare the records. Equal records normally form one unit, because they are copies. But if
     # different people often have equal inputs (age, sex, smoker), `counted` numbers the equal
     # records, which gives them different keys. A run keeps the choice that it has stored.
@@ -121,7 +120,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     fixed_held_out = wanted.is_test
     if fixed_held_out is None and not is_own_data:
         fixed_held_out = _draw_held_out(units, wanted)
-    reading = _hash_of_inputs(records, fixed_held_out, wanted.share)
+    reading = _hash_of_reading(records, fixed_held_out, wanted.share)
 
     # 2. Find out what the run has trained on.
     before = (
@@ -138,7 +137,8 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         # Nothing has changed since this very run stored its history.
         sides = before.sides
     elif fixed_held_out is not None:
-        # The source or the job decides the split.
+        # The source or the job decides the split. A shared data set of an old job, which splits by
+        # row number, is not checked for units on both sides; `_notes` only warns of them.
         sides = _without_trained(
             records, units, fixed_held_out, before, is_strict=wanted.by_record or is_own_data
         )
@@ -248,7 +248,11 @@ def _without_trained(
 
 def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: str) -> History:
     """Reconstruct the history of a run from an earlier release, which stored none. Only the number
-    of its training records shows whether the data are still the same."""
+    of its training records shows whether the data are still the same.
+
+    If they have changed, the result has an empty fingerprint, which equals no real one. It then
+    describes the data as they were: if rows were appended, only the earlier rows.
+    """
     assert past.by_position is not None
     old_run = past.by_position
     count = len(records)
@@ -292,7 +296,8 @@ def _earlier_sizes(old_run: ByPosition, max_held_out: float, count: int) -> list
     """
     training = old_run.samples
     # Solve size − held out = training for the size, where the held-out records are the fraction
-    # `holdout`, but at most `max_held_out`. Then test the sizes near that solution.
+    # `holdout`, but at most `max_held_out`. Then test the sizes near that solution. Up
+    # to 1 / (1 − holdout) sizes round to the same number, so a dozen cover a holdout of 90 %.
     estimate = int(min(training / (1 - old_run.holdout), training + max_held_out))
     candidates = range(max(estimate - 1, training + 1), min(count, estimate + 12))
     return [
@@ -304,7 +309,7 @@ def _earlier_sizes(old_run: ByPosition, max_held_out: float, count: int) -> list
 
 def _from_summary(records: Records, fixed: Mask | None, summary: History) -> History | None:
     """Rebuild a run's history from its summary. Return None if the records have changed since."""
-    reading = _hash_of_inputs(records, fixed, summary.share)
+    reading = _hash_of_reading(records, fixed, summary.share)
     if one_way(reading) != summary.reading:  # a summary stores this hash hashed once more
         return None
     hashed = _next_history(records, summary.sides, None)
@@ -327,7 +332,7 @@ def _shown_fingerprint(now: History, before: History | None) -> str:
     return one_way(now.fingerprint)
 
 
-def _hash_of_inputs(records: Records, fixed: Mask | None, share: float) -> str:
+def _hash_of_reading(records: Records, fixed: Mask | None, share: float) -> str:
     """Hash all that decides a split, including the order of the records."""
     # `digests.total` ignores the order. So add 2 · (row number) to each record's hash, and 1 more
     # if the record is in `fixed`.
@@ -351,6 +356,7 @@ def _next_history(records: Records, sides: Sides, before: History | None) -> His
     )
     if before is None:
         return history
+    # The last change of the data, in words and as a round, is shown until there is a newer one.
     history = replace(history, changed=before.changed, since=before.since)
     if history.fingerprint == before.fingerprint:
         return replace(history, former_keys=before.former_keys, former_groups=before.former_groups)
