@@ -20,7 +20,7 @@ from gossipd.system.machine import allow_open_files
 MANY_FILES = 65_536
 # A peer's *incarnation* is the version number of its entry in the member table, as in SWIM. At each
 # start, it rises by a random step up to this size. So two daemons with copies of one data directory
-# get different incarnations, and notice each other.
+# almost always get different incarnations, and notice each other.
 MAX_INCARNATION_STEP = 100
 
 

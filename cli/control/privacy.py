@@ -241,7 +241,7 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
         is_over = spent is not None and spent > owner["epsilon"]
         over = ", more than this limit" if is_over else ""
         lines.append(("all jobs", f"{limit}; {_spent(spent)}{over}"))
-    elif answer["taken"] or answer.get("declared"):
+    elif answer["taken"] or answer["declared"]:
         spent = _spent_by_all_jobs(answer)
         lines.append(("all jobs", f"no limit (privacy.epsilon); {_spent(spent)}"))
     return lines

@@ -79,7 +79,9 @@ class SubmittedJob(JobVersion):
         Annotated[str, "says that its threshold for small cells is lower than this owner's"]
     ]
     wire: NotRequired[Annotated[str, "the format that was chosen for its messages, and why"]]
-    algorithm: NotRequired[Annotated[str, "why a job for scripts has not got scaffold"]]
+    algorithm: NotRequired[
+        Annotated[str, "why a job for scripts that names no algorithm does not use scaffold"]
+    ]
     secure_aggregation: NotRequired[Annotated[str, "what secure aggregation hides, and among whom"]]
     budget: NotRequired[Annotated[str, "what earlier runs and the owner's limit mean for its ε"]]
     warning: NotRequired[Annotated[str, "a weakness of its settings"]]

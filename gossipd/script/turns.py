@@ -9,6 +9,8 @@ longer, or overlaps them with the exchange, on slow connections.
 The state machine's `Phase` says where the script is. It is TRAINING during a turn. It is OFFERING
 until the learner asks for a `Snapshot` of the weights, or for an `Undo` of the turn. It is then
 EXCHANGING, which includes the lag, until the next `Turn` comes. Without a learner, it is DETACHED.
+ENDING, ENDED and LEFT follow its last turn.
+
 `Script` names the events that the script causes, and `Do` the effects that carry no data.
 
 The *guard* discards steps that have wrecked the model (`gossipd.script.outliers`). It may extend a

@@ -92,8 +92,8 @@ def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]
     concordant, comparable = counts  # views of its rows
 
     # The pairs in which a record has outlived an event. These events are sorted after the record's
-    # tie, so they are the first ones if the order is reversed. Concordant are those that do not
-    # have a lower score than the record.
+    # tie, so they are the first ones if the order is reversed. Concordant are those with a
+    # higher score than the record; an equal score counts half.
     earlier_events = is_event.sum() - is_event.cumsum()[end - 1]
     event_ranks = ranks[is_event]
     comparable[order] = earlier_events

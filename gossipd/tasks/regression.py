@@ -30,7 +30,7 @@ class Regression(Task):
     predicts = "one or more numbers; mean squared error"
     loss_name = "mean squared error"
     several_columns = "all are numbers"  # completes "several columns can be predicted if …"
-    # The learning rate and the weight penalty that `gossipd init` writes into a new job.
+    # `gossipd init` derives a new job's learning rate and weight penalty from these.
     drafted_rate = 0.02
     drafted_penalty = 160.0
 

@@ -116,6 +116,7 @@ def test_status_and_privacy_have_the_same_sentences(status):
         "owner": {"epsilon": 0.0},
         "restored": False,
         "taken": [],
+        "declared": 0.0,
     }
     assert has_sentences(privacy(answer))
     assert "neighbour" not in privacy(answer)

@@ -64,7 +64,7 @@ class AsyncExchange:
 
     lockstep: ClassVar[bool] = False  # neighbours may be in different rounds
     is_joint: ClassVar[bool] = False  # each peer has its own model, and not one that all share
-    # The streams and notes that this exchange uses. `daemon.job.state.gate` forbids all others.
+    # The streams and notes that this exchange uses. `state.gate` allows only these and `ANY_JOB`.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)) + MERGING
     )

@@ -153,7 +153,7 @@ class Exchange(Protocol):
     # peer. A peer that was away then takes the model of one neighbour and never keeps its own, and
     # the run needs no final averaging.
     is_joint: ClassVar[bool]
-    # The kinds of message that this exchange sends. `state.gate` forbids all others.
+    # The kinds of message that this exchange sends. `state.gate` allows only these and `ANY_JOB`.
     allowed_messages: ClassVar[AllowedMessages]
     epoch: int  # a digest of the participating peers, set by `before_training`
 

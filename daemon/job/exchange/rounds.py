@@ -95,7 +95,7 @@ class RoundExchange:
 
     lockstep: ClassVar[bool] = True  # neighbours are in the same round
     is_joint: ClassVar[bool] = False  # each peer has its own model, and not one that all share
-    # The streams and notes that this exchange uses. `daemon.job.state.gate` forbids all others.
+    # The streams and notes that this exchange uses. `state.gate` allows only these and `ANY_JOB`.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Receipt, Have)) + MERGING
     )

@@ -3,8 +3,9 @@
 The class folders can be directly in the folder, or in two *parts*, such as train/ and test/. The
 *preparation* is the versioned preprocessing. Version 1 (AS_STORED) takes pixels as they are stored.
 Version 2 (UNNAMED, for a job that names none) turns pictures upright and scales them by their bit
-depth. Version 3 (BY_RECORD) also converts colour profiles and transparency. Old versions must keep
-giving the same inputs, because trained models depend on them.
+depth. Version 3 (BY_RECORD) also converts colour profiles and transparency; for later ones, see
+`gossipd.inputs.preparation`. Old versions must keep giving the same inputs, because trained models
+depend on them.
 
 A *group* is the images of one patient. A *base* is a pretrained encoder. `Inputs` is a tensor, or a
 *reader* that decodes images on demand. In a message, `page=` is the wording for the web UI.
