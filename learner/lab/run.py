@@ -443,18 +443,20 @@ def _check_liars_on_slow_lines(job: Job, conditions: Conditions, liars: Liars) -
     """
     if conditions.slow and job.exchanges_over_rounds and liars.active and not liars.flip_labels:
         raise LearnerError(
-            "job", "liars on slow lines are not simulated; leave out conditions.slow or [liars], or"
+            "job",
+            "liars on slow lines are not simulated; leave out conditions.slow or [liars], or"
             " use a robust rule, with which peers on slow lines do not mix",
-        )  # fmt: skip
+        )
 
 
 def _check_async_conditions(conditions: Conditions) -> None:
     """Raise LearnerError (job) if any condition is set besides `work`, the peers' speeds."""
     if conditions != replace(Conditions(), work=conditions.work):
         raise LearnerError(
-            "job", "an asynchronous job supports only the condition `work`; leave out the"
+            "job",
+            "an asynchronous job supports only the condition `work`; leave out the"
             ' others, or set training.mode = "sync"',
-        )  # fmt: skip
+        )
 
 
 def _mixes_whole_messages(traits: Traits) -> bool:
