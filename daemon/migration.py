@@ -17,7 +17,8 @@ The versions:
 - 2: a job needs the owner's approval. The job that was there before gets it;
 - 3: each notice has a row of its own. Before, a job had one list of them;
 - 4: checkpoints have format 2 (`learner.metadata.checkpoint_contents`). Those of format 1 stay
-  readable, so nothing is converted.
+  readable, so nothing is converted;
+- 5: that of 0.7.0. Nothing is converted.
 
 The store's key "job_offer" has the network's current job, with its version number and its text.
 """
@@ -44,7 +45,7 @@ log = logging.getLogger("gossipd")
 
 # The version of each release's data directory. Up to 0.5.0, several releases have shared one
 # version.
-DATA_VERSIONS = {"0.1.0": 2, "0.2.0": 2, "0.3.0": 2, "0.4.0": 3, "0.5.0": 3, "0.6.0": 4}
+DATA_VERSIONS = {"0.1.0": 2, "0.2.0": 2, "0.3.0": 2, "0.4.0": 3, "0.5.0": 3, "0.6.0": 4, "0.7.0": 5}
 VERSION = max(DATA_VERSIONS.values())
 # The store's key for the version of which a copy was kept. With it, an interrupted conversion does
 # not make the copy again from half-converted data.

@@ -14,7 +14,7 @@ COMMANDS = (
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "release", ["0410fba", "10f101a", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d"]
+    "release", ["0410fba", "10f101a", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7"]
 )
 @pytest.mark.parametrize("command", COMMANDS)
 def test_commands_show_the_answers_of_released_daemons(ctl, daemon, data_dir, release, command):

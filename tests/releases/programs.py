@@ -48,6 +48,7 @@ RELEASES = (
     Release("eed4b687", "0.3.0", 19),
     Release("20fd53d9", "0.4.0", 20),
     Release("e15a8e4d", "0.5.0", 21),
+    Release("623938d7", "0.6.0", 22),
 )
 COMMITS = tuple(release.commit for release in RELEASES)
 
