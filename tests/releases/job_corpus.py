@@ -181,7 +181,7 @@ def files_of(commit, folder):
     paths = {
         f"{commit} {path.relative_to(source)}": path
         for path in sorted((source / "examples").rglob("*.toml"))
-        if path.name != "gossipd.toml"
+        if path.name not in ("gossipd.toml", "pyproject.toml")
     }
     for page in [source / "README.md", *sorted(source.glob("[de]*/**/*.md"))]:
         text = page.read_text()

@@ -43,6 +43,13 @@ class Network:
         return process
 
 
+def stop(*processes):
+    for process in processes:
+        process.terminate()
+    for process in processes:
+        process.wait(LIMIT_S)
+
+
 def outcome_of(process):
     """Return what a script has printed at its end, and what it was told."""
     output, errors = process.communicate(timeout=LIMIT_S)

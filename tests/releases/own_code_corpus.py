@@ -89,7 +89,7 @@ def _models_and_data():
 def documented_names(commit):
     """The dotted names of Python that a release's pages and examples import, use or mention."""
     source = source_of(commit)
-    pages = [source / "README.md", *source.glob("docs/*.md"), *source.glob("examples/**/*.md")]
+    pages = [source / "README.md", *source.glob("docs/**/*.md"), *source.glob("examples/**/*.md")]
     texts = [page.read_text() for page in pages if page.name != "architecture.md"]
     programs = [path.read_text() for path in source.glob("examples/**/*.py")]
     names = set()

@@ -190,8 +190,9 @@ WRITTEN = {
 
 
 def script_of_manual(commit):
-    page = (source_of(commit) / "docs" / "scripts.md").read_text()
-    return re.search(r"# train\.py\n.*?(?=```)", page, re.S)[0]
+    docs = source_of(commit) / "docs"
+    page = docs / "guide" / "one-machine.md" if (docs / "guide").exists() else docs / "scripts.md"
+    return re.search(r"# train\.py\n.*?(?=```)", page.read_text(), re.S)[0]
 
 
 def shortened_copy(examples, folder):

@@ -10,8 +10,6 @@ from tests.releases import corpus
 from tests.releases.programs import COMMITS, ROOT, TODAY, is_refused, observe, unexplained
 from tests.releases.recordings import recording_of, without
 
-pytestmark = pytest.mark.long
-
 UNNAMED = 0
 # A daemon of these releases names the version in a new job.
 NAMED_BY_RELEASE = {"f1725ee7": 3, "eed4b687": 5, "20fd53d9": 5, "e15a8e4d": 6, "623938d7": 6}

@@ -16,8 +16,6 @@ from gossipd.launch import module_command
 from gossipd_study.results.prediction import answered
 from tests.releases.programs import COMMITS, TODAY, is_refused, observe, unexplained
 
-pytestmark = pytest.mark.long
-
 OWN_CODE = """
 from torch import nn
 
@@ -112,8 +110,6 @@ def seen(folder):
 
     @functools.cache
     def observed(commit):
-        if commit == TODAY:
-            [*map(observed, COMMITS)]  # their files
         found = observe("exports", commit, folder / "jobs.json", folder, path=[folder])
         return {name: one for name, one in found.items() if not is_refused(one)}
 
@@ -135,9 +131,10 @@ def expected(seen, commit, names):
 
 
 @pytest.mark.parametrize("commit", COMMITS)
-def test_an_imported_model_has_its_outputs(seen, commit):
+def test_an_imported_model_has_its_outputs(seen, folder, commit):
     assert len(seen(commit)) >= (9 if commit == "0410fba" else len(CASES))
-    assert not unexplained("imports", commit, seen(commit), seen(TODAY)[commit])
+    now = observe("exports", TODAY, folder / "jobs.json", folder, commit, path=[folder])
+    assert not unexplained("imports", commit, seen(commit), now)
 
 
 @pytest.mark.parametrize("commit", COMMITS)

@@ -1,5 +1,6 @@
 """A job that a release took is taken today, means the same, and trains the same."""
 
+import copy
 import json
 
 import pytest
@@ -33,29 +34,45 @@ def runs_of(files, answers):
     return {name: name for name in answers if name.startswith(prefixes)}
 
 
-@pytest.mark.long
-def test_the_jobs_of_each_release_mean_the_same_today(tmp_path, pytestconfig):
-    own_code_corpus.write_examples(tmp_path)  # jobs on the pages name them
-    recording = recording_of("jobs", pytestconfig, "probes/jobs.py")
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("jobs")
+    own_code_corpus.write_examples(folder)  # jobs on the pages name them
+    return folder
+
+
+@pytest.fixture(scope="module")
+def recording(pytestconfig):
+    return recording_of("jobs", pytestconfig, "probes/jobs.py")
+
+
+@pytest.fixture(scope="module")
+def common():
+    """The cases that all programs get."""
+    return job_corpus.checked_combinations() | job_corpus.trained_combinations()
+
+
+@pytest.fixture(scope="module")
+def today(common, folder):
+    return observed(TODAY, common, folder)
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_the_jobs_of_a_release_mean_the_same_today(folder, recording, common, today, commit):
     trained = job_corpus.trained_combinations()
-    common = job_corpus.checked_combinations() | trained
-    files = {commit: job_corpus.files_of(commit, tmp_path) for commit in COMMITS}
-    all_files = {name: case for cases in files.values() for name, case in cases.items()}
-    now = observed(TODAY, common | all_files, tmp_path)
-    refused = {name for name, one in now.items() if is_refused(one)}
-    differences = []
-    for commit in COMMITS:
-        then = recording.recall(commit, trained | runs_of(files[commit], now), now)
-        known = list(runs_of(files[commit], then))
-        file_cases = {name: case | {"known": known} for name, case in files[commit].items()}
-        then |= observed(commit, without(common, then) | file_cases, tmp_path)
-        recording.note(commit, trained | runs_of(files[commit], then), then)
-        taken = {name: one for name, one in then.items() if not is_refused(one)}
-        examples = {name for name in files[commit] if name.endswith(".toml")}
-        assert {name: then[name] for name in examples - taken.keys()} == {}
-        assert sum("models" in one for one in taken.values()) >= 150
-        assert sum(one == "accepted" for one in taken.values()) >= 50
-        assert {name: now[name] for name in taken.keys() & refused} == {}
-        leave_out_new_settings(commit, then, now)
-        differences += [f"{commit}: {line}" for line in unexplained("jobs", commit, then, now)]
-    assert not differences, "\n".join(differences)
+    files = job_corpus.files_of(commit, folder)
+    now = copy.deepcopy(today) | observed(TODAY, files, folder)
+    then = recording.recall(commit, trained | runs_of(files, now), now)
+    known = list(runs_of(files, then))
+    file_cases = {name: case | {"known": known} for name, case in files.items()}
+    then |= observed(commit, without(common, then) | file_cases, folder)
+    recording.note(commit, trained | runs_of(files, then), then)
+
+    taken = {name: answer for name, answer in then.items() if not is_refused(answer)}
+    examples = {name for name in files if name.endswith(".toml")}
+    assert {name: then[name] for name in examples - taken.keys()} == {}
+    assert sum("models" in answer for answer in taken.values()) >= 150
+    assert sum(answer == "accepted" for answer in taken.values()) >= 50
+    assert {name: now[name] for name in taken if is_refused(now.get(name))} == {}
+    leave_out_new_settings(commit, then, now)
+    assert not unexplained("jobs", commit, then, now)

@@ -6,8 +6,6 @@ from PIL import Image
 
 from tests.releases.programs import RELEASES, TODAY, observe, unexplained
 
-pytestmark = pytest.mark.long
-
 COMMITS = [release.commit for release in RELEASES if release.protocol >= 18]
 
 
@@ -21,7 +19,8 @@ def test_a_stored_secure_run_goes_on_with_its_approved_members(tmp_path, commit)
         assert found["export"] == now["a"]["export"]
 
 
-def test_bases_and_survival_models_train_resume_and_predict_the_same(tmp_path):
+@pytest.mark.parametrize("commit", COMMITS)
+def test_bases_and_survival_models_train_resume_and_predict_the_same(tmp_path, commit):
     random = numpy.random.default_rng(0)
     x, has_event = random.normal(size=(120, 3)), random.random(120) < 0.7
     days = random.exponential(100 * numpy.exp(-x[:, 0])) + 1
@@ -30,8 +29,8 @@ def test_bases_and_survival_models_train_resume_and_predict_the_same(tmp_path):
         (place := tmp_path / "pictures" / "ab"[number % 2]).mkdir(parents=True, exist_ok=True)
         pixels = random.integers(0, 128 << number % 2, (20, 24, 3), numpy.uint8)
         Image.fromarray(pixels).save(place / f"{number}.png")
-    seen = {one: observe("models", one, tmp_path, *COMMITS) for one in (*COMMITS, TODAY)}
-    for commit in COMMITS:
-        assert len(seen[commit]) == 6
-        assert "c_index" in seen[commit]["survival"]["figures"]
-        assert not unexplained("models", commit, seen[commit], seen[TODAY])
+    then = observe("models", commit, tmp_path, commit)
+    now = observe("models", TODAY, tmp_path, commit)
+    assert len(then) == 6
+    assert "c_index" in then["survival"]["figures"]
+    assert not unexplained("models", commit, then, now)

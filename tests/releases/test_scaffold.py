@@ -11,14 +11,13 @@ import pytest
 
 from cli.gossipd import main
 from tests.releases.answers import comparable
-from tests.releases.networks import Network, algorithm_at, outcome_of
+from tests.releases.networks import Network, algorithm_at, outcome_of, stop
 from tests.releases.programs import RELEASES, TODAY, unexplained
 from tests.releases.script_corpus import script_of_manual
 from tests.releases.test_studies import LIMIT_S
 
-pytestmark = pytest.mark.long
-
 WITH_SCAFFOLD = [release.commit for release in RELEASES if release.protocol >= 21]
+WITH_GUIDE = [release.commit for release in RELEASES if release.protocol >= 22]
 ROUNDS = 30
 STOPS_IN = 6
 # The owners' losses are w²/2 and 4(w − 1)²/2. Their sum is lowest at 0.8; plain averaging after
@@ -59,13 +58,6 @@ print(json.dumps(runs))
 def network(tmp_path_factory):
     with ExitStack() as stack:
         yield Network(tmp_path_factory.mktemp("n"), stack, SCRIPT)
-
-
-def stop(*processes):
-    for process in processes:
-        process.terminate()
-    for process in processes:
-        process.wait(LIMIT_S)
 
 
 def check_continued(scripts, stopped):
@@ -119,7 +111,7 @@ def test_a_release_follows_the_experiment_of_todays_founder(network, commit):
     assert algorithm_at(bob) == ("scaffold", "samples")
 
 
-@pytest.mark.parametrize("commit", WITH_SCAFFOLD)
+@pytest.mark.parametrize("commit", ["e15a8e4d"])
 def test_the_script_in_the_manual_of_a_release_learns_its_sum(network, commit):
     seeded = f"import torch; torch.manual_seed(0)\n{script_of_manual(commit)}"
     (network.folder / "train.py").write_text(seeded)
@@ -128,3 +120,16 @@ def test_the_script_in_the_manual_of_a_release_learns_its_sum(network, commit):
     output, errors = launcher.communicate(timeout=LIMIT_S)
     sums = [float(line.split()[-1]) for line in output.splitlines()]
     assert sums == pytest.approx([4, 4, 4], abs=0.2), errors
+
+
+@pytest.mark.parametrize("commit", WITH_GUIDE)
+def test_the_script_in_the_guide_of_a_release_learns_the_digits(network, commit):
+    lines = [
+        "import torch; torch.manual_seed(0)",
+        script_of_manual(commit),
+        "print(evaluate()['accuracy'].item())",
+    ]
+    (network.folder / "train.py").write_text("\n".join(lines))
+    (network.folder / "job.toml").write_text('model.name = "script"')
+    accuracy, _ = outcome_of(network.run(TODAY, "--job", "job.toml", "--set", "lr=0.01"))
+    assert accuracy > 0.85

@@ -9,8 +9,6 @@ from tests.releases.networks import Network, algorithm_at, outcome_of
 from tests.releases.programs import RELEASES, TODAY
 from tests.releases.test_studies import LIMIT_S
 
-pytestmark = pytest.mark.long
-
 BEFORE = next(release.commit for release in RELEASES if release.version == "0.4.0")
 # Each step adds 1 to the weight, with or without a correction. While the file `slow` exists, a step
 # takes 0.2 s.

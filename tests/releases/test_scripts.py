@@ -10,8 +10,6 @@ from tests.releases import script_corpus
 from tests.releases.programs import TODAY, is_refused, observe, unexplained
 from tests.releases.script_corpus import RELEASES, WITH_PLAIN_MANUAL
 
-pytestmark = pytest.mark.long
-
 MIN_ACCEPTED = dict.fromkeys(RELEASES, 43) | {"10f101a": 26, "0396abb": 38, "f1725ee7": 42}
 
 
@@ -21,14 +19,18 @@ def exports(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def seen(tmp_path_factory, exports):
-    """What each program makes of the scripts; today's comes last, to import the others' files."""
+def seen(request, tmp_path_factory, exports):
+    """What the releases of the selected tests make of the scripts, and then today's program, which
+    imports their files."""
     folder = tmp_path_factory.mktemp("scripts")
     cases = script_corpus.write(folder)
     (folder / "cases.json").write_text(json.dumps(cases))
-    programs = (*RELEASES, TODAY)
-    found = {one: observe("scripts", one, folder / "cases.json", exports) for one in programs}
-    return cases, found
+    selected = [item.name for item in request.session.items if item.path == request.path]
+    commits = [commit for commit in RELEASES if any(commit in name for name in selected)]
+    return cases, {
+        commit: observe("scripts", commit, folder / "cases.json", exports)
+        for commit in (*commits, TODAY)
+    }
 
 
 @pytest.mark.parametrize("commit", RELEASES)

@@ -10,8 +10,6 @@ from tests.releases.programs import TODAY
 from tests.releases.test_studies import LIMIT_S, Sites
 from tests.study.statistics.planted import World, patients
 
-pytestmark = pytest.mark.long
-
 WITHOUT_CHECKS = "eed4b687"
 
 

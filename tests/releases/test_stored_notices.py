@@ -4,8 +4,6 @@ import pytest
 
 from tests.releases.programs import RELEASES, TODAY, observe
 
-pytestmark = pytest.mark.long
-
 
 @pytest.mark.parametrize(
     "commit", [release.commit for release in RELEASES if release.protocol >= 19]

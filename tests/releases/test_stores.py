@@ -1,7 +1,6 @@
 """`gossipd lab` goes on with the store of each release, and computes only what it must."""
 
 import json
-import shutil
 import sqlite3
 from contextlib import closing
 
@@ -13,8 +12,6 @@ from learner.experiments.store import reuse
 from learner.experiments.store.results import Results
 from tests.releases.answers import comparable
 from tests.releases.programs import COMMITS, observe
-
-pytestmark = pytest.mark.long
 
 JOB = """
 [job]
@@ -82,47 +79,57 @@ def lab(capsys, monkeypatch):
     return run
 
 
-def test_the_stores_of_each_release_go_on(tmp_path, lab):
+@pytest.fixture
+def files(tmp_path):
+    """The experiments' files, by name."""
     files = {name: tmp_path / f"{name}.toml" for name in EXPERIMENTS}
     for name, text in EXPERIMENTS.items():
         files[name].write_text(f'name = "{name}"\n{text.replace("FOLDER", str(tmp_path))}')
     save_arrays(tmp_path, seed=1)
-    tables, twice = {}, tmp_path / "continued by 0396abb"
-    for commit in COMMITS:
-        (tmp_path / commit).mkdir()
-        todo = [word for name in KNOWN[commit] for word in (tmp_path / commit, files[name])]
-        if commit == "0396abb":
-            shutil.copytree(tmp_path / "0410fba", twice)
-            todo = [twice, files["liars"], *todo]
-        tables[commit] = observe("stores", commit, *todo)
+    return files
 
-    for commit in COMMITS:
-        store = tmp_path / commit
-        for name in KNOWN[commit]:
-            before = rows(store)
-            printed, said = lab(store, "run", files[name], "--json", "--workers", 1)
-            if reason := COMPUTED_AGAIN.get((commit, name)):
-                assert reason in said, (commit, name)
-                assert rows(store)[0][:-1] == before[0], "the earlier run stays"
-            else:
-                assert (said, rows(store)) == ("", before), (commit, name)
-                found = json.loads(printed)
-                for line in found["table"] if commit in WITHOUT_METRICS else ():
-                    assert not any([line.pop(key) for key in ("metrics", "main", "warning")])
-                then, now = comparable(tables[commit][str(files[name])], found)
-                assert then == now, (commit, name)
-        listed, said = lab(store, "list")
-        assert (len(listed.splitlines()), said) == (1 + len(rows(store)[0]), "")
-        assert "round 3: accuracy of each peer" in lab(store, "show", "1").out
-        assert "algorithm.name" in lab(store, "compare", "1", "5").out
 
-    before = rows(twice)
-    assert len(before[0]) == 11, "0396abb gave the run a key, and did not compute it again"
-    assert (lab(twice, "run", files["liars"], "--json").err, rows(twice)) == ("", before)
+def fill(store, commit, files):
+    """Let a release run all experiments that it knows. Returns their tables, by file."""
+    store.mkdir()
+    arguments = [word for name in KNOWN[commit] for word in (store, files[name])]
+    return observe("stores", commit, *arguments)
 
-    for commit in COMMITS[1:]:
-        results = Results(tmp_path / commit / "lab-results")
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_the_store_of_a_release_goes_on(tmp_path, files, lab, commit):
+    store = tmp_path / "store"
+    tables = fill(store, commit, files)
+    for name in KNOWN[commit]:
+        before = rows(store)
+        printed, errors = lab(store, "run", files[name], "--json", "--workers", 1)
+        if reason := COMPUTED_AGAIN.get((commit, name)):
+            assert reason in errors, name
+            assert rows(store)[0][:-1] == before[0], "the earlier run stays"
+        else:
+            assert (errors, rows(store)) == ("", before), name
+            answer = json.loads(printed)
+            for line in answer["table"] if commit in WITHOUT_METRICS else ():
+                assert not any([line.pop(key) for key in ("metrics", "main", "warning")])
+            then, now = comparable(tables[str(files[name])], answer)
+            assert then == now, name
+    listed, errors = lab(store, "list")
+    assert (len(listed.splitlines()), errors) == (1 + len(rows(store)[0]), "")
+    assert "round 3: accuracy of each peer" in lab(store, "show", "1").out
+    assert "algorithm.name" in lab(store, "compare", "1", "5").out
+
+    if "models" in KNOWN[commit]:
+        results = Results(store / "lab-results")
         assert [shot.round for shot in results.snapshots(*results.find("models"))] == [2, 3]
+    if commit == "10f101a":
+        save_arrays(tmp_path, seed=2)
+        assert reuse.OTHER_DATA in lab(store, "run", files["arrays"], "--json").err
 
-    save_arrays(tmp_path, seed=2)
-    assert reuse.OTHER_DATA in lab(tmp_path / "10f101a", "run", files["arrays"], "--json").err
+
+def test_a_store_of_0410fba_goes_on_after_0396abb_has_continued_it(tmp_path, files, lab):
+    store = tmp_path / "store"
+    fill(store, "0410fba", files)
+    observe("stores", "0396abb", store, files["liars"])
+    before = rows(store)
+    assert len(before[0]) == 11, "0396abb gave the run a key, and did not compute it again"
+    assert (lab(store, "run", files["liars"], "--json").err, rows(store)) == ("", before)

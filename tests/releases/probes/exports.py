@@ -1,7 +1,8 @@
 """A program's exported models, and their outputs for all records of their data.
 
 Arguments: the JSON file of the cases, and a folder. A release trains each job for three rounds, and
-exports its model there. Today's program imports the files of all releases instead.
+exports its model there. Today's program imports the files of the release that a third
+argument names.
 """
 
 import json
@@ -90,9 +91,6 @@ JOBS = json.loads(CASES.read_text())
 if COMMIT not in ("0410fba", "10f101a", "0396abb", "today"):
     JOBS["adapters"]["model"]["freezing"] = 1
 if COMMIT == "today":
-    OBSERVED = {
-        commit: {name: imported(commit, name, table) for name, table in JOBS.items()}
-        for commit in PREPARATION
-    }
+    OBSERVED = {name: imported(sys.argv[4], name, table) for name, table in JOBS.items()}
 else:
     OBSERVED = {name: observed(table, EXPORTS / f"{name} {COMMIT}") for name, table in JOBS.items()}

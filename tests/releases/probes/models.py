@@ -1,8 +1,7 @@
 """Jobs that came with f1725ee7: their training, checkpoints and exported models.
 
-Arguments: the folder with the records, and the commits of the releases. Each program trains each
-job for two rounds, and saves it there. Then it goes on from its own files; today's program also
-goes on from those of each release.
+Arguments: the folder with the records, and the commit of a release. The program trains each job for
+two rounds, and saves it there. Then it goes on from the files of that release.
 """
 
 import shutil
@@ -23,7 +22,7 @@ try:
 except ImportError:  # f1725ee7
     from gossipd.bases.shelf import take
 
-COMMIT, FOLDER, RELEASES = sys.argv[1], Path(sys.argv[2]), sys.argv[3:]
+COMMIT, FOLDER, RELEASE = sys.argv[1], Path(sys.argv[2]), sys.argv[3]
 RUN, AUTHOR = "3-0123456789abcdef", FOLDER / "author" / "net"
 
 BASE = (
@@ -84,5 +83,4 @@ OBSERVED = {}
 for name in JOBS:
     take(FOLDER / COMMIT / name / "bases", BASE, [AUTHOR.parent])
     OBSERVED[name] = trained(name, FOLDER / COMMIT / name, (1, 2))
-    for commit in RELEASES if COMMIT == "today" else [COMMIT]:
-        OBSERVED[f"{name}, from the files of {commit}"] = continued(name, commit)
+    OBSERVED[f"{name}, from the files of {RELEASE}"] = continued(name, RELEASE)
