@@ -19,11 +19,17 @@ INSTALL = $(INSTALLER) $(PIP_ARGS) --quiet --constraint constraints.txt --editab
 # The tests start many daemons: none of them should have to compile itself.
 unexport PYTHONDONTWRITEBYTECODE
 
-PACKAGES := $(filter-out tests/system/% %/lab/ %/__pycache__/,$(wildcard tests/*/*/))
+# The seed also decides the order of Python's sets.
+export TESTS_SEED ?= 0
+PYTEST = PYTHONHASHSEED=$(TESTS_SEED) $(BIN)/python -m pytest $(PYTEST_ARGS)
+# Three workers fill two cores, because tests of real daemons often wait.
+WORKERS := -n 3 --dist loadgroup -rsfE
+# tests/tiers/stages.py says which cases they have.
+STAGES := $(addprefix test-,long slow chaos attacks examples benchmarks older-releases)
+HALVES := test-half-1 test-half-2
 
-.PHONY: install install-dev install-all wheel demo test test-all test-long test-system test-alone \
-	installer test-windows other-types test-first-half test-second-half test-quick lint types \
-	test-simulations javascript reference site check-python check-mac clean
+.PHONY: install install-dev install-all wheel demo test test-all $(STAGES) $(HALVES) test-wine times \
+	installer other-types lint types javascript reference site check-python check-mac clean
 
 # A file with which others install gossipd.
 wheel: check-python
@@ -46,14 +52,10 @@ demo: $(PROGRAM)
 
 # Two halves beside each other. Each worker of xdist would import all tests, and send every result.
 test: $(INSTALLED)
-	$(MAKE) --no-print-directory --jobs 3 --keep-going lint test-first-half test-second-half
+	$(MAKE) --no-print-directory --jobs 3 --keep-going lint $(HALVES)
 
-FIRST_HALF := $(addprefix tests/,cli examples gossipd learner overlay test_reference.py)
-test-first-half: $(INSTALLED)
-	$(BIN)/python -m pytest $(FIRST_HALF)
-
-test-second-half: $(INSTALLED)
-	$(BIN)/python -m pytest $(addprefix --ignore=,$(FIRST_HALF))
+$(HALVES): test-half-%: $(INSTALLED)
+	$(PYTEST) --stage quick --half $*
 
 lint: $(INSTALLED)
 	$(BIN)/ruff check .
@@ -73,40 +75,19 @@ other-types: $(INSTALLED)
 javascript: $(JAVASCRIPT_TOOLS)
 	node .ci/javascript/check.js
 
-test-all: test types test-simulations test-long test-system test-alone
+test-all: $(TRAINERS) test types $(STAGES)
 
-# Their long tests only compute. They must have no limit in real time, because .ci/run gives them
-# only the CPU time that other stages leave.
-SIMULATIONS := $(wildcard \
-	$(addprefix tests/learner/,exchange lab privacy test_algorithms.py training/test_odd_jobs.py) \
-	$(addprefix tests/overlay/,machine topology test_healing.py test_lying_member.py) \
-	tests/overlay/test_simulator_large.py tests/overlay/test_simulator_scenarios.py \
-	$(addprefix tests/daemon/,averaging job/sums/test_seeded_worlds.py test_closed_worlds.py) \
-	$(addprefix tests/daemon/,test_record.py test_survivors.py test_worlds.py) \
-	$(addprefix tests/study/,statistics totals/test_planted_repeats.py) \
-	tests/learner/test_by_clock.py tests/benchmarks/test_honesty.py)
-test-simulations: $(TRAINERS)
-	$(BIN)/python -m pytest -n 2 --dist worksteal -m "long and not alone" -rsfE $(SIMULATIONS)
+$(STAGES): test-%: $(TRAINERS)
+	$(PYTEST) $(WORKERS) --stage $*
 
-test-long: $(TRAINERS)
-	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rsfE \
-		$(addprefix --ignore=,tests/system tests/windows $(SIMULATIONS))
+# See .ci/wine.
+test-wine: $(INSTALLED) $(WINE)/python
+	$(PYTEST) -n 2 -rsfE --stage wine tests/windows
 
-# Real daemons run apart from the tests that compute: they notice within a second that another
-# daemon does not answer.
-test-system: $(TRAINERS)
-	$(BIN)/python -m pytest -n 3 --dist loadgroup -m "long and not alone" -rsfE tests/system
-
-# The tests of faults mostly wait, so three can run at a time.
-WAITING := $(patsubst %,tests/system/test_%.py,expiry chaos)
-ALONE = $(shell grep -rl --include 'test_*.py' mark.alone tests | sort)
-test-alone: $(TRAINERS)
-	$(BIN)/python -m pytest -m alone -rsfE $(filter-out $(WAITING),$(ALONE))
-	$(BIN)/python -m pytest -n 3 --dist loadgroup -m alone -rsfE $(WAITING)
-
-# Under Wine: see .ci/wine.
-test-windows: $(INSTALLED) $(WINE)/python
-	$(BIN)/python -m pytest -n 2 -m long -rsfE tests/windows
+# Measures the cases in TESTS, whose times decide their stages.
+TESTS := tests
+times: $(TRAINERS)
+	$(PYTEST) $(WORKERS) --record-times $(TESTS)
 
 # The reference in docs/, from the code.
 reference: $(INSTALLED)
@@ -115,10 +96,6 @@ reference: $(INSTALLED)
 # The documentation as a website, in build/site.
 site: $(TRAINERS)
 	$(BIN)/sphinx-build --fail-on-warning --quiet docs build/site
-
-# Each package by itself: neither real processes nor the laboratory.
-test-quick: $(INSTALLED)
-	$(BIN)/python -m pytest -n 2 -m "not long and not process" $(PACKAGES)
 
 $(PROGRAM): pyproject.toml constraints.txt | check-python check-mac
 	@echo "installing into $(VENV): a minute or two"

@@ -8,6 +8,7 @@ import functools
 import gc
 import json
 import os
+import random
 import re
 import shutil
 import sys
@@ -24,6 +25,8 @@ from tests import published_api
 
 if sys.platform == "linux":
     from tests.forks import client as forks
+
+pytest_plugins = [f"tests.tiers.{name}" for name in ("times", "stages", "skips", "workers")]
 
 # Tests run beside each other, and threads of PyTorch and numpy spin while they wait for a core.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -69,12 +72,15 @@ settings.load_profile("tests")
 def same_order_of_tasks():
     """Trio picks the order of ready tasks at random; these are its switches for test tools."""
     trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING = True
-    trio._core._run._r.seed(int(os.environ.get("TRIO_SEED", "0")))
+    trio._core._run._r.seed(int(os.environ.get("TESTS_SEED", "0")))
 
 
 @pytest.fixture(autouse=True)
-def same_initial_weights():
-    """Seed PyTorch, so that no test's weights depend on chance or on the tests before it."""
+def same_random_numbers():
+    """Seed the global generators, so that no test depends on chance or on the tests before it."""
+    random.seed(0)
+    if numpy_random := sys.modules.get("numpy.random"):
+        numpy_random.seed(0)
     if torch := sys.modules.get("torch"):
         torch.default_generator.manual_seed(0)
 
@@ -114,9 +120,8 @@ def pytest_runtest_protocol(item):
 
 
 @pytest.fixture
-def hub(request, monkeypatch):
-    """The processes that a long test starts can download, and see Hugging Face's cache."""
-    assert request.node.get_closest_marker("long"), "only long tests may reach the hub"
+def hub(monkeypatch):
+    """The processes that the test starts can download, and see Hugging Face's cache."""
     for name, value in json.loads(os.environ[OUTSIDE]).items():
         monkeypatch.setenv(name, value)
 
@@ -128,14 +133,14 @@ def pytest_addoption(parser):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item):
-    """Skip what this system lacks. On Linux, the programs of long tests are forks."""
+    """Skip what this system lacks. On Linux, the programs that tests start are forks."""
     if sys.platform == "win32" and (mark := item.get_closest_marker("posix")):
         pytest.skip(mark.args[0])
     if not FORKS:
         return
     os.environ.pop(forks.SETTINGS, None)
     is_cold = item.config.option.cold or item.get_closest_marker("cold")
-    if item.get_closest_marker("long") and not is_cold:
+    if not is_cold:
         forks.install()
         os.environ[forks.SETTINGS] = FORKS
         os.environ["TESTS_SHARE_THE_CPU"] = "" if item.get_closest_marker("alone") else "1"
@@ -153,19 +158,9 @@ def imports_study(file):
     return False
 
 
-def has_only_long_tests(file):
-    marks = re.search(r"^pytestmark = (\[\s*)?pytest\.mark\.long\b", file.read_text("utf-8"), re.M)
-    return marks is not None
-
-
-def pytest_ignore_collect(collection_path, config):
-    """Without the study (.ci/without-study), leave out the files that import it. Without the long
-    tests, do not import their files, which load large libraries."""
-    if collection_path.suffix != ".py":
-        return None
-    if not has_study() and imports_study(collection_path):
-        return True
-    if config.option.markexpr == "not long" and has_only_long_tests(collection_path):
+def pytest_ignore_collect(collection_path):
+    """Without the study (.ci/without-study), leave out the files that import it."""
+    if collection_path.suffix == ".py" and not has_study() and imports_study(collection_path):
         return True
     return None
 
@@ -191,18 +186,6 @@ def frozen_libraries():
     if len(sys.modules) > before + LARGE_LIBRARY_MODULES:
         gc.collect()
         gc.freeze()
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items):
-    """One worker gets the tests of a file that share networks or observations. These take the
-    longest, so they begin first."""
-    for item in items:
-        fixtures = item._fixtureinfo.name2fixturedefs.values()
-        shares = "system" in item.path.parts and any(one[-1].scope == "module" for one in fixtures)
-        if shares or item.path.parent.name in ("releases", "deploy", "examples"):
-            item.add_marker(pytest.mark.xdist_group(item.path.stem))
-    items.sort(key=lambda item: not item.get_closest_marker("xdist_group"))
 
 
 class Progress:

@@ -8,18 +8,19 @@ from pathlib import Path
 
 import pytest
 
+from tests.tiers.stages import STAGES
+
 pytestmark = pytest.mark.posix("it is a script for bash")
 
 PROGRAMS = {
-    "make": 'echo "made $1 $PYTHONHASHSEED"; [ "$1" != "${FAILS:-test-long}" ]',
+    "make": 'echo "made $1 $TESTS_SEED $PYTHONHASHSEED $2"; [ "$1" != "$FAILS" ]',
     ".ci/lowest": "",
-    ".ci/release": "",
+    ".ci/release": '[ "$FAILS" != release ]',
     ".ci/without-study": "",
     "git": r"printf '.ci/release\0'",
-    "chrt": 'shift 2; exec "$@"',  # at the lowest priority, it would wait for all other tests
-    "setsid": '[ "$2" = true ] || { shift 5; exec "$@"; }',
     "id": "echo 1000",  # only root installs system packages
 }
+GATE = ["install-dev", "test", "types", "javascript", "install-all", "test-long"]
 
 
 @pytest.fixture
@@ -38,23 +39,36 @@ def ci(tmp_path):
     return run
 
 
-def test_a_failed_stage_hides_no_other_and_can_be_repeated(ci):
-    first = ci("test-long", "javascript")
-    seed = re.match(r"PYTHONHASHSEED=(\d+)", first.stdout)[1]
-    targets = re.findall(rf"made (\S+) {seed}", first.stdout)
-    assert (first.returncode, targets) == (1, ["install-dev", "test-long", "javascript"])
-    assert first.stdout.endswith(f"to repeat: PYTHONHASHSEED={seed} .ci/run test-long\n")
-    second = ci("test", PYTHONHASHSEED="0")
-    assert second.returncode == 0
-    assert "made test 0" in second.stdout
+@pytest.mark.parametrize("failing", ["test", "release", "test-long"])
+def test_a_failed_stage_hides_no_other_and_can_be_repeated(ci, failing):
+    gate = ci(FAILS=failing)
+    assert (gate.returncode, re.findall(r"made (\S+) 0 0", gate.stdout)) == (1, GATE)
+    assert re.search(rf"(?m)^{failing}: \d+ s, exit code 1", gate.stdout)
+    assert gate.stdout.endswith(f"to repeat: TESTS_SEED=0 .ci/run {failing}\n")
 
 
-@pytest.mark.parametrize("failing", ["none", "other-types", "test-simulations"])
-def test_the_stages_in_the_background_count_and_are_shown_last(ci, failing):
-    whole = ci(FAILS=failing)
-    targets = re.findall(r"made (\S+)", whole.stdout)
-    assert targets[-4:] == ["test-system", "test-alone", "other-types", "test-simulations"]
-    assert whole.returncode == (0 if failing == "none" else 1), whole.stdout + whole.stderr
+def test_the_gate_runs_later_what_make_test_has_not_passed(ci):
+    gate = ci()
+    assert gate.returncode == 0
+    file = re.search(r"made test .*--note-passed=(\S+)", gate.stdout)[1]
+    assert re.search(rf"made test-long .*--stage=quick --omit-passed={file}", gate.stdout)
+
+
+def test_full_draws_a_seed_and_runs_every_stage_without_skips(ci):
+    full = ci("full")
+    seed = re.match(r"TESTS_SEED=([1-9]\d*)", full.stdout)[1]
+    strict = re.findall(rf"made test-(\S+) {seed} {seed} .*--strict-skips", full.stdout)
+    assert (full.returncode, {"quick", *strict}) == (0, set(STAGES))
+
+
+def test_one_stage_runs_with_a_given_seed(ci):
+    chaos = ci("test-chaos", TESTS_SEED="7")
+    assert re.findall(r"made (test\S*) 7 7", chaos.stdout) == ["test-chaos"]
+
+
+def test_a_failed_installation_ends_the_run(ci):
+    gate = ci(FAILS="install-dev")
+    assert (gate.returncode, re.findall(r"made (\S+)", gate.stdout)) == (1, ["install-dev"])
 
 
 def test_an_unknown_stage_is_refused_before_any_work(ci):

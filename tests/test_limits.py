@@ -99,7 +99,6 @@ def test_texts_and_comments_do_not_count_as_nesting(form):
     assert toml_files.parse_toml(text, source="a.toml") == tomllib.loads(text)
 
 
-@pytest.mark.long
 def test_the_job_with_the_most_columns_is_within_the_limits_of_toml():
     line = '"g{}" = {{kind = "number", typical = 0.5, spread = 1.5}}\n'
     assert toml_files._excess("".join(map(line.format, range(80_000)))) is None
@@ -153,19 +152,16 @@ def far_cell(column, row):
     return f'<row r="{row}"><c r="{column}{row}"><v>1</v></c></row>'
 
 
-@pytest.mark.process
 @pytest.mark.parametrize("cell", [("AZ", 1_000_000), ("XFD", 1_048_576)])
 def test_a_workbook_with_a_far_cell_says_how_to_find_it(tmp_path, cell):
     with pytest.raises(Unclear, match=r"more than 256 MiB.*Ctrl\+End"):
         read(book(tmp_path / "a.xlsx", far_cell(*cell)))
 
 
-@pytest.mark.process
 def test_a_cell_far_below_a_table_keeps_its_line(tmp_path):
     assert read(book(tmp_path / "a.xlsx", far_cell("B", 100_000))).lines == [2, 3, 100_000]
 
 
-@pytest.mark.process
 def test_a_workbook_that_unpacks_to_too_much_is_refused(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "UNPACKED_BYTES", 100 << 20)
     path = book(tmp_path / "a.xlsx", "")
@@ -176,7 +172,6 @@ def test_a_workbook_that_unpacks_to_too_much_is_refused(tmp_path, monkeypatch):
         read(path)
 
 
-@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Landlock")
 def test_a_confined_process_reads_a_workbook(tmp_path):
     path = book(tmp_path / "a.xlsx", "")
@@ -342,7 +337,6 @@ def test_a_network_that_is_larger_than_the_memory_is_not_made(memory, model):
         models.build(job(model=model).model, (1, 8, 8), 10, seed=1)
 
 
-@pytest.mark.long
 def test_a_network_of_torchvision_stops_at_the_memory(memory):
     imports.torchvision()
     memory(1 << 20)

@@ -14,7 +14,6 @@ from docs.programs import surface
 ROOT = Path(__file__).parents[1]
 
 
-@pytest.mark.long
 def test_the_reference_is_up_to_date():
     done = subprocess.run(
         [sys.executable, "-m", "docs.programs.generate", "--check"],
@@ -32,7 +31,6 @@ def test_a_released_name_that_is_gone_fails_and_a_new_one_is_to_be_written():
     assert "metric a" not in gone + new
 
 
-@pytest.mark.long
 def test_the_website_has_no_broken_links(tmp_path):
     pytest.importorskip("sphinx", reason="needs: pip install -e '.[docs]'")
     done = subprocess.run(

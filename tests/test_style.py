@@ -69,7 +69,6 @@ def test_the_checks_tell_offences_from_ordinary_code(source, count):
     assert len(offences(source)) == count
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("package", PACKAGES)
 def test_the_source_has_no_offence(package):
     places = [

@@ -9,8 +9,6 @@ from benchmarks.honesty.__main__ import Summary, tables
 from benchmarks.honesty.scenarios import SCENARIOS, TRUE_GAIN
 from benchmarks.honesty.trials import trial
 
-pytestmark = pytest.mark.long
-
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda one: one.name)
 def test_shown_figures_are_true_within_their_errors(scenario):

@@ -57,7 +57,6 @@ def test_a_fragile_script_may_be_behind_by_the_spread_of_the_seeds(simulated, li
     assert print_report(results) == holds
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("task", ["heads", "shifted"])
 def test_the_default_does_not_harm_a_fragile_script(task):
     plain, corrected = (
@@ -94,7 +93,6 @@ def test_finished_runs_are_not_repeated_until_their_method_is_forgotten(tmp_path
     assert read_results(file) == scores("cnn", pooled=90, dpsgd=80)
 
 
-@pytest.mark.long
 def test_the_cheap_lora_model_computes_what_peft_does(tmp_path):
     imports.torchvision()
     peft = pytest.importorskip("peft")
@@ -126,7 +124,6 @@ def test_the_cheap_lora_model_computes_what_peft_does(tmp_path):
     torch.testing.assert_close(logits, whole(**tokens).logits)
 
 
-@pytest.mark.long
 def test_real_daemons_end_with_the_simulated_model(monkeypatch):
     monkeypatch.setenv("GOSSIPD_OVERLAY_MAP_PORT", "false")
     run = Run("daemons", "regression", "scaffold", 4, 1, 40)

@@ -96,7 +96,6 @@ def test_the_lenet_fits_both_sizes_of_images():
     assert lenet((3, 32, 32), 10)(torch.zeros(2, 3, 32, 32)).shape == (2, 10)
 
 
-@pytest.mark.long
 def test_the_owners_copy_of_fashion_mnist_is_read(tmp_path):
     raw = tmp_path / "FashionMNIST" / "raw"
     raw.mkdir(parents=True)

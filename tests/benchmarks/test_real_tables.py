@@ -47,7 +47,6 @@ def test_each_bound_is_checked():
     assert misses(0.789, 0.516, 0.59) == ["AUROC", "accuracy", "log"]
 
 
-@pytest.mark.long
 def test_a_table_is_measured(tmp_path, capsys):
     write(ward(), tmp_path / "ward")
     main(["--data", str(tmp_path), "--seeds", "1", "ward"])

@@ -135,7 +135,6 @@ def test_bare_tls_carries_rounds_again_and_again():
         assert carry(2) > 0
 
 
-@pytest.mark.process
 def test_the_cpu_time_of_a_child_that_has_ended_is_counted():
     spin = "import time\nwhile time.process_time() < 0.1: pass"
     words = ["sh", "-c", '"$0" -S -c "$1"; echo; read line', sys.executable, spin]
@@ -144,7 +143,6 @@ def test_the_cpu_time_of_a_child_that_has_ended_is_counted():
         assert 0.07 < tree_cpu_s([shell.pid]) < 0.3
 
 
-@pytest.mark.long
 def test_tcp_needs_several_round_trips_for_400_kb_on_the_line():
     code = f"""
 import socket, sys, threading, time

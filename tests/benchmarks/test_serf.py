@@ -28,7 +28,6 @@ def program(tmp_path, monkeypatch):
     return find_serf()
 
 
-@pytest.mark.long
 def test_the_whole_course_gives_every_figure_and_leaves_no_process(program):
     plan = Plan(
         victims=("p00", "p02"), silent="p01", idle_s=0.3, busy_s=0.2, start_settle_s=0.2,

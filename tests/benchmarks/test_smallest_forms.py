@@ -284,7 +284,6 @@ def as_a_program(monkeypatch):
     sys.setswitchinterval(interval_s)
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("as_a_program")
 @pytest.mark.parametrize(
     "form",

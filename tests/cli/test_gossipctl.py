@@ -138,7 +138,6 @@ COMMANDS = [
 ]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("command", "method", "params", "shown"), COMMANDS)
 def test_every_command_calls_its_method_and_shows_the_answer(
     ctl, answers, data_dir, command, method, params, shown
@@ -149,7 +148,6 @@ def test_every_command_calls_its_method_and_shows_the_answer(
     assert shown in out
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("command", "method", "params", "shown"), COMMANDS)
 def test_json_may_stand_before_or_after_the_command(
     ctl, answers, data_dir, command, method, params, shown
@@ -212,7 +210,6 @@ def altered(answer, tail):
     return answer
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("command", [command for command, *_ in COMMANDS])
 def test_no_text_of_a_peer_moves_the_terminal_or_makes_a_line(ctl, answers, data_dir, command):
     """Whatever the daemon answers, and however the command lays it out."""
@@ -239,7 +236,6 @@ def terminal(environment):
     return replace
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("command", [command for command, *_ in COMMANDS])
 def test_every_command_prints_on_a_terminal_without_its_characters(
     ctl, answers, data_dir, terminal, command
@@ -617,7 +613,6 @@ def commands_of(parser, words=()):
 COMMANDS_WITH_PARSERS = dict(commands_of(gossipctl.parser()))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("words", COMMANDS_WITH_PARSERS, ids=" ".join)
 def test_the_help_of_every_command_has_examples_that_are_valid(words):
     _, _, examples = COMMANDS_WITH_PARSERS[words].format_help().partition("examples:\n")

@@ -208,8 +208,6 @@ def test_the_laboratory_gets_its_own_arguments(run, monkeypatch):
     assert environment["PYTHONIOENCODING"].endswith(":backslashreplace")
 
 
-@pytest.mark.long
-@pytest.mark.process
 @pytest.mark.parametrize("line", ["start --help", "restore 東.tar --data-dir {}", "lab show 東"])
 def test_gossipd_prints_on_a_terminal_that_lacks_characters(line, tmp_path):
     command = [sys.executable, "-m", "cli.gossipd", *line.format(tmp_path / "東").split()]
@@ -220,7 +218,6 @@ def test_gossipd_prints_on_a_terminal_that_lacks_characters(line, tmp_path):
     assert (done.stdout + done.stderr).isascii()
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize("words", [[], ["--help"], ["run", "--help"]])
 def test_the_help_of_the_laboratory_needs_no_torch(words):

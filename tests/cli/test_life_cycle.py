@@ -16,7 +16,7 @@ from gossipd import client
 from gossipd.launch import module_command
 from gossipd.system import processes
 
-pytestmark = [pytest.mark.long, pytest.mark.cold]
+pytestmark = pytest.mark.cold
 LIMIT_S = 120
 FLAGS = ("--no-learner", "--listen=127.0.0.1:0", "--name=Zürich-ε")
 

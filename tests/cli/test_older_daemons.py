@@ -12,7 +12,6 @@ COMMANDS = (
 )  # fmt: skip
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "release", ["0410fba", "10f101a", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7"]
 )

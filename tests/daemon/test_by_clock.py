@@ -69,7 +69,6 @@ def of_rounds(peer, key):
     return [row[key] for row in peer.saw("train.round")]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "settings",
     [{}, {"algorithm": "dpsgd", "weighting": "samples", "topology": "ring"}, {"liars": 1}],
@@ -98,7 +97,6 @@ async def test_the_laboratory_gives_the_networks_models_for_the_same_steps(peers
     assert shown[-1].split()[2] == "2"
 
 
-@pytest.mark.long
 async def test_with_a_robust_rule_a_far_slower_site_counts_less_and_is_told(peers):
     async with peers() as start:
         job = job_of("dpsgd", liars=1)
@@ -109,7 +107,6 @@ async def test_with_a_robust_rule_a_far_slower_site_counts_less_and_is_told(peer
         assert not any("records count less" in text for text in fast.progress.to_json()["warnings"])
 
 
-@pytest.mark.long
 async def test_a_pace_that_is_no_number_is_ignored(peers):
     def garble(running):
         notices = running[0].job.notices
@@ -123,7 +120,6 @@ async def test_a_pace_that_is_no_number_is_ignored(peers):
             assert of_rounds(peer, "effective_steps") == [3] * ROUNDS
 
 
-@pytest.mark.long
 async def test_a_job_with_fixed_steps_tells_no_pace(peers):
     job = job_of(round_s=0.0)
     job = dataclasses.replace(job, training=dataclasses.replace(job.training, rounds=2))

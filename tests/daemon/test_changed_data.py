@@ -3,14 +3,12 @@
 import dataclasses
 
 import numpy
-import pytest
 
 from daemon.job.posting.older_peers import unknown_to
 from learner.job.reading import job_from_table
 from learner.job.settings import Data, Partition
 
 
-@pytest.mark.long
 async def test_a_change_is_shown_and_reported_once(peers, small_job, tmp_path):
     random, file = numpy.random.default_rng(0), tmp_path / "own.npz"
     x, y = random.normal(size=(120, 4)), random.integers(0, 2, 120)

@@ -30,7 +30,6 @@ def sizes(peer, sender):
     ]
 
 
-@pytest.mark.long
 async def test_peers_fetch_whole_copies_once_and_then_changes(peers, job):
     async with peers() as start:
         three = [await start(name) for name in "abc"]
@@ -47,7 +46,6 @@ async def test_peers_fetch_whole_copies_once_and_then_changes(peers, job):
         assert distance(three[0], three[1]) < 0.25
 
 
-@pytest.mark.long
 async def test_with_sparse_messages_only_a_joining_peer_needs_whole_copies(peers, job):
     job = dataclasses.replace(job, gossip=dataclasses.replace(job.gossip, wire="sparse"))
     async with peers() as start:
@@ -63,7 +61,6 @@ async def test_with_sparse_messages_only_a_joining_peer_needs_whole_copies(peers
         assert sizes(old[0], new)[0] > 4 * 650
 
 
-@pytest.mark.long
 async def test_a_joining_peer_gets_whole_copies(peers, job):
     async with peers() as start:
         old = [await start("a", job=training(job, rounds=25)), await start("b")]
@@ -78,7 +75,6 @@ async def test_a_joining_peer_gets_whole_copies(peers, job):
         assert distance(old[0], new) < 0.25
 
 
-@pytest.mark.long
 async def test_a_restarted_learner_and_an_imported_model_need_whole_copies_again(
     peers, job, tmp_path
 ):
@@ -102,7 +98,6 @@ async def test_a_restarted_learner_and_an_imported_model_need_whole_copies_again
         assert not other.saw("peer.refused")
 
 
-@pytest.mark.long
 async def test_after_an_exchange_over_several_rounds_a_slow_connection_carries_changes(peers, job):
     """Four peers; a whole copy takes 15 s over the connection of one of them."""
     gossip = dataclasses.replace(job.gossip, fraction=0.01)
@@ -120,7 +115,6 @@ async def test_after_an_exchange_over_several_rounds_a_slow_connection_carries_c
         assert [row["missing"] + row["slow"] for row in rows[-10:]] == [0] * 10
 
 
-@pytest.mark.long
 async def test_a_lost_link_costs_no_whole_copy(peers, job):
     async with peers() as start, trio.open_nursery() as nursery:
         two = [await start(name, work_s=1) for name in "ab"]

@@ -38,7 +38,6 @@ def heard_about_run(job):
     return topics - {"merge", "order"}
 
 
-@pytest.mark.long
 async def test_another_member_gets_nothing_even_if_it_asks(peers, job):
     async with peers(certified=True) as start:
         [north] = await founded(start, job)
@@ -64,7 +63,6 @@ async def test_another_member_gets_nothing_even_if_it_asks(peers, job):
         }
 
 
-@pytest.mark.long
 async def test_a_further_site_needs_a_version_that_all_approve(peers, job):
     async with peers(certified=True) as start:
         north, south, west = await founded(start, job, "South", "West", **ASKS)
@@ -106,7 +104,6 @@ async def test_a_notice_that_overtakes_its_job_is_not_passed_on(peers):
         assert not heard_about_run(c.job)
 
 
-@pytest.mark.long
 async def test_a_closed_study_beside_an_open_job(peers, job):
     async with peers() as start:
         north = await start("North", job=replace(changed(job, min_peers=3), study=Study()))

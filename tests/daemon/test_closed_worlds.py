@@ -21,7 +21,7 @@ from daemon.job.state.messages import (
 from learner.job.settings import Gossip, Partition, Privacy, Study
 from tests.daemon.worlds import World, seeds
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 NAMES = ("North", "South", "East", "West", "Lake")
 LATE = "Hill"

@@ -14,7 +14,7 @@ from learner.privacy import budget
 from tests.daemon.test_private_runs import as_steps, own_data, private_job  # noqa: F401
 from tests.daemon.test_rosters import ASKS, approve, changed, finished, headline
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 
 @pytest.fixture

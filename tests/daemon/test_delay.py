@@ -104,7 +104,6 @@ def test_older_peers_have_to_upgrade(job):
     assert unknown_to(18, job) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("delay", "round_s"), [(0, 1.0), (2, 0.7)])
 async def test_steps_are_taken_while_the_models_travel(
     peers, job, taken, travelling, delay, round_s
@@ -120,7 +119,6 @@ async def test_steps_are_taken_while_the_models_travel(
     assert len(taken) == 2 * 6 * 4
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "gossip", "other", "bound"),
     [
@@ -139,7 +137,6 @@ async def test_the_laboratory_gives_the_same_models(peers, name, gossip, other, 
     assert float((models - without).norm() / without.norm()) > 2 * bound
 
 
-@pytest.mark.long
 async def test_the_merge_gives_all_peers_the_average(peers):
     job = changed(job_of("dpsgd"), delay=1, merge="end")
     models, names, network = await live(peers, job)
@@ -147,7 +144,6 @@ async def test_the_merge_gives_all_peers_the_average(peers):
     assert float((models - expected).norm(dim=1).max() / expected.norm()) < 1e-5
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("gossip", [{}, {"wire": "int8"}, {"wire": "topk"}, {"fragments": 3}])
 def test_only_the_steps_move_the_mean_of_all_models(monkeypatch, gossip):
     job = changed(job_of("dpsgd", **gossip), local_steps=4, delay=2)
@@ -167,7 +163,6 @@ def test_only_the_steps_move_the_mean_of_all_models(monkeypatch, gossip):
     torch.testing.assert_close(lab.x.mean(0), expected, rtol=0, atol=1e-5)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("gossip", [{}, {"fragments": 3}])
 @pytest.mark.parametrize("name", ["dpsgd", "qg-dsgdm"])
 def test_a_delay_changes_only_where_gradients_are_computed(monkeypatch, name, gossip):
@@ -187,7 +182,6 @@ def test_a_delay_changes_only_where_gradients_are_computed(monkeypatch, name, go
     torch.testing.assert_close(delayed, waiting, rtol=0, atol=1e-4)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("settle", "rounds"), [(0, 6), (2, 4)])
 async def test_private_steps_are_counted_once_and_before_they_are_taken(
     peers, job, monkeypatch, settle, rounds
@@ -210,7 +204,6 @@ async def test_private_steps_are_counted_once_and_before_they_are_taken(
     assert counted == [4 * (step // 4 + 1) for step in range(4 * rounds)]
 
 
-@pytest.mark.long
 async def test_a_pause_stops_the_steps_and_both_peers_complete_the_exchange(
     peers, job, taken, travelling
 ):
@@ -228,7 +221,6 @@ async def test_a_pause_stops_the_steps_and_both_peers_complete_the_exchange(
         assert [peer.saw("train.round")[1]["mixed"] for peer in (a, b)] == [1, 1]
 
 
-@pytest.mark.long
 async def test_a_round_that_does_not_count_takes_no_steps_of_the_next(peers, job):
     async with peers() as start:
         a = await start("a", job=changed(job, min_peers=1, rounds=400), work_s=1.0)
@@ -244,7 +236,6 @@ async def test_a_round_that_does_not_count_takes_no_steps_of_the_next(peers, job
             assert isinstance(before, RunAhead) == one.counts
 
 
-@pytest.mark.long
 async def test_a_failure_in_these_steps_is_reported_and_training_goes_on(peers, job):
     async with peers() as start:
         a = await start("a", job=job)
@@ -254,7 +245,6 @@ async def test_a_failure_in_these_steps_is_reported_and_training_goes_on(peers, 
         assert a.progress.position.round == 6
 
 
-@pytest.mark.long
 def test_snapshots_evaluations_and_checkpoints_have_the_rounds_model(job, tmp_path, monkeypatch):
     def configured():
         learner = Learner()

@@ -64,7 +64,6 @@ def test_a_limit_makes_no_gap_and_hides_none(limit, expected):
     assert (gap.data["cause"], numbers(log, events)) == ("restart", expected)
 
 
-@pytest.mark.long
 @given(
     added=st.lists(st.sampled_from(["a.x", "a.y", "b", "clear"]), max_size=20),
     prefix=st.sampled_from(["", "a.", "b"]),

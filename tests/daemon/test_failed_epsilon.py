@@ -14,7 +14,6 @@ from learner.privacy import budget
 TOLD = "ε did not hold"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("augment", "is_old"), [(("shift",), True), (("shift",), False), ((), True)]
 )

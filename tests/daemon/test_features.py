@@ -15,8 +15,6 @@ from tests import tiny_bases
 from tests.counted_bases import counted, job_on, save_pictures
 from tests.daemon.conftest import InlineLearner
 
-pytestmark = pytest.mark.long
-
 STEPS, STEP_S = 20, 10.0
 TRAINING = {"rounds": 3, "local_steps": 2}
 

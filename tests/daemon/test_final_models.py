@@ -17,7 +17,7 @@ async def check_one_model(owners):
         assert SAME in await owner.headline()
 
 
-@pytest.mark.parametrize("mode", ["sync", pytest.param("async", marks=pytest.mark.long)])
+@pytest.mark.parametrize("mode", ["sync", "async"])
 async def test_scripts_that_end_apart_get_one_model_at_once(peers, mode):
     owners = owners_of("abcd", {"gossip": {"topology": "ring"}}, rounds=99, mode=mode, merge="end")
     for owner, steps in zip(owners, (13, 5, 3, 8), strict=True):
@@ -31,7 +31,6 @@ async def test_scripts_that_end_apart_get_one_model_at_once(peers, mode):
             assert owner.script.weights["w"].tolist() == owners[0].peer.model().tolist()
 
 
-@pytest.mark.long
 async def test_the_merge_of_an_async_job_waits_for_a_much_slower_peer(peers):
     a, _, c = owners = owners_of("abc", LINEAR, rounds=12, mode="async", merge="end")
     c.work_s = 10
@@ -45,7 +44,6 @@ async def test_the_merge_of_an_async_job_waits_for_a_much_slower_peer(peers):
         await check_one_model(owners)
 
 
-@pytest.mark.long
 async def test_a_smaller_group_takes_the_model_of_the_larger_when_the_network_heals(peers):
     a, *_, e = owners = owners_of("abcde", LINEAR, rounds=10)
     async with peers() as start:
@@ -62,7 +60,6 @@ async def test_a_smaller_group_takes_the_model_of_the_larger_when_the_network_he
         assert torch.equal(prevailing, e.peer.model())
 
 
-@pytest.mark.long
 async def test_a_model_that_is_imported_after_the_end_replaces_no_other(peers, tmp_path):
     a, b, c = owners = owners_of("abc", LINEAR, rounds=10)
     early = tmp_path / "early.safetensors"
@@ -79,7 +76,6 @@ async def test_a_model_that_is_imported_after_the_end_replaces_no_other(peers, t
         assert not torch.equal(a.peer.model(), c.peer.model())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("cut_s", [4, 100])
 async def test_idle_peers_do_not_cost_a_peer_that_is_cut_off_its_training(peers, cut_s):
     a, b, c = owners = owners_of("abc", rounds=30)
@@ -97,7 +93,6 @@ async def test_idle_peers_do_not_cost_a_peer_that_is_cut_off_its_training(peers,
         assert a.peer.model()[c.number] > 50  # of its 60 steps
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("sections", "merge", "expected"),
     [

@@ -8,7 +8,7 @@ from learner.job.reading import job_from_table
 from learner.lab import run
 from learner.protocol.messages import Finish, OfferMerge
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 
 def job_of(name, *, lr=0.1, **training):

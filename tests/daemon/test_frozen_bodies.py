@@ -8,7 +8,7 @@ from learner.job.reading import job_from_table
 from learner.job.settings import Job
 from tests import own_bodies
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 NET = "tests.own_bodies:Net"
 ALLOW = {"allow": [NET]}
 

@@ -33,7 +33,6 @@ def endless(small_job):
 # Errors.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "error",
     [
@@ -56,7 +55,6 @@ async def test_a_temporary_error_does_not_stop_a_peer(peers, endless, error):
         assert not one.saw("train.failed")
 
 
-@pytest.mark.long
 async def test_an_error_of_one_peer_does_not_stop_the_others(peers, endless):
     async with peers() as start:
         two = [await start("a", job=training(endless, min_peers=2)), await start("b")]
@@ -68,7 +66,6 @@ async def test_an_error_of_one_peer_does_not_stop_the_others(peers, endless):
             await peer.until(lambda peer=peer: peer.progress.position.round > at + 3, 60)
 
 
-@pytest.mark.long
 async def test_after_repeated_errors_the_delay_grows(peers, endless):
     async with peers() as start:
         one = await start("a")
@@ -83,7 +80,6 @@ async def test_after_repeated_errors_the_delay_grows(peers, endless):
         assert waits == [0.5, 1, 2, 4, 8, 16, 32, 60, 60, 60]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["job", "model", "layout", "checkpoint"])
 async def test_a_job_that_cannot_start_here_waits_for_the_user(peers, endless, kind):
     async with peers() as start:
@@ -107,7 +103,6 @@ async def test_missing_data_is_looked_for_again(peers, endless):
 # In the middle of a round.
 
 
-@pytest.mark.long
 async def test_stopping_in_a_long_round_saves_after_the_current_batch(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1)
@@ -124,7 +119,6 @@ async def test_stopping_in_a_long_round_saves_after_the_current_batch(peers, end
         assert isinstance(one.learner.commands[-1], SaveCheckpoint)
 
 
-@pytest.mark.long
 async def test_a_learner_that_dies_in_a_long_round_loses_at_most_a_minute(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1000)
@@ -141,7 +135,6 @@ async def test_a_client_that_disconnects_does_not_interrupt_a_stop(peers, endles
         await one.until_state("stopped")
 
 
-@pytest.mark.long
 async def test_a_pause_interrupts_a_long_round_between_two_batches(peers, endless):
     async with peers() as start:
         one = await start("a", job=endless, work_s=1000)
@@ -157,7 +150,6 @@ async def test_a_pause_interrupts_a_long_round_between_two_batches(peers, endles
         assert sum(isinstance(c, RunLocal) for c in one.learner.commands) >= 1
 
 
-@pytest.mark.long
 async def test_commands_and_joining_peers_do_not_wait_for_the_end_of_a_long_round(peers, endless):
     async with peers() as start:
         old = [await start("a", job=training(endless, min_peers=1)), await start("b")]
@@ -175,7 +167,6 @@ async def test_commands_and_joining_peers_do_not_wait_for_the_end_of_a_long_roun
         assert len(new.saw("train.bootstrapped")[0]["neighbours"]) == 2
 
 
-@pytest.mark.long
 async def test_neighbours_wait_for_a_slower_peer_in_a_long_round(peers, endless):
     """Its work takes longer than SILENT_S, but it reports that it is working."""
     async with peers() as start:
@@ -195,7 +186,6 @@ def rows_of(peer):
     return peer.store.rounds(peer.job.board.posted.run, since=0, limit=99)
 
 
-@pytest.mark.long
 async def test_neighbours_do_not_wait_for_ever_for_a_learner_that_hangs(peers, endless):
     async with peers() as start:
         two = [await start(name) for name in "ab"]
@@ -220,7 +210,6 @@ async def test_the_job_of_a_single_peer_ends_as_finished(peers, small_job):
         assert not one.saw("train.finished_alone")
 
 
-@pytest.mark.long
 async def test_a_job_ends_as_finished_alone_if_no_other_peer_was_mixed(peers, small_job):
     async with peers() as start:
         one, other = await start("a"), await start("b")

@@ -15,12 +15,6 @@ from learner.lab.rounds import Lockstep
 from learner.lab.run import peer_samples
 from learner.training.assembly import one_peer
 
-
-def long(*values):
-    """A parameter that only `make test-all` tries."""
-    return pytest.param(*values, marks=pytest.mark.long)
-
-
 IDS = [letter * 52 for letter in "abcd"]
 ROUNDS = 8
 
@@ -77,14 +71,9 @@ def in_the_lab(job, names, network, *, merges=False):
     return lab.x
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "algorithm",
-    [
-        name if name in ("dpsgd", "gt-atc", "qg-dsgdm", "sgp") else long(name)
-        for name in ALGORITHMS
-        if name != "ad-psgd"
-    ],
+    [name for name in ALGORITHMS if name != "ad-psgd"],
 )
 async def test_a_job_gives_the_same_models_live_and_in_the_laboratory(
     peers, algorithm, monkeypatch
@@ -98,7 +87,6 @@ async def test_a_job_gives_the_same_models_live_and_in_the_laboratory(
     assert difference < 1e-5
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("topology", ["complete", "ring"])
 async def test_a_fixed_plan_gives_the_same_models(peers, topology):
     job = dataclasses.replace(job_of("scaffold", topology=topology), plan=PlanSettings(bits=3.0))
@@ -109,14 +97,13 @@ async def test_a_fixed_plan_gives_the_same_models(peers, topology):
     assert float((models - expected).norm() / change) < 0.02
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "topology"),
     [
-        long("dpsgd", "expander"),
-        long("dpsgd", "one-peer-exponential"),
+        ("dpsgd", "expander"),
+        ("dpsgd", "one-peer-exponential"),
         ("gt", "base-k"),
-        long("sgp", "exponential"),
+        ("sgp", "exponential"),
         ("sgp", "star"),
     ],
 )
@@ -127,15 +114,14 @@ async def test_other_graphs_give_the_same_models(peers, algorithm, topology):
     assert float((models - expected).norm() / expected.norm()) < 1e-5
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "gossip"),
     [
         ("qg-dsgdm", {}),
         ("gt-atc", {}),
         ("sgp", {"topology": "exponential"}),
-        long("dpsgd", {"fragments": 3}),
-        long("gossip-nesterov", {"wire": "bf16"}),
+        ("dpsgd", {"fragments": 3}),
+        ("gossip-nesterov", {"wire": "bf16"}),
     ],
 )
 async def test_a_merge_gives_all_peers_the_average(peers, algorithm, gossip):
@@ -147,7 +133,6 @@ async def test_a_merge_gives_all_peers_the_average(peers, algorithm, gossip):
     assert float((before - expected).norm() / expected.norm()) > 1e-3
 
 
-@pytest.mark.long
 async def test_a_merge_with_a_robust_rule_uses_it(peers):
     job = dataclasses.replace(job_of("dpsgd", topology="complete"), robust=Robust(liars=1))
     job = merging(job)
@@ -156,7 +141,6 @@ async def test_a_merge_with_a_robust_rule_uses_it(peers):
     assert float((models - expected).norm() / expected.norm()) < 1e-5
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "liars", "gossip"),
     [
@@ -176,7 +160,6 @@ async def test_weighted_records_give_the_same_models(peers, algorithm, liars, go
     assert float((models - other).norm() / other.norm()) > 1e-4
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "wire", "weighting", "personal"),
     [
@@ -206,7 +189,6 @@ async def test_masked_sums_of_whole_batches_give_the_same_models(
     assert float((models - initial_model(job)).norm() / expected.norm()) > 0.01
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("scaling", "factor"), [("linear", 4), ("sqrt", 2)])
 async def test_a_scaled_rate_gives_the_same_models(peers, scaling, factor):
     plain = job_of("qg-dsgdm")
@@ -220,7 +202,6 @@ async def test_a_scaled_rate_gives_the_same_models(peers, scaling, factor):
         assert float((models - expected).norm() / expected.norm()) < 1e-5
 
 
-@pytest.mark.long
 async def test_overlapping_parts_give_the_same_models(peers):
     ratios, fractions = ((1.0,) * 10,) * 3 + ((9.0,) + (1.0,) * 9,), (1.0, 0.8, 0.3, 1.0)
     parts = Partition("ratios", 4, ratios=ratios, fractions=fractions, overlap=True)
@@ -236,8 +217,7 @@ def merging(job):
     return dataclasses.replace(job, training=dataclasses.replace(job.training, merge="end"))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("rule", ["nna", long("clipped-gossip")])
+@pytest.mark.parametrize("rule", ["nna", "clipped-gossip"])
 async def test_robust_rules_give_the_same_models(peers, rule):
     """All four peers are honest, but the rule still rejects or clips models."""
     job = job_of("dpsgd", topology="complete")
@@ -248,8 +228,7 @@ async def test_robust_rules_give_the_same_models(peers, rule):
     assert float((models - plain).norm() / plain.norm()) > 1e-3
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("wire", [long("bf16"), long("int8"), long("topk"), "sparse"])
+@pytest.mark.parametrize("wire", ["bf16", "int8", "topk", "sparse"])
 async def test_shortened_messages_give_the_same_models(peers, wire):
     job = job_of("qg-dsgdm", wire=wire)
     models, names, network = await live(peers, job)
@@ -258,7 +237,6 @@ async def test_shortened_messages_give_the_same_models(peers, wire):
     assert float((models - expected).norm() / expected.norm()) < 1e-3
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("algorithm", "part"), [("dpsgd", "head"), ("qg-dsgdm", "adapters")])
 async def test_a_part_of_a_model_is_trained_and_sent(peers, algorithm, part):
     job = job_of(algorithm)
@@ -272,10 +250,9 @@ async def test_a_part_of_a_model_is_trained_and_sent(peers, algorithm, part):
     assert torch.equal(models[:, trained:], initial[trained:].expand(4, -1))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "gossip"),
-    [("qg-dsgdm", {}), ("gt-atc", {}), long("dpsgd", {"wire": "int8"}), long("d2", {})],
+    [("qg-dsgdm", {}), ("gt-atc", {}), ("dpsgd", {"wire": "int8"}), ("d2", {})],
 )
 async def test_personal_layers_stay_at_home_also_in_the_merge(peers, algorithm, gossip):
     job = merging(job_of(algorithm, **gossip))
@@ -289,8 +266,7 @@ async def test_personal_layers_stay_at_home_also_in_the_merge(peers, algorithm, 
     assert float((heads - heads.mean(0)).norm(dim=1).min() / heads.norm()) > 0.01
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("algorithm", "wire"), [long("dpsgd", "fp32"), ("qg-dsgdm", "bf16")])
+@pytest.mark.parametrize(("algorithm", "wire"), [("dpsgd", "fp32"), ("qg-dsgdm", "bf16")])
 async def test_fragments_give_the_same_models(peers, algorithm, wire):
     job = job_of(algorithm, wire=wire, fragments=3)
     models, names, network = await live(peers, job)
@@ -299,8 +275,7 @@ async def test_fragments_give_the_same_models(peers, algorithm, wire):
     assert float((models - expected).norm() / expected.norm()) < bound
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("algorithm", [long("gt"), long("gt-atc"), "gtadam"])
+@pytest.mark.parametrize("algorithm", ["gt", "gt-atc", "gtadam"])
 async def test_after_a_crash_the_remaining_peers_trackers_sum_to_their_gradients(peers, algorithm):
     job = job_of(algorithm, topology="complete")
     job = dataclasses.replace(
@@ -322,18 +297,17 @@ async def test_after_a_crash_the_remaining_peers_trackers_sum_to_their_gradients
         assert float((trackers - gradients).norm() / gradients.norm()) < 1e-4
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "robust", "gossip"),
     [
         ("gt", 0, {"wire": "int8"}),
-        long("sgp", 0, {"wire": "bf16"}),
+        ("sgp", 0, {"wire": "bf16"}),
         ("gt-atc", 0, {"fragments": 3}),
-        long("noloco", 0, {"fragments": 3, "wire": "int8"}),
-        long("dpsgd", 1, {"wire": "int8"}),
-        long("qg-dsgdm", 1, {"wire": "topk", "fraction": 0.1}),
+        ("noloco", 0, {"fragments": 3, "wire": "int8"}),
+        ("dpsgd", 1, {"wire": "int8"}),
+        ("qg-dsgdm", 1, {"wire": "topk", "fraction": 0.1}),
         ("qg-dsgdm", 1, {"wire": "sparse"}),
-        long("gossip-nesterov", 1, {"fragments": 3}),
+        ("gossip-nesterov", 1, {"fragments": 3}),
     ],
 )
 async def test_short_messages_with_other_algorithms_and_rules(peers, algorithm, robust, gossip):

@@ -112,7 +112,6 @@ async def all_kinds_in_turn(blob):
     return await list(KINDS.values())[(blob.version - 1) % len(KINDS)](blob)
 
 
-@pytest.mark.long
 async def test_invalid_messages_are_refused_and_counted_and_the_others_continue(
     peers, small_job, monkeypatch
 ):
@@ -141,7 +140,6 @@ async def test_invalid_messages_are_refused_and_counted_and_the_others_continue(
                 assert sum(row["weights"].values()) + row["own_weight"] == pytest.approx(1)
 
 
-@pytest.mark.long
 async def test_a_duplicate_announcement_is_counted_and_mixed_once(peers, small_job):
     def prepare(peer):
         def speak_twice():
@@ -171,7 +169,6 @@ async def test_a_duplicate_announcement_is_counted_and_mixed_once(peers, small_j
                     assert len(command.senders) == 3
 
 
-@pytest.mark.long
 async def test_among_honest_peers_of_different_speeds_nothing_is_refused(peers, small_job):
     async with peers() as start:
         job = robust(small_job, mode="async", rounds=6)
@@ -186,7 +183,6 @@ async def test_among_honest_peers_of_different_speeds_nothing_is_refused(peers, 
 # Attacks.
 
 
-@pytest.mark.long
 async def test_a_peer_rejected_in_20_successive_rounds_is_reported_once_and_not_blocked(
     peers, small_job
 ):
@@ -210,7 +206,6 @@ async def test_a_peer_rejected_in_20_successive_rounds_is_reported_once_and_not_
         assert attacker.progress.results.metrics["accuracy_after"] > 0.8
 
 
-@pytest.mark.long
 async def test_too_few_neighbours_for_the_rule_are_reported_once(peers, small_job):
     async with peers() as start:
         job = robust(small_job, min_peers=3)
@@ -233,7 +228,6 @@ def send_to_all(peer, note):
         peer.overlay.send_note(neighbour, NOTES.encode(note))
 
 
-@pytest.mark.long
 async def test_a_false_round_misleads_no_peer(peers, small_job):
     async with peers() as start:
         job = robust(small_job, rounds=400)
@@ -259,7 +253,6 @@ def of_round(number):
     return change
 
 
-@pytest.mark.long
 async def test_a_round_beyond_the_last_one_only_costs_the_link(peers, small_job):
     async with peers() as start:
         job = robust(small_job, rounds=60, min_peers=3)
@@ -276,7 +269,6 @@ async def test_a_round_beyond_the_last_one_only_costs_the_link(peers, small_job)
             assert not peer.saw("train.behind")
 
 
-@pytest.mark.long
 async def test_a_joining_peer_takes_the_round_that_enough_neighbours_report(peers, small_job):
     async with peers() as start:
         job = robust(small_job, rounds=3000, min_peers=4)
@@ -292,7 +284,6 @@ async def test_a_joining_peer_takes_the_round_that_enough_neighbours_report(peer
         await newcomer.until(lambda: newcomer.progress.position.round >= told["round"] + 2)
 
 
-@pytest.mark.long
 async def test_without_waiting_a_rule_protects_as_well(peers, small_job):
     """It compares the differences that have arrived, and those of an attacker are far away."""
     async with peers() as start:
@@ -317,7 +308,6 @@ def senders_since(peer, number):
     return mixes, {sender for mix in mixes for sender in mix.senders}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("mode", ["sync", "async"])
 async def test_a_blocked_peer_is_excluded_and_all_continue_to_train(peers, small_job, mode):
     async with peers() as start:
@@ -358,7 +348,6 @@ async def test_a_blocked_peer_is_excluded_and_all_continue_to_train(peers, small
         await other.until(lambda: one.id in senders_since(other, again)[1])
 
 
-@pytest.mark.long
 async def test_a_block_survives_a_restart_of_the_daemon(peers, small_job):
     async with peers() as start:
         job = robust(small_job, rounds=100_000, min_peers=2, evaluate_every=50)
@@ -376,7 +365,6 @@ async def test_a_block_survives_a_restart_of_the_daemon(peers, small_job):
         assert one.local.view.state(two[0].id) is None
 
 
-@pytest.mark.long
 async def test_a_blocked_peers_job_is_ignored(peers, small_job):
     async with peers() as start:
         one, other = await start("a"), await start("b")
@@ -388,7 +376,6 @@ async def test_a_blocked_peers_job_is_ignored(peers, small_job):
         assert one.job.board.posted is None
 
 
-@pytest.mark.long
 async def test_a_block_does_not_stop_training_if_min_peers_is_all_peers(peers, small_job):
     async with peers() as start:
         job = robust(small_job, rounds=100_000, min_peers=2)
@@ -425,7 +412,6 @@ async def test_an_attacker_dials_this_machine_normally():
         await Tcp(loopback_only=True).connect(address)
 
 
-@pytest.mark.long
 async def test_without_a_rule_the_owner_is_told_that_the_model_gets_worse(peers, small_job):
     async def flipped_later(blob):
         data = bytearray(blob.data)

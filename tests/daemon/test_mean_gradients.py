@@ -22,7 +22,6 @@ def test_the_approval_names_them(algorithm):
         assert ("mean gradient" in str(text)) == (algorithm == "scaffold")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "carrier"), [("scaffold", "round"), ("scaffold", "share"), ("dpsgd", "round")]
 )

@@ -54,7 +54,6 @@ async def finished(running):
         await peer.until(lambda peer=peer: peer.progress.state == "finished")
 
 
-@pytest.mark.long
 async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job):
     training = dataclasses.replace(merging_job.training, min_peers=len(NAMES))
     async with peers() as start:
@@ -75,7 +74,6 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
             assert exchanges * 2600 <= merged["bytes_sent"] < (2 * exchanges + 1) * 2600
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("late", [0, 2, 4])
 async def test_a_peer_that_comes_last_is_in_the_average(peers, merging_job, monkeypatch, late):
     run, before = MergeAtEnd.run, []
@@ -94,7 +92,6 @@ async def test_a_peer_that_comes_last_is_in_the_average(peers, merging_job, monk
             torch.testing.assert_close(peer.model(), torch.stack(before).mean(0))
 
 
-@pytest.mark.long
 async def test_given_edges_are_the_only_ones_that_are_used(peers, merging_job):
     edges = ("a b", "b c", "c d", "d e", "e f")
     job = dataclasses.replace(merging_job, gossip=Gossip(topology="static", edges=edges))
@@ -108,7 +105,6 @@ async def test_given_edges_are_the_only_ones_that_are_used(peers, merging_job):
             assert {f"{min(name, one)} {max(name, one)}" for one in senders} <= {*edges}
 
 
-@pytest.mark.long
 async def test_a_large_model_is_merged_by_fragments(peers, merging_job):
     job = dataclasses.replace(merging_job, gossip=Gossip(topology="ring", fragments=4))
     async with peers() as start:
@@ -119,7 +115,6 @@ async def test_a_large_model_is_merged_by_fragments(peers, merging_job):
         assert message == 4 * math.ceil(650 / 4)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("step", [1, 2, 3, 6])
 async def test_the_others_are_equal_if_a_peer_vanishes_in_the_merge(peers, merging_job, step):
     async with peers() as start:
@@ -132,7 +127,6 @@ async def test_the_others_are_equal_if_a_peer_vanishes_in_the_merge(peers, mergi
         assert all(peer.progress.results.merged["equal"] for peer in rest)
 
 
-@pytest.mark.long
 async def test_a_peer_that_vanished_in_the_merge_takes_the_result(peers, merging_job):
     async with peers() as start:
         lost, *rest = reversed(await started(start, merging_job))
@@ -145,7 +139,6 @@ async def test_a_peer_that_vanished_in_the_merge_takes_the_result(peers, merging
         assert back.progress.results.merged["equal"]
 
 
-@pytest.mark.long
 async def test_a_peer_joins_during_the_merge(peers, merging_job):
     job = dataclasses.replace(merging_job, partition=Partition("shards", 7))
     async with peers() as start:
@@ -156,7 +149,6 @@ async def test_a_peer_joins_during_the_merge(peers, merging_job):
         assert distance([late, *running]) < 1e-5
 
 
-@pytest.mark.long
 async def test_who_trained_alone_until_the_merge_does_not_finish_alone(
     peers, merging_job, monkeypatch
 ):
@@ -176,7 +168,6 @@ async def test_who_trained_alone_until_the_merge_does_not_finish_alone(
         assert one.progress.warnings == []
 
 
-@pytest.mark.long
 async def test_a_pause_in_the_merge_stops_nobody_else(peers, merging_job):
     async with peers() as start:
         one, *rest = await started(start, merging_job)
@@ -188,7 +179,6 @@ async def test_a_pause_in_the_merge_stops_nobody_else(peers, merging_job):
         assert distance([one, *rest]) < 1e-5
 
 
-@pytest.mark.long
 async def test_a_finished_peer_that_restarts_keeps_its_model(peers, merging_job):
     async with peers() as start:
         one, *rest = reversed(await started(start, merging_job))
@@ -200,7 +190,6 @@ async def test_a_finished_peer_that_restarts_keeps_its_model(peers, merging_job)
         assert not back.saw("train.bootstrapped")
 
 
-@pytest.mark.long
 async def test_a_job_goes_on_from_the_merged_model(peers, merging_job):
     longer = dataclasses.replace(
         merging_job, training=dataclasses.replace(merging_job.training, rounds=5)
@@ -229,7 +218,6 @@ async def test_all_peers_alone_finish_without_a_merge(peers, merging_job):
         assert [row["round"] for row in alone.saw("train.round")] == [1, 2, 3]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("merge", "is_merged"), [("", True), ("never", False)])
 async def test_a_new_job_ends_with_a_merge_unless_it_says_otherwise(
     peers, merging_job, merge, is_merged

@@ -47,7 +47,6 @@ def with_short_rounds(peer):
     peer.on_configured = shorten
 
 
-@pytest.mark.long
 async def test_after_an_upgrade_the_job_its_metrics_and_its_checkpoint_are_found(old, peers):
     open_store(old).close()
     async with peers() as start:

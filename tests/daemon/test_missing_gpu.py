@@ -17,7 +17,6 @@ async def test_a_peer_that_trains_on_the_cpu_since_its_gpu_is_gone_says_so(peers
         assert [(event["kind"], event["reason"]) for event in told] == [("device", warning)] * 2
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("device", ["cpu", "auto"])
 async def test_the_cpu_is_no_surprise_without_a_gpu_or_by_choice(peers, small_job, device):
     before = {"cpu": "cuda:0", "auto": ""}[device]

@@ -42,7 +42,6 @@ async def sent_to(peer, other):
     return [one for one in peer.store.sent(0, 100) if (one.peer, one.what) == (other.id, "round")]
 
 
-@pytest.mark.long
 async def test_a_round_waits_half_a_round_trip(peers, small_job):
     async with peers() as start:
         a, b = await begin(start, "ab", small_job)
@@ -51,7 +50,6 @@ async def test_a_round_waits_half_a_round_trip(peers, small_job):
         assert sum(one.messages for one in await sent_to(a, b)) == ROUNDS
 
 
-@pytest.mark.long
 async def test_a_message_counts_in_its_own_round_whenever_it_travels(peers, small_job):
     """The slower peer has the other's message early, and ends a round as soon as it has its own."""
     async with peers() as start:
@@ -62,7 +60,6 @@ async def test_a_message_counts_in_its_own_round_whenever_it_travels(peers, smal
         assert counted == [(2600, 2600)] * 2 * ROUNDS
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("names", "changes"),
     [
@@ -78,7 +75,6 @@ async def test_so_do_rounds_of_other_jobs(peers, small_job, names, changes):
         assert await round_trips(started) < 0.55
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("work_s", "expected"), [(0.001, 1.0), (ROUND_TRIP_S, 0.5)])
 async def test_the_request_for_a_large_message_travels_during_training(
     peers, small_job, monkeypatch, work_s, expected
@@ -89,7 +85,6 @@ async def test_the_request_for_a_large_message_travels_during_training(
         assert await round_trips(started) == pytest.approx(expected, abs=0.02)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("how", ["blocked", "paused"])
 async def test_a_request_that_waits_brings_nothing_to_who_is_no_partner_any_more(
     peers, small_job, how
@@ -109,7 +104,6 @@ async def test_a_request_that_waits_brings_nothing_to_who_is_no_partner_any_more
         assert max(one.last_round for one in await sent_to(a, c)) == ROUNDS
 
 
-@pytest.mark.long
 async def test_requests_that_wait_go_on_over_the_next_link(peers, small_job):
     async with peers() as start:
         a, b = await begin(start, "ab", small_job, work_s=5.0)

@@ -2,8 +2,6 @@
 
 import dataclasses
 
-import pytest
-
 from learner.job.settings import Algorithm, Gossip, Partition, Robust, Training
 
 CODE = "tests.own_code"
@@ -15,7 +13,6 @@ def with_topology(job, name, **training):
     )
 
 
-@pytest.mark.long
 async def test_peers_train_with_code_that_their_owners_allowed(peers, small_job):
     job = dataclasses.replace(
         with_topology(small_job, "ring", min_peers=3),
@@ -32,7 +29,6 @@ async def test_peers_train_with_code_that_their_owners_allowed(peers, small_job)
             assert peer.saw("train.round")[-1]["mixed"] == 2
 
 
-@pytest.mark.long
 async def test_a_topology_is_not_called_without_its_owners_permission(peers, small_job):
     async with peers() as start:
         await start("a", job=with_topology(small_job, "ring"))
@@ -47,7 +43,6 @@ async def test_a_topology_is_not_called_without_its_owners_permission(peers, sma
         assert graph.choice.own is not None
 
 
-@pytest.mark.long
 async def test_a_topology_without_a_graph_pauses_training_until_it_has_one(peers, small_job):
     job = with_topology(small_job, "even_only", min_peers=3)
     job = dataclasses.replace(job, partition=Partition(parts=4))

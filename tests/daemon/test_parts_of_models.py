@@ -8,7 +8,6 @@ import torch
 from learner.job.settings import Algorithm, Gossip, Model
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("algorithm", "model", "gossip"),
     [

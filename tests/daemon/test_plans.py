@@ -153,7 +153,6 @@ def check_mean(network):
     assert np.mean(weights) == pytest.approx(mean_number * steps, rel=0.02)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("upload_s", "min_share"),
     [
@@ -177,7 +176,6 @@ async def test_slow_lines_cost_little_time_and_no_weight(peers, upload_s, min_sh
         assert network.owners[0].plans[-2]["slowest"] == slowest
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("upload_s", "sections"),
     [
@@ -194,7 +192,6 @@ async def test_quick_lines_and_named_settings_keep_the_exchange(peers, upload_s,
         assert [owner.plans for owner in network.owners] == [[None] * 4] * 3
 
 
-@pytest.mark.long
 async def test_the_plan_follows_a_line_that_changes(peers):
     network = Network(lines_of("abc", 0.05), rounds=60, algorithm="dpsgd", plan={"auto": True})
     first = network.owners[0]
@@ -210,7 +207,6 @@ async def test_the_plan_follows_a_line_that_changes(peers):
         assert all(plans[round]["bits"] and plans[round]["overlap"] for round in range(17, 35))
 
 
-@pytest.mark.long
 async def test_a_fixed_plan_gives_the_same_bits_on_any_line(peers, tmp_path):
     models = []
     for upload_s in (0.05, UPLOAD_S):
@@ -228,7 +224,6 @@ async def test_a_fixed_plan_gives_the_same_bits_on_any_line(peers, tmp_path):
     assert models[0].equal(models[1])
 
 
-@pytest.mark.long
 async def test_the_others_go_on_without_a_line_below_the_stated_rate(peers):
     network = Network(lines_of("abc", 1.0), rounds=30)
     first, _, last = network.owners
@@ -244,7 +239,6 @@ async def test_the_others_go_on_without_a_line_below_the_stated_rate(peers):
         assert [row["mixed"] for row in first.rows].count(0) <= 5
 
 
-@pytest.mark.long
 async def test_a_transfer_that_begins_slowly_leaves_no_owner_out(peers):
     network = Network(lines_of("abc"), rounds=8)
     first, _, last = network.owners
@@ -258,7 +252,6 @@ async def test_a_transfer_that_begins_slowly_leaves_no_owner_out(peers):
         assert {row["mixed"] for row in first.rows} == {2}
 
 
-@pytest.mark.long
 async def test_a_named_topology_keeps_its_neighbours_and_compresses(peers):
     network = Network(lines_of("abcde"), rounds=20, gossip={"topology": "ring"})
     async with peers() as start:
@@ -274,7 +267,6 @@ async def test_a_named_topology_keeps_its_neighbours_and_compresses(peers):
             assert sum(row["steps_s"] for row in rows) > 0.8 * sum(row["round_s"] for row in rows)
 
 
-@pytest.mark.long
 async def test_copies_are_mixed_beside_a_script_that_has_ended(peers):
     network = Network(
         lines_of("abcd", 0.05), rounds=6, gossip={"topology": "ring"}, plan={"bits": 2}
@@ -288,7 +280,6 @@ async def test_copies_are_mixed_beside_a_script_that_has_ended(peers):
         assert float(first.peer.model()[0]) > 0.7 * 6 * STEPS
 
 
-@pytest.mark.long
 async def test_a_blocked_member_gets_no_message(peers):
     network = Network(lines_of("abc"), rounds=16, training={"min_peers": 2})
     first, second, blocked = network.owners
@@ -304,7 +295,6 @@ async def test_a_blocked_member_gets_no_message(peers):
         assert [owner.rows[-2]["mixed"] for owner in (first, second, blocked)] == [1, 2, 1]
 
 
-@pytest.mark.long
 async def test_a_partner_that_plans_nothing_is_mixed_in_every_round(peers, monkeypatch):
     network = Network(lines_of("abc"), rounds=5)
     create = planned.PlannedExchange.__init__
@@ -355,7 +345,6 @@ class PlannedWorld(World):
             await self.befall(name, event, lasts_s)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(2))
 async def test_a_world_ends_with_one_model_and_applies_no_update_twice(peers, seed):
     async with peers() as start:

@@ -65,7 +65,6 @@ async def trained_by_releases(peers, job, *, saved_by, rounds_by):
     return a.progress.run
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("saved_by", "rounds_by", "version"),
     [
@@ -83,7 +82,6 @@ async def test_a_run_of_a_release_keeps_its_preparation(peers, job, saved_by, ro
             assert loaded_with(a) == [a.progress.to_json()["preparation"]] == [version]
 
 
-@pytest.mark.long
 async def test_the_owner_is_asked_about_a_run_of_two_releases(peers, job):
     both = ("10f101a", "0396abb")
     run = await trained_by_releases(peers, job, saved_by="0396abb", rounds_by=both)
@@ -97,7 +95,6 @@ async def test_the_owner_is_asked_about_a_run_of_two_releases(peers, job):
         assert loaded_with(a)[-1] == 1
 
 
-@pytest.mark.long
 async def test_the_owner_is_not_asked_if_the_answer_makes_no_difference(peers, small_job):
     both = ("10f101a", "0396abb")
     await trained_by_releases(peers, small_job, saved_by="0396abb", rounds_by=both)
@@ -105,7 +102,6 @@ async def test_the_owner_is_not_asked_if_the_answer_makes_no_difference(peers, s
         await (await start("a")).until_state("finished")
 
 
-@pytest.mark.long
 async def test_a_new_run_has_the_version_of_the_model_that_it_goes_on_with(peers, job):
     other_model = dataclasses.replace(job, model=dataclasses.replace(job.model, name="mlp"))
     async with peers() as start:
@@ -123,7 +119,6 @@ async def test_a_new_run_has_the_version_of_the_model_that_it_goes_on_with(peers
             assert any("data.preparation = 1" in note for note in a.progress.data.notes) == has_note
 
 
-@pytest.mark.long
 async def test_a_joiner_takes_the_version_of_the_run_and_another_one_is_not_mixed(peers, job):
     async with peers() as start:
         a = await start("a", **own_data(job))

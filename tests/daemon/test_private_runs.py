@@ -57,7 +57,6 @@ def rested(peer):
     return [command.rests for command in peer.learner.commands if isinstance(command, RunLocal)]
 
 
-@pytest.mark.long
 async def test_a_job_for_private_data_waits_for_the_owner(peers, small_job, own_data):
     async with peers() as start:
         a = await start("a", job=small_job)
@@ -76,7 +75,6 @@ async def test_a_job_for_private_data_waits_for_the_owner(peers, small_job, own_
         await b.until(lambda: b.learners)  # the approval is remembered
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("approve", "source", "waits"),
     [("never", True, False), ("private-data", False, False), ("always", False, True)],
@@ -92,7 +90,6 @@ async def test_the_owner_chooses_what_to_approve(
         assert bool(b.learners) != waits
 
 
-@pytest.mark.long
 async def test_the_steps_are_counted_before_they_are_taken(peers, private_job):
     async with peers() as start:
         seen = []
@@ -115,7 +112,6 @@ def as_steps(peer):
     return [budget.Steps(t.noise, t.rate, t.steps) for t in peer.store.private_steps()]
 
 
-@pytest.mark.long
 async def test_after_crashes_the_budget_ends_and_mixing_goes_on(peers, private_job):
     async with peers() as start:
         a = await start("a", job=private_job, work_s=5.0)
@@ -151,7 +147,6 @@ async def test_a_restored_directory_trains_nothing_private_until_the_owner_speak
         assert (shown["declared"], shown["restored"]) == (0.5, False)
 
 
-@pytest.mark.long
 async def test_an_owner_who_requires_privacy_refuses_other_jobs(peers, small_job, private_job):
     async with peers() as start:
         a = await start("a", job=small_job)
@@ -164,7 +159,6 @@ async def test_an_owner_who_requires_privacy_refuses_other_jobs(peers, small_job
         await b.until_state("finished")
 
 
-@pytest.mark.long
 async def test_what_was_sent_is_recorded_and_leaks_are_measured(peers, small_job):
     job = dataclasses.replace(small_job, training=Training(rounds=20, local_steps=4, min_peers=2))
     async with peers() as start:
@@ -229,7 +223,6 @@ async def test_the_limit_of_another_script_is_declared_and_not_checked(peers, pr
         assert (shown["declared_by_script"], shown["uncounted"]) == (True, ["script"])
 
 
-@pytest.mark.long
 async def test_a_private_job_goes_on_from_private_models_only(peers, small_job, private_job):
     alone = dataclasses.replace(private_job.training, min_peers=1)
     private_job = dataclasses.replace(private_job, training=alone)
@@ -244,7 +237,6 @@ async def test_a_private_job_goes_on_from_private_models_only(peers, small_job, 
             assert len(one.saw("train.continued")) == continues
 
 
-@pytest.mark.long
 async def test_a_job_without_approval_gets_no_model_of_private_data(peers, small_job, own_data):
     own = dataclasses.replace(
         small_job,
@@ -263,7 +255,6 @@ async def test_a_job_without_approval_gets_no_model_of_private_data(peers, small
         assert not b.saw("train.continued")
 
 
-@pytest.mark.long
 async def test_what_the_owner_declares_counts_for_the_run_too(peers, private_job):
     alone = dataclasses.replace(private_job.training, min_peers=1)
     async with peers() as start:
@@ -310,7 +301,6 @@ async def test_an_added_job_also_waits_after_a_restore_and_keeps_to_what_is_left
         assert 0.49 < budget.epsilon(as_steps(one), 1e-5) <= 0.5
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("part", ["head", "adapters"])
 async def test_another_job_goes_on_with_a_partly_trained_model(peers, small_job, part):
     model = Model("mlp", {"hidden": [8]}, trained=part, freezing=1)
@@ -326,7 +316,6 @@ async def test_another_job_goes_on_with_a_partly_trained_model(peers, small_job,
         assert torch.equal(one.model(), before)
 
 
-@pytest.mark.long
 async def test_a_spent_budget_does_not_stop_a_robust_job(peers, private_job):
     """The noise would hide liars, but there is none."""
     robust = dataclasses.replace(private_job, robust=Robust(liars=1))
@@ -343,7 +332,6 @@ def spent(peer):
     peer.store.add_private_steps(PrivateSteps("0-x", 1.0, 0.5, 100))
 
 
-@pytest.mark.long
 async def test_jobs_that_train_at_the_same_time_share_the_owners_limit(peers, private_job):
     alone = dataclasses.replace(private_job.training, min_peers=1)
     first = dataclasses.replace(private_job, name="first", training=alone)
@@ -358,7 +346,6 @@ async def test_jobs_that_train_at_the_same_time_share_the_owners_limit(peers, pr
         assert 2.9 < budget.epsilon(as_steps(one), 1e-5) <= 3.0
 
 
-@pytest.mark.long
 async def test_a_private_job_imports_no_model_that_was_trained_without_privacy(
     peers, small_job, private_job, tmp_path
 ):

@@ -164,7 +164,6 @@ LOOPS = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("loop", "delay"), [*((loop, 0) for loop in LOOPS), ("after each step", 2)]
 )
@@ -225,7 +224,6 @@ async def test_a_script_waits_for_a_learner_that_has_crashed(peers):
         assert ledger(one) == [(noise, rate, 6 * STEPS)]
 
 
-@pytest.mark.long
 async def test_a_script_that_has_ended_spends_nothing_more(peers):
     def one_round(script):
         for batch, _ in zip(script.loader, range(STEPS + 1), strict=False):

@@ -83,7 +83,6 @@ def ended(peer):
     return peer.config.data_dir
 
 
-@pytest.mark.long
 async def test_current_earlier_and_added_runs_are_read(peers, small_job, read, tmp_path):
     async def finished(job):
         await a.until(lambda: job.local.progress.state.is_finished)
@@ -145,7 +144,6 @@ async def test_the_first_release_is_read_without_converting_it(read, tmp_path):
         assert len((await call("metrics.get"))["history"]) == 3
 
 
-@pytest.mark.long
 async def test_no_data_set_is_downloaded(peers, small_job, read, monkeypatch):
     async with peers() as start:
         a = await start("a", job=small_job)
@@ -196,7 +194,6 @@ def ctl(tmp_path_factory, monkeypatch, capsys):
     return run
 
 
-@pytest.mark.long
 def test_the_commands_say_that_they_read_the_directory(ctl, monkeypatch):
     before, said = files_of(ctl.folder), f"gossipctl: no daemon runs; reading {ctl.folder}\n"
     answers = iter([True])  # a daemon that ends during the first command
@@ -212,7 +209,6 @@ def test_the_commands_say_that_they_read_the_directory(ctl, monkeypatch):
     assert files_of(ctl.folder) == before
 
 
-@pytest.mark.long
 def test_a_directory_of_a_later_version_is_refused(ctl):
     with closing(sqlite3.connect(ctl.folder / "state.db")) as db:
         db.execute(f"PRAGMA user_version = {VERSION + 1}")

@@ -1,6 +1,6 @@
 """Who made a run's model, as every site's record, headline and export say, in networks in memory.
 
-WORLD_SEEDS=100 python -m pytest -m long tests/daemon/test_record.py  # more seeded worlds
+WORLD_SEEDS=100 python -m pytest tests/daemon/test_record.py  # more seeded worlds
 """
 
 import dataclasses
@@ -143,7 +143,6 @@ async def exported(site, file, **parameters):
     return verify(file)
 
 
-@pytest.mark.long
 @pytest.mark.study
 async def test_a_site_that_comes_after_the_end_is_told_so_and_counts_nowhere(peers, tmp_path):
     async with peers() as start:
@@ -163,7 +162,6 @@ async def test_a_site_that_comes_after_the_end_is_told_so_and_counts_nowhere(pee
             assert found.record.to_json()["sites"] == before["sites"]
 
 
-@pytest.mark.long
 async def test_a_site_that_has_not_approved_by_the_end_is_told_so(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -176,7 +174,6 @@ async def test_a_site_that_has_not_approved_by_the_end_is_told_so(peers, tmp_pat
         assert "records of c are not" in sentence(a)
 
 
-@pytest.mark.long
 async def test_an_author_without_a_learner_is_told_who_is_left_out(peers, tmp_path):
     async with peers() as start:
         author = await start("author", learner={"enabled": False})
@@ -188,7 +185,6 @@ async def test_an_author_without_a_learner_is_told_who_is_left_out(peers, tmp_pa
         await author.until(lambda: "records of c are not" in sentence(author))
 
 
-@pytest.mark.long
 async def test_the_same_job_again_inherits_its_sites_and_claims_no_step(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -243,7 +239,6 @@ async def test_a_run_of_an_earlier_release_claims_nothing(peers, tmp_path):
     assert "an earlier version" in file.record.to_json()["gaps"][0]
 
 
-@pytest.mark.long
 async def test_a_model_that_is_imported_after_the_end_gets_no_record(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -257,7 +252,6 @@ async def test_a_model_that_is_imported_after_the_end_gets_no_record(peers, tmp_
         assert (await b.call("job.record"))["contributions"]["sites"] == before["sites"]
 
 
-@pytest.mark.long
 @pytest.mark.study
 async def test_exact_numbers_leave_only_if_the_job_tells_them_anyway(peers, tmp_path):
     job = dataclasses.replace(JOB, algorithm=Algorithm(name="dpsgd"))
@@ -270,7 +264,6 @@ async def test_exact_numbers_leave_only_if_the_job_tells_them_anyway(peers, tmp_
     assert told == [(32, None, False), (64, None, False)]
 
 
-@pytest.mark.long
 async def test_a_group_that_trained_apart_is_not_in_the_record(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -290,7 +283,6 @@ async def test_a_group_that_trained_apart_is_not_in_the_record(peers, tmp_path):
         )
 
 
-@pytest.mark.long
 async def test_a_pair_that_trained_apart_takes_the_record_with_the_model(peers, tmp_path):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -319,7 +311,6 @@ async def test_a_pair_that_trained_apart_takes_the_record_with_the_model(peers, 
             assert ("this site's records are not" in sentence(site)) == (site not in (a, b))
 
 
-@pytest.mark.long
 async def test_a_member_of_an_earlier_release_leaves_a_gap(peers, tmp_path, monkeypatch):
     async with peers() as start:
         study = Study(start, tmp_path)
@@ -335,7 +326,6 @@ async def test_a_member_of_an_earlier_release_leaves_a_gap(peers, tmp_path, monk
 
 
 @pytest.mark.parametrize("begins", ["fresh", "continue"])
-@pytest.mark.long
 async def test_a_members_claim_of_inherited_sites_is_its_own_and_stops_nobody(
     peers, tmp_path, begins
 ):
@@ -435,7 +425,6 @@ async def year(study, seed):
     await study.check(await study.finished(), inherited=trained if goes_on else ())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", sorted({*seeds(len(EVENTS)), 48, 61}))
 async def test_no_record_names_a_site_without_steps_or_omits_one_with(peers, tmp_path, seed):
     """Every second world has certificates and a roster. In world 48 a site fetches a model during

@@ -20,7 +20,7 @@ from tests.study.totals.test_approved_records import (
     write_ward,
 )
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 NEVER = {"approve": "never"}
 

@@ -41,7 +41,6 @@ def fetched(peers):
     return [sum(isinstance(command, Bootstrap) for command in of_one) for of_one in commands]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("missed", [3, 12])
 async def test_a_peer_that_was_cut_off_takes_up_the_round_of_the_others(peers, long_job, missed):
     async with peers() as start:
@@ -62,7 +61,6 @@ async def test_a_peer_that_was_cut_off_takes_up_the_round_of_the_others(peers, l
         assert fetched([*others, lone]) == before
 
 
-@pytest.mark.long
 async def test_a_small_group_that_ran_far_ahead_takes_up_the_round_of_the_large_one(
     peers, long_job
 ):
@@ -88,7 +86,6 @@ async def test_a_small_group_that_ran_far_ahead_takes_up_the_round_of_the_large_
         assert fetched(five) == before
 
 
-@pytest.mark.long
 async def test_a_job_that_a_peer_finished_alone_goes_on_when_the_others_return(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=60, checkpoint_every=10**6)
@@ -109,7 +106,6 @@ async def test_a_job_that_a_peer_finished_alone_goes_on_when_the_others_return(p
         assert distance(others[0], lone) < 1e-4
 
 
-@pytest.mark.long
 async def test_a_restart_costs_no_model(peers, long_job, monkeypatch):
     async with peers() as start:
         three = await start_all(start, 3, training(long_job, checkpoint_every=5), together=False)
@@ -123,7 +119,6 @@ async def test_a_restart_costs_no_model(peers, long_job, monkeypatch):
         assert len(three[2].saw("train.rejoined")) == 1
 
 
-@pytest.mark.long
 async def test_in_async_mode_a_lone_peer_does_not_run_ahead_either(peers, long_job):
     async with peers() as start:
         *others, lone = await start_all(start, 3, training(long_job, mode="async"), together=False)
@@ -142,7 +137,6 @@ async def test_in_async_mode_a_lone_peer_does_not_run_ahead_either(peers, long_j
         assert fetched([lone]) == before
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("paused", "behind"), [(1, 1), (1, 2), (2, 2)])
 async def test_peers_just_behind_equally_fast_ones_catch_up(peers, long_job, paused, behind):
     """Two rounds behind, they are not waited for, and see the others only one round ahead."""

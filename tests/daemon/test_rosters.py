@@ -99,7 +99,6 @@ async def founded(start, job, *sites, **sections):
 # The roster.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("times", ["", "days"], ids=["intercept", "baseline hazard"])
 async def test_an_export_names_the_site_of_its_daemon(peers, tmp_path, times):
     rows = [f"{40 + n % 37},{('alive', 'dead')[n % 2]},{1 + n * 7 % 90}" for n in range(120)]
@@ -119,7 +118,6 @@ async def test_an_export_names_the_site_of_its_daemon(peers, tmp_path, times):
             assert facts_in(file)["figures_at"] == site
 
 
-@pytest.mark.long
 async def test_a_study_waits_for_each_site_and_says_why(peers, job):
     async with peers(certified=True) as start:
         a, b = await founded(start, job, "Budapest")
@@ -155,7 +153,6 @@ async def test_a_study_waits_for_each_site_and_says_why(peers, job):
             assert {one["name"] for one in await peer.call("overlay.members")} == {*SITES}
 
 
-@pytest.mark.long
 async def test_a_member_cannot_name_itself_a_site(peers, job):
     async with peers(certified=True) as start:
         a, _ = await founded(start, job, "Budapest")
@@ -167,7 +164,6 @@ async def test_a_member_cannot_name_itself_a_site(peers, job):
         assert "This peer is not one of the sites" in await headline(impostor)
 
 
-@pytest.mark.long
 async def test_the_author_begins_without_a_site_and_no_owner_is_asked_twice(peers, job):
     async with peers(certified=True) as start:
         a, b = await founded(start, job, "Budapest", **ASKS)
@@ -183,7 +179,6 @@ async def test_the_author_begins_without_a_site_and_no_owner_is_asked_twice(peer
         assert "has begun" in await refusal(a, "job.begin")
 
 
-@pytest.mark.long
 async def test_neither_a_restart_nor_a_replacement_waits_for_the_roster(peers, job):
     async with peers(certified=True) as start:
         a, b, c = await founded(start, changed(job, rounds=1000), "Budapest", "Zurich")
@@ -207,7 +202,6 @@ async def test_neither_a_restart_nor_a_replacement_waits_for_the_roster(peers, j
         assert back.saw("study.begun") == []
 
 
-@pytest.mark.long
 async def test_without_certificates_a_peer_stands_for_the_site_of_its_name(peers, job):
     async with peers() as start:
         a, b = await start("Cleveland", job=job), await start("Budapest")
@@ -252,7 +246,6 @@ async def test_a_ticket_for_a_wrong_site_is_refused(peers, job, parameters, said
         assert said in await refusal(a, "network.invite", **parameters)
 
 
-@pytest.mark.long
 async def test_a_smaller_group_does_not_begin_before_its_owners_have_approved_it(peers, job):
     async with peers(certified=True) as start:
         a, b = await founded(start, changed(job, min_peers=3), "Budapest", **ASKS)
@@ -264,7 +257,6 @@ async def test_a_smaller_group_does_not_begin_before_its_owners_have_approved_it
         assert (await headline(a)).startswith("The study waits for Budapest (has not approved).")
 
 
-@pytest.mark.long
 async def test_a_site_that_has_withdrawn_is_told_what_it_has_and_how_to_return(
     peers, job, tmp_path
 ):
@@ -282,7 +274,6 @@ async def test_a_site_that_has_withdrawn_is_told_what_it_has_and_how_to_return(
         assert "To take part again: gossipctl job join" in await headline(c)
 
 
-@pytest.mark.long
 async def test_a_member_with_a_sites_name_does_not_put_that_site_into_the_record(peers, job):
     job = dataclasses.replace(
         changed(job, min_peers=3), study=Study(sites=SITES, without=SITES[2:])
@@ -350,7 +341,6 @@ async def test_a_site_survives_renewal_a_new_key_and_the_member_table(peers, job
         await until_roster([again], Budapest="away")
 
 
-@pytest.mark.long
 async def test_a_member_takes_a_site_later_and_keeps_its_role(peers, job, monkeypatch):
     async def enrol(tcp, ticket, key):
         registrar = a.node.registrar
@@ -370,7 +360,6 @@ async def test_a_member_takes_a_site_later_and_keeps_its_role(peers, job, monkey
         assert b.credentials.certified.role == "issuer"
 
 
-@pytest.mark.long
 async def test_an_added_job_waits_for_its_sites_too(peers, job):
     async with peers(certified=True) as start:
         a, b = await start("a"), await start("b", site="Budapest")
@@ -419,7 +408,6 @@ async def test_a_member_without_a_link_counts_only_if_it_is_known_to_be_ready(
         assert await counted()
 
 
-@pytest.mark.long
 async def test_no_peer_of_a_sparse_graph_trains_before_the_last_owner_has_approved(peers, ring):
     ring = dataclasses.replace(changed(ring, min_peers=10), partition=Partition("iid", 20))
     async with peers() as start:
@@ -435,7 +423,6 @@ async def test_no_peer_of_a_sparse_graph_trains_before_the_last_owner_has_approv
 # Repeats.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("continues", [False, True])
 async def test_a_repeat_trains_with_todays_sites_and_keeps_the_earlier_run(peers, job, continues):
     async with peers(certified=True) as start:
@@ -464,7 +451,6 @@ async def test_a_repeat_trains_with_todays_sites_and_keeps_the_earlier_run(peers
         assert await rounds_of(a, first) == {1, 2, 3}
 
 
-@pytest.mark.long
 async def test_a_secure_study_is_repeated_without_a_site_after_one_approval(peers, secure):
     async with peers(certified=True) as start:
         everybody = await founded(start, secure, "Budapest", "Zurich", **ASKS)
@@ -491,7 +477,6 @@ async def test_a_secure_study_is_repeated_without_a_site_after_one_approval(peer
         assert a.progress.sums.discarded == 0
 
 
-@pytest.mark.long
 async def test_a_secure_job_without_a_roster_is_repeated_with_a_new_member(peers, secure):
     secure = dataclasses.replace(changed(secure, min_peers=3), study=Study())
     async with peers() as start:
@@ -504,7 +489,6 @@ async def test_a_secure_job_without_a_roster_is_repeated_with_a_new_member(peers
         assert len(everybody[0].progress.sums.group) == answer["min_peers"] == 4
 
 
-@pytest.mark.long
 async def test_a_deputy_repeats_the_study_after_the_founder_has_left(peers, job):
     async with peers(certified=True) as start:
         a, b, c = await founded(start, job, "Budapest", "Zurich")

@@ -24,7 +24,6 @@ class Steps(trio.abc.Instrument):
         self.of[task.name] += 1
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_a_round_takes_few_task_steps_and_wakes_no_background_task(peers, small_job):
     training = Training(

@@ -25,7 +25,6 @@ def watched_model(peer):
     return seen
 
 
-@pytest.mark.long
 async def test_the_same_training_with_more_rounds_continues(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=6))
@@ -40,7 +39,6 @@ async def test_the_same_training_with_more_rounds_continues(peers, small_job):
         assert one.saw("train.continued") == [told]
 
 
-@pytest.mark.long
 async def test_continuing_is_bit_identical_to_an_uninterrupted_run(peers, small_job):
     """The states of the optimizer, the batches and the algorithm continue too."""
     async with peers() as start:
@@ -55,7 +53,6 @@ async def test_continuing_is_bit_identical_to_an_uninterrupted_run(peers, small_
         assert two.model().equal(straight)
 
 
-@pytest.mark.long
 async def test_a_finished_job_submitted_again_is_finished_and_says_how_to_continue(
     peers, small_job
 ):
@@ -71,7 +68,6 @@ async def test_a_finished_job_submitted_again_is_finished_and_says_how_to_contin
         assert one.saw("train.finished")[-1] == {"round": 6, "reason": str(one.progress.reason)}
 
 
-@pytest.mark.long
 async def test_if_the_earlier_runs_newest_checkpoint_is_damaged_the_older_one_is_used(
     peers, small_job
 ):
@@ -84,7 +80,6 @@ async def test_if_the_earlier_runs_newest_checkpoint_is_damaged_the_older_one_is
         assert await submitted(one, training(small_job, rounds=9)) == [7, 8, 9]
 
 
-@pytest.mark.long
 async def test_a_checkpoint_folder_that_was_moved_away_is_not_continued(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -94,7 +89,6 @@ async def test_a_checkpoint_folder_that_was_moved_away_is_not_continued(peers, s
         assert await submitted(one, training(small_job, rounds=7)) == list(range(1, 8))
 
 
-@pytest.mark.long
 async def test_a_job_with_fewer_rounds_than_were_trained_is_finished(peers, small_job):
     async with peers() as start:
         one, two = await start_all(start, 2, small_job)
@@ -108,7 +102,6 @@ async def test_a_job_with_fewer_rounds_than_were_trained_is_finished(peers, smal
         assert not one.saw("link.down")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "change", [{"optimizer": Optimizer(lr=0.0)}, {"seed": 7, "optimizer": Optimizer(lr=0.0)}]
 )
@@ -125,7 +118,6 @@ async def test_another_job_with_the_same_model_starts_with_its_weights(peers, sm
         assert one.saw("train.continued")[0]["round"] == 0
 
 
-@pytest.mark.long
 async def test_another_model_starts_from_its_initial_weights_and_later_finds_its_own(
     peers, small_job
 ):
@@ -138,7 +130,6 @@ async def test_another_model_starts_from_its_initial_weights_and_later_finds_its
         assert await submitted(one, training(small_job, rounds=8)) == [7, 8]
 
 
-@pytest.mark.long
 async def test_a_job_can_request_a_fresh_start(peers, small_job):
     async with peers() as start:
         one = await start("a")
@@ -149,7 +140,6 @@ async def test_a_job_can_request_a_fresh_start(peers, small_job):
         assert seen[1][1].equal(seen[0][1])
 
 
-@pytest.mark.long
 async def test_every_run_keeps_its_last_checkpoint(peers, small_job, tmp_path):
     folder = tmp_path / "a" / "checkpoints"
     async with peers() as start:
@@ -166,7 +156,6 @@ async def test_every_run_keeps_its_last_checkpoint(peers, small_job, tmp_path):
 # What the owner sees of them, and does with them.
 
 
-@pytest.mark.long
 async def test_runs_are_listed_imported_and_deleted(peers, small_job):
     async with peers() as start:
         one = await start("a", job=dataclasses.replace(small_job, name="first"))
@@ -222,7 +211,6 @@ async def test_a_damaged_checkpoint_is_listed_and_can_be_deleted(peers, small_jo
 # Beside others.
 
 
-@pytest.mark.long
 async def test_a_joining_peer_takes_a_trained_model_at_round_0(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -243,7 +231,6 @@ async def test_a_joining_peer_takes_a_trained_model_at_round_0(peers, small_job)
         assert two.local.train_state().trained == one.local.train_state().trained == 10
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("algorithm", ["qg-dsgdm", "gt-atc"])
 async def test_peers_continue_together_when_a_running_job_gets_more_rounds(
     peers, small_job, algorithm
@@ -264,7 +251,6 @@ async def test_peers_continue_together_when_a_running_job_gets_more_rounds(
         assert distance(three[0], three[2]) < 1e-4
 
 
-@pytest.mark.long
 async def test_a_peer_without_a_checkpoint_waits_for_neighbours_that_load_theirs(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -284,7 +270,6 @@ async def test_a_peer_without_a_checkpoint_waits_for_neighbours_that_load_theirs
             assert float((peer.model() - model).norm()) < 1e-5
 
 
-@pytest.mark.long
 async def test_a_trained_model_is_not_replaced_by_a_less_trained_one(peers, small_job):
     """The peer was away when the others started the job from initial weights."""
     async with peers() as start:
@@ -308,7 +293,6 @@ async def test_a_trained_model_is_not_replaced_by_a_less_trained_one(peers, smal
         assert again.progress.results.metrics["accuracy_after"] > 0.85
 
 
-@pytest.mark.long
 async def test_the_best_model_is_kept_and_exported(peers, small_job, tmp_path):
     """From round 4 on, the peer learns nothing but wrong labels."""
     job = dataclasses.replace(

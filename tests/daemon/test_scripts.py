@@ -27,7 +27,6 @@ async def linked(one, two):
     await one.until(lambda: two.id in one.overlay.links)
 
 
-@pytest.mark.long
 async def test_scripts_start_from_the_weights_of_one_peer_and_stay_together(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -43,7 +42,6 @@ async def test_scripts_start_from_the_weights_of_one_peer_and_stay_together(peer
         assert len(one.saw("train.bootstrapped") + two.saw("train.bootstrapped")) == 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("delay", [0, 1])
 async def test_scripts_train_without_waiting_for_each_other(peers, delay):
     """One may be a round ahead when they exchange the difference."""
@@ -61,7 +59,6 @@ async def test_scripts_train_without_waiting_for_each_other(peers, delay):
         assert sum(values) == pytest.approx(2 * (100 - 60), abs=2 * delay)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fragments", [1, 3])
 async def test_a_late_script_starts_from_its_neighbours_model(peers, fragments):
     async with peers() as start:
@@ -88,7 +85,6 @@ async def test_a_run_goes_on_with_another_script_after_a_crash(peers):
         assert again[0].taken == 36  # the interrupted round again, from its beginning
 
 
-@pytest.mark.long
 async def test_of_two_models_that_begin_together_one_has_to_change(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -113,7 +109,6 @@ async def test_of_two_models_that_begin_together_one_has_to_change(peers):
         assert kept.ended().model["w"].tolist() == right[0].ended().model["w"].tolist()
 
 
-@pytest.mark.long
 async def test_robust_rules_mix_the_models_of_scripts(peers):
     """Nobody's first weights are taken; the rule then leaves out the model that is far from the
     others."""
@@ -129,7 +124,6 @@ async def test_robust_rules_mix_the_models_of_scripts(peers):
         assert [s.ended().model["w"][0].item() for s in scripts[:3]] == [8, 8, 8]
 
 
-@pytest.mark.long
 async def test_a_script_with_less_data_ends_early_and_nobody_waits_for_it(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -148,7 +142,6 @@ async def test_a_script_with_less_data_ends_early_and_nobody_waits_for_it(peers)
         assert one.model().tolist() == two.model().tolist()
 
 
-@pytest.mark.long
 async def test_the_job_ends_when_all_scripts_have_ended(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -162,7 +155,6 @@ async def test_the_job_ends_when_all_scripts_have_ended(peers):
         assert one.model().tolist() == two.model().tolist()
 
 
-@pytest.mark.long
 async def test_scripts_that_do_the_same_work_are_told(peers, capsys):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -199,7 +191,6 @@ def with_frozen_layer():
     return model
 
 
-@pytest.mark.long
 async def test_layers_that_are_unfrozen_later_take_part_from_then_on(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")
@@ -226,7 +217,6 @@ async def test_layers_that_are_unfrozen_later_take_part_from_then_on(peers):
         assert len(one.model()) == 5
 
 
-@pytest.mark.long
 async def test_a_script_that_unfreezes_layers_alone_is_told(peers):
     async with peers() as start:
         one, two = await start("a"), await start("b")

@@ -3,7 +3,6 @@
 import dataclasses
 import typing
 
-import pytest
 import torch
 
 from daemon.job.exchange.inbox import MODEL, NEWEST
@@ -19,7 +18,6 @@ async def sent(peer):
     return {entry.what: entry for entry in peer.store.sent(0, 100)}
 
 
-@pytest.mark.long
 async def test_a_model_that_is_fetched_before_the_mixing_is_on_record_with_its_round(
     peers, small_job
 ):
@@ -37,7 +35,6 @@ async def test_a_model_that_is_fetched_before_the_mixing_is_on_record_with_its_r
         assert (entry.peer, entry.last_round) == (b.id, 3)
 
 
-@pytest.mark.long
 async def test_figures_in_messages_are_on_record_at_their_author_only(peers, small_job):
     training = Training(rounds=4, local_steps=2, min_peers=3, evaluate_every=1, merge="end")
     async with peers() as start:

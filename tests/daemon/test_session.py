@@ -69,7 +69,6 @@ async def linked(*peers):
 # Training together.
 
 
-@pytest.mark.long
 async def test_peers_train_in_lockstep_and_end_with_nearly_equal_models(peers, small_job):
     async with peers() as start:
         three = await start_all(start, 3, training(small_job, rounds=12))
@@ -85,7 +84,6 @@ async def test_peers_train_in_lockstep_and_end_with_nearly_equal_models(peers, s
         assert distance(three[0], three[2]) < 1e-5
 
 
-@pytest.mark.long
 async def test_lockstep_waits_for_the_slowest_peer(peers, small_job):
     async with peers() as start:
         two = await start_all(start, 2, small_job)
@@ -97,7 +95,6 @@ async def test_lockstep_waits_for_the_slowest_peer(peers, small_job):
         assert all(row["missing"] == 0 and row["wait_s"] > 1 for row in rows)
 
 
-@pytest.mark.long
 async def test_async_training_does_not_wait(peers, small_job):
     async with peers() as start:
         job = training(small_job, mode="async", rounds=8)
@@ -122,7 +119,6 @@ WEIGHTS = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("topology", [*WEIGHTS, "static", "base-k", "random-matching"])
 async def test_one_sync_round_equals_w_times_x(peers, small_job, topology):
     """With learning rate 0 a round only mixes: X ← W X."""
@@ -175,7 +171,6 @@ async def test_one_sync_round_equals_w_times_x(peers, small_job, topology):
 # Joining.
 
 
-@pytest.mark.long
 async def test_a_joining_peer_starts_from_its_neighbours_and_is_not_mixed_before(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=40)
@@ -202,7 +197,6 @@ async def test_a_joining_peer_starts_from_its_neighbours_and_is_not_mixed_before
         assert all(event.data["neighbours"] <= 1 for event in early)
 
 
-@pytest.mark.long
 async def test_a_peer_that_joins_a_finished_network_takes_its_model_and_is_finished(
     peers, small_job
 ):
@@ -232,7 +226,6 @@ async def test_the_networks_job_replaces_a_joining_peers_own_job(peers, small_jo
         assert old.job.board.posted.job.name == "digits"
 
 
-@pytest.mark.long
 async def test_a_peer_that_is_far_behind_starts_again_from_its_neighbours(peers, small_job):
     async with peers() as start:
         quick, slow = await start_all(
@@ -254,7 +247,6 @@ async def test_a_peer_that_is_far_behind_starts_again_from_its_neighbours(peers,
 # Below min_peers, paused, stopped.
 
 
-@pytest.mark.long
 async def test_below_min_peers_training_waits_and_continues_automatically(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, min_peers=2))
@@ -267,7 +259,6 @@ async def test_below_min_peers_training_waits_and_continues_automatically(peers,
             await peer.until_state("finished")
 
 
-@pytest.mark.long
 async def test_a_peer_that_leaves_stops_the_others_only_below_min_peers(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=100_000)
@@ -283,7 +274,6 @@ async def test_a_peer_that_leaves_stops_the_others_only_below_min_peers(peers, s
         assert three.saw("train.bootstrapped")
 
 
-@pytest.mark.long
 async def test_a_peer_that_leaves_during_training_does_not_delay_the_others(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=100_000, checkpoint_every=10_000, evaluate_every=20)
@@ -333,7 +323,6 @@ async def test_stop_saves_and_start_continues_from_the_checkpoint(peers, small_j
         assert len(one.learners) == 2
 
 
-@pytest.mark.long
 async def test_a_restarted_peer_keeps_its_job_part_and_round(peers, small_job):
     async with peers() as start:
         one = await start("a", peer_id=A, job=training(small_job, rounds=5))
@@ -351,7 +340,6 @@ async def test_a_restarted_peer_keeps_its_job_part_and_round(peers, small_job):
 # Failing.
 
 
-@pytest.mark.long
 async def test_a_dead_learner_restarts_from_its_checkpoint_and_links_stay(peers, small_job):
     async with peers() as start:
         two = await start_all(start, 2, training(small_job, rounds=30))
@@ -368,7 +356,6 @@ async def test_a_dead_learner_restarts_from_its_checkpoint_and_links_stay(peers,
         assert distance(*two) < 1e-4
 
 
-@pytest.mark.long
 async def test_the_death_of_an_idle_learner_is_noticed(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -429,7 +416,6 @@ async def test_with_a_full_database_claiming_a_part_and_training_continue(peers,
         one.store.put = put
 
 
-@pytest.mark.long
 async def test_a_job_that_cannot_be_stored_is_not_sent(peers, small_job):
     async with peers() as start:
         one, two = await start("a", job=small_job), await start("b")
@@ -448,7 +434,6 @@ async def test_a_job_that_cannot_be_stored_is_not_sent(peers, small_job):
         assert one.job.board.posted == before == two.job.board.posted
 
 
-@pytest.mark.long
 async def test_metrics_are_kept_until_the_disk_has_space(peers, small_job):
     async with peers() as start:
         one = await start("a")
@@ -470,7 +455,6 @@ async def test_metrics_are_kept_until_the_disk_has_space(peers, small_job):
         assert len(one.saw("disk.full")) == told
 
 
-@pytest.mark.long
 async def test_a_peer_with_another_layout_gets_an_error_and_the_others_continue(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=2000, checkpoint_every=10_000)
@@ -503,7 +487,6 @@ def odd_layout(peer):
 # Jobs.
 
 
-@pytest.mark.long
 async def test_a_submitted_job_replaces_the_job_everywhere(peers, small_job):
     async with peers() as start:
         three = await start_all(start, 3, training(small_job, rounds=100_000))
@@ -525,7 +508,6 @@ async def test_a_submitted_job_replaces_the_job_everywhere(peers, small_job):
         assert distance(three[0], three[2]) < 1e-4
 
 
-@pytest.mark.long
 async def test_a_starting_learner_does_not_announce_the_last_jobs_layout(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -538,7 +520,6 @@ async def test_a_starting_learner_does_not_announce_the_last_jobs_layout(peers, 
         assert (heard[0].state, heard[0].layout, heard[0].layout_text) == ("starting", "", "")
 
 
-@pytest.mark.long
 async def test_a_job_with_code_is_refused_unless_the_owner_allows_it(peers, small_job):
     code = "sklearn.datasets:load_digits"
     job = dataclasses.replace(small_job, model=Model(code))
@@ -578,7 +559,6 @@ def weights_in(path):
     return data[8 + int.from_bytes(data[:8], "little") :]
 
 
-@pytest.mark.long
 async def test_an_imported_model_replaces_the_model_between_two_rounds(peers, small_job, tmp_path):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=12))
@@ -607,7 +587,6 @@ async def test_an_imported_model_replaces_the_model_between_two_rounds(peers, sm
         await one.until_state("finished")
 
 
-@pytest.mark.long
 async def test_an_import_waits_for_the_end_of_the_round(peers, small_job, tmp_path):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=8))
@@ -619,7 +598,6 @@ async def test_an_import_waits_for_the_end_of_the_round(peers, small_job, tmp_pa
         assert kinds[kinds.index(Import) - 1] is not RunLocal
 
 
-@pytest.mark.long
 async def test_a_model_of_another_layout_is_refused_and_training_continues(
     peers, small_job, tmp_path
 ):
@@ -634,7 +612,6 @@ async def test_a_model_of_another_layout_is_refused_and_training_continues(
         assert not one.saw("model.imported")
 
 
-@pytest.mark.long
 async def test_a_joining_peer_refuses_an_import_until_it_has_its_first_model(
     peers, small_job, tmp_path
 ):
@@ -646,7 +623,6 @@ async def test_a_joining_peer_refuses_an_import_until_it_has_its_first_model(
             await run.import_model(str(tmp_path / "model.safetensors"))
 
 
-@pytest.mark.long
 async def test_an_import_restarts_the_sums_over_all_peers(peers, small_job, tmp_path):
     job = dataclasses.replace(training(small_job, rounds=20), algorithm=Algorithm("gt"))
     async with peers() as start:
@@ -705,7 +681,6 @@ async def test_an_unreadable_job_is_reported_and_ignored(peers):
         assert one.job.board.posted is None
 
 
-@pytest.mark.long
 async def test_a_submitted_job_starts_the_learner_once(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job)
@@ -727,7 +702,6 @@ async def test_a_job_with_a_lower_rank_is_not_requested(peers, small_job):
 # Parts.
 
 
-@pytest.mark.long
 async def test_peers_claim_different_parts(peers, small_job):
     async with peers() as start:
         five = await start_all(
@@ -751,7 +725,6 @@ async def test_if_all_parts_are_taken_the_reason_says_what_to_do(peers, small_jo
         assert two.saw("train.failed")[0]["kind"] == "data"
 
 
-@pytest.mark.long
 async def test_a_configured_part_is_used_and_an_invalid_one_refused(peers, small_job):
     async with peers() as start:
         one = await start("a", job=small_job, data={"part": "3/3"})
@@ -796,7 +769,6 @@ async def test_requests_for_other_runs_and_unknown_streams_are_refused(peers, sm
         assert bytes(blob.data) == one.model().numpy().tobytes()
 
 
-@pytest.mark.long
 async def test_clients_may_send_commands_during_a_round_and_disconnect(peers, small_job):
     async with peers() as start:
         one = await start("a")
@@ -826,7 +798,6 @@ async def test_a_daemon_without_a_learner_does_not_train(peers, small_job):
         assert (observer.progress.state, observer.learners) == ("off", [])
 
 
-@pytest.mark.long
 async def test_after_a_lost_link_the_states_are_sent_again(peers, small_job):
     async with peers() as start:
         one, two = await start("a", job=small_job), await start("b")

@@ -12,7 +12,6 @@ from learner.protocol.messages import Evaluated
 from tests.daemon.test_session import linked
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("share", "seen_figures"),
     [

@@ -14,8 +14,6 @@ from learner.protocol.messages import Meet, RunLocal
 from tests.daemon.test_scripts import script_of
 from tests.daemon.test_slow_lines import Lines
 
-pytestmark = pytest.mark.long
-
 
 def job_of(count, *, training=(), **table):
     return job_from_table(

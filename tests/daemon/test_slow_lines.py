@@ -15,10 +15,6 @@ PIECES = 20
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 
-def long(seconds):
-    return pytest.param(seconds, marks=pytest.mark.long)
-
-
 class Lines:
     """Every peer has a line over which a message takes so many seconds, each way, by itself; those
     on their way at the same time share it."""
@@ -76,8 +72,7 @@ async def running(start, names, job, **sections):
     return started, job
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seconds", [5, 31, long(100)])
+@pytest.mark.parametrize("seconds", [5, 31, 100])
 async def test_equally_slow_connections_are_waited_for_in_every_round(peers, small_job, seconds):
     async with peers() as start:
         two, job = await running(start, "ab", training(small_job, rounds=5))
@@ -98,7 +93,6 @@ async def cut(peer, every_s):
             link.scope.cancel()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("every_s", [3, 13])
 async def test_a_lost_link_costs_no_round(peers, small_job, every_s):
     """A message takes 20 s."""
@@ -114,7 +108,6 @@ async def test_a_lost_link_costs_no_round(peers, small_job, every_s):
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.long
 async def test_a_peer_waits_for_a_partner_that_still_fetches_its_message(peers, small_job):
     """One direction is fast, in the other a message takes 8 minutes."""
     async with peers() as start:
@@ -126,7 +119,6 @@ async def test_a_peer_waits_for_a_partner_that_still_fetches_its_message(peers, 
             assert share(peer) == 1.0
 
 
-@pytest.mark.long
 async def test_mixing_continues_when_a_connection_becomes_slower(peers, small_job):
     async with peers() as start:
         two, job = await running(start, "ab", training(small_job, rounds=20))
@@ -139,8 +131,7 @@ async def test_mixing_continues_when_a_connection_becomes_slower(peers, small_jo
             assert share(peer) == 1.0
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seconds", [long(0.5), 1.5, long(10)])
+@pytest.mark.parametrize("seconds", [0.5, 1.5, 10])
 async def test_async_peers_complete_a_transfer_although_a_newer_model_exists(
     peers, small_job, seconds
 ):
@@ -157,8 +148,7 @@ async def test_async_peers_complete_a_transfer_although_a_newer_model_exists(
         assert distance(*two) < 0.25
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seconds", [130, long(600)])
+@pytest.mark.parametrize("seconds", [130, 600])
 async def test_a_joining_peer_waits_for_its_first_model(peers, small_job, seconds):
     async with peers() as start:
         job = training(small_job, rounds=100_000, checkpoint_every=10**6, evaluate_every=10**6)
@@ -169,8 +159,7 @@ async def test_a_joining_peer_waits_for_its_first_model(peers, small_job, second
         await new.until(lambda: new.saw("train.bootstrapped"), 1.2 * seconds + 60)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("breaks", [False, long(True)])
+@pytest.mark.parametrize("breaks", [False, True])
 async def test_one_slow_peer_does_not_delay_the_others_and_exchanges_with_them_in_turn(
     peers, small_job, breaks
 ):
@@ -198,7 +187,6 @@ async def test_one_slow_peer_does_not_delay_the_others_and_exchanges_with_them_i
         assert last.progress.state == "finished"
 
 
-@pytest.mark.long
 async def test_async_peers_fetch_only_the_messages_that_they_mix(peers, small_job):
     """Eight peers on a ring have more neighbours than partners."""
     job = dataclasses.replace(
@@ -219,7 +207,6 @@ async def test_async_peers_fetch_only_the_messages_that_they_mix(peers, small_jo
         assert sum(row["mixed"] for row in rows_of(one)) <= len(fetched) <= 2 * 12
 
 
-@pytest.mark.long
 async def test_the_metrics_show_the_final_weights(peers, small_job):
     """gossip-learning computes weights from ages: a new peer takes over the others' knowledge."""
     job = dataclasses.replace(
@@ -238,7 +225,6 @@ async def test_the_metrics_show_the_final_weights(peers, small_job):
         ] * len(owns)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("mode", ["sync", "async"])
 async def test_an_imported_model_gets_no_step_of_an_exchange_that_began_before(
     peers, small_job, tmp_path, mode
@@ -261,7 +247,6 @@ async def test_an_imported_model_gets_no_step_of_an_exchange_that_began_before(
         await slow.until(lambda: slow.progress.results.metrics["mixed"], 60)
 
 
-@pytest.mark.long
 async def test_two_slow_sites_do_not_hold_up_three_fast_ones_and_one_returns_soon(peers, small_job):
     """A message takes 1 s or 10 s, so 40 s if four partners share a slow line."""
     job = dataclasses.replace(training(small_job, rounds=1000), partition=Partition("iid", 5))

@@ -40,7 +40,6 @@ def endless(job):
     return replace(job, training=replace(job.training, rounds=100_000))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("has_slow_notices", [False, True])
 async def test_a_withdrawal_holds_again_before_anything_is_sent(
     peers, small_job, monkeypatch, has_slow_notices
@@ -90,7 +89,6 @@ async def test_a_used_ticket_is_cancelled_and_a_new_one_stays(peers):
         assert len(await founder.call("network.tickets")) == 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("change", ["block", "token", "allow"])
 async def test_a_lost_decision_shows_even_after_a_newer_mark(peers, change):
     async with peers() as start:
@@ -145,7 +143,6 @@ async def test_a_founder_meets_its_own_later_job(peers, small_job):
         assert "restored from a backup or snapshot" in founder.job.board.unapproved
 
 
-@pytest.mark.long
 async def test_a_withdrawal_from_a_further_job_holds_all_jobs(peers, small_job):
     async with peers() as start:
         a = await start("a", job=small_job)

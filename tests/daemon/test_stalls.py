@@ -14,7 +14,6 @@ def missed(owners):
     return sum(row["missing"] for owner in owners for row in owner.peer.saw("train.round"))
 
 
-@pytest.mark.long
 async def test_the_others_go_on_and_the_stalled_peer_returns_without_setting_them_back(peers):
     a, b = owners = owners_of("ab", rounds=30)
     b.hangs[4] = 14
@@ -32,7 +31,6 @@ async def test_the_others_go_on_and_the_stalled_peer_returns_without_setting_the
         assert b.peer.saw("train.round")[-2]["mixed"] == 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_secure", [False, True])
 async def test_a_peer_that_the_job_needs_is_named_and_awaited(peers, is_secure):
     privacy = {"secure_aggregation": is_secure}
@@ -50,7 +48,6 @@ async def test_a_peer_that_the_job_needs_is_named_and_awaited(peers, is_secure):
         await finish(owners)
 
 
-@pytest.mark.long
 async def test_scripts_that_all_validate_after_the_same_step_miss_no_round(peers):
     owners = owners_of("abc", rounds=8)
     for owner, validation_s in zip(owners, (70, 80, 100), strict=True):
@@ -62,7 +59,6 @@ async def test_scripts_that_all_validate_after_the_same_step_miss_no_round(peers
         assert owners[0].peer.model()[:3].tolist() == pytest.approx([8 * STEPS / 3] * 3)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("stall_s", "hang_s", "is_skipped"), [(40, 30, False), (2, 4, True)])
 async def test_a_job_sets_the_limit(peers, stall_s, hang_s, is_skipped):
     owners = owners_of("ab", rounds=20, stall_s=stall_s)
@@ -73,7 +69,6 @@ async def test_a_job_sets_the_limit(peers, stall_s, hang_s, is_skipped):
         assert bool(missed(owners)) == is_skipped
 
 
-@pytest.mark.long
 async def test_slow_steps_are_no_stall_and_the_status_names_the_setting(peers):
     a, b = owners = owners_of("ab", rounds=6)
     a.work_s = 2
@@ -90,7 +85,6 @@ async def test_slow_steps_are_no_stall_and_the_status_names_the_setting(peers):
         assert not b.peer.saw("train.stalled")
 
 
-@pytest.mark.long
 async def test_the_others_do_not_return_to_the_round_of_a_peer_that_paused_long(peers):
     a, _, c = owners = owners_of("abc", rounds=50)
     for owner in owners:
@@ -105,7 +99,6 @@ async def test_the_others_do_not_return_to_the_round_of_a_peer_that_paused_long(
         assert [row["round"] for row in a.peer.saw("train.round")] == [*range(1, 51), 50]
 
 
-@pytest.mark.long
 async def test_peers_whose_scripts_have_ended_leave_the_rounds_to_one_that_validates(peers):
     a, b, c = owners = owners_of("abc", rounds=20)
     a.steps_left = b.steps_left = 3
@@ -117,7 +110,6 @@ async def test_peers_whose_scripts_have_ended_leave_the_rounds_to_one_that_valid
         assert 100 - c.steps_left >= 19 * STEPS
 
 
-@pytest.mark.long
 async def test_the_run_ends_without_a_script_that_hangs_for_ever_and_says_so(peers):
     a, b, c = owners = owners_of("abc", rounds=1000, min_peers=3)
     a.steps_left = b.steps_left = 3
@@ -130,7 +122,6 @@ async def test_the_run_ends_without_a_script_that_hangs_for_ever_and_says_so(pee
         assert not (await a.peer.call("train.status"))["merged"]["equal"]
 
 
-@pytest.mark.long
 async def test_a_peer_that_returns_does_not_wait_for_one_that_has_ended_and_left(peers):
     a, b = owners = owners_of("ab", rounds=20, min_peers=2, checkpoint_every=1)
     a.steps_left = 3

@@ -29,7 +29,6 @@ async def until_they_count_each_other(peers):
     await peers[0].until(lambda: all(set(p.overlay.table.live_ids()) == ids for p in peers), 120.0)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(1))
 @pytest.mark.parametrize("failure", ["crash", "silence", "outage"])
 async def test_the_survivors_finish_with_one_model(peers, clock, failure, seed):

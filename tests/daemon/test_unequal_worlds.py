@@ -219,7 +219,6 @@ class UnequalWorld(World):
         assert states.count("training") < self.job.peers_needed
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_a_world_ends_with_one_model_and_no_headline_is_false(peers, seed):

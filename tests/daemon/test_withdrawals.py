@@ -61,7 +61,6 @@ async def headline(peer):
     return "{sentence} {advice}".format(**(await peer.call("node.status"))["headline"])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("method", METHODS)
 async def test_only_an_express_approval_takes_a_site_back(peers, job, method):
     async with peers(certified=True) as start:
@@ -87,7 +86,6 @@ async def test_only_an_express_approval_takes_a_site_back(peers, job, method):
         assert not (await restarted(start, south)).job.board.withdrawal
 
 
-@pytest.mark.long
 async def test_the_others_remember_it_offline_and_go_on_without_the_site(peers, job):
     async with peers(certified=True) as start:
         north, south = await founded(start, job, "South")
@@ -103,7 +101,6 @@ async def test_the_others_remember_it_offline_and_go_on_without_the_site(peers, 
         assert "South" not in await headline(north)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_secure", [False, True])
 async def test_no_weights_leave_after_a_withdrawal_in_training(peers, job, is_secure):
     training = replace(job.training, rounds=1000, min_peers=3)
@@ -122,7 +119,6 @@ async def test_no_weights_leave_after_a_withdrawal_in_training(peers, job, is_se
         assert ("Too few sites" if is_secure else "repeat the study without South") in text
 
 
-@pytest.mark.long
 async def test_stored_totals_are_no_longer_served(peers, job, monkeypatch):
     sites = []
 
@@ -149,7 +145,6 @@ async def test_stored_totals_are_no_longer_served(peers, job, monkeypatch):
         assert "South (has withdrawn)" in (await north.call("job.results"))["reason"]
 
 
-@pytest.mark.long
 async def test_a_founder_who_has_withdrawn_can_let_the_others_go_on(peers, job):
     async with peers(certified=True) as start:
         north, south = await founded(start, job, "South")
@@ -162,7 +157,6 @@ async def test_a_founder_who_has_withdrawn_can_let_the_others_go_on(peers, job):
         assert len(north.learners) == learners
 
 
-@pytest.mark.long
 async def test_it_works_without_a_daemon(peers, job, tmp_path_factory):
     async with peers(certified=True) as start:
         north, south = await founded(start, job, "South")
@@ -229,7 +223,6 @@ async def test_a_deletion_names_a_damaged_database_that_stays(peers, job):
         assert damaged.exists()
 
 
-@pytest.mark.long
 async def test_the_status_lists_a_member_outside_the_roster(peers, job):
     async with peers(certified=True) as start:
         (north,) = await founded(start, job)

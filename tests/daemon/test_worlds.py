@@ -137,14 +137,12 @@ async def live_through(peers, kind, seed):
         assert spread(world.peers.values()) < max_spread
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(1, first=1))
 @pytest.mark.parametrize("kind", JOBS)
 async def test_every_kind_of_job_heals_after_each_event(peers, kind, seed):
     await live_through(peers, kind, seed)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", seeds(1, first=1))
 async def test_a_secure_job_heals_after_each_event_and_ends_with_the_same_bits(peers, seed):
     await live_through(peers, "secure", seed)

@@ -3,7 +3,7 @@
 Each kind of world draws its own job and events from its seed, and checks its own invariants. A
 failed test prints what has happened.
 
-WORLD_SEEDS=100 python -m pytest -m long tests/daemon/test_worlds.py    # tries more seeds
+WORLD_SEEDS=100 python -m pytest tests/daemon/test_worlds.py    # tries more seeds
 """
 
 import math

@@ -55,7 +55,6 @@ def test_the_services_of_compose_are_valid():
     assert "/data" in services["peer"]["volumes"]
 
 
-@pytest.mark.long
 def test_each_replica_gets_a_ticket_of_its_own_and_a_part(tmp_path):
     network = runpy.run_path(str(DOCKER / "network.py"))
     with local_peer("founder", tmp_path / "founder", ["--no-learner"]) as founder:

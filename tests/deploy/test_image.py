@@ -16,8 +16,6 @@ from daemon.version import VERSION
 from tests.deploy.installations import JOB, Environment, copy_source, make_root, run
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
 BASE_VARIABLES = (
     "PATH=/opt/python/bin:/usr/sbin:/usr/bin",
     "PIP_NO_INDEX=1",

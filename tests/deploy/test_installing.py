@@ -11,7 +11,6 @@ from daemon.version import VERSION
 from tests.deploy.installations import Environment, build_wheel, copy_source, run, wheel_of
 from tests.releases.programs import ROOT, TODAY
 
-long = pytest.mark.long
 BEFORE = "0396abb"  # the last release with a daemon/__init__.py, which an update must remove
 THEIRS = "import daemon, daemon.pidfile; print(daemon.DaemonContext is daemon.daemon.DaemonContext)"
 OURS = "import cli, daemon.job.posting, daemon.version; print(daemon.version.VERSION)"
@@ -28,7 +27,6 @@ def test_pip_may_keep_any_later_pytorch_and_the_tested_one_is_admitted():
         assert {bound.operator for bound in admitted[name]} == {">="}
 
 
-@long
 def test_a_wheel_holds_nothing_that_an_earlier_build_has_left(tmp_path):
     left = ("build/lib/overlay/removed.py", "build/lib/daemon/__init__.py")
     for name in left:
@@ -40,7 +38,6 @@ def test_a_wheel_holds_nothing_that_an_earlier_build_has_left(tmp_path):
     assert not names & {name.removeprefix("build/lib/") for name in left}
 
 
-@long
 def test_an_update_from_a_git_address_replaces_the_release_before(tmp_path):
     repository = copy_source(tmp_path / "repository")
     author = ("-c", "user.name=test", "-c", "user.email=test@example.org")
@@ -61,7 +58,6 @@ def python_daemon(tmp_path_factory):
     return list(folder.glob("*.whl"))
 
 
-@long
 def test_gossipd_and_python_daemon_come_and_go_in_either_order(tmp_path, python_daemon):
     environment = Environment(tmp_path)
     environment.install(*python_daemon)
@@ -75,7 +71,6 @@ def test_gossipd_and_python_daemon_come_and_go_in_either_order(tmp_path, python_
     assert environment.python(THEIRS) == "True"
 
 
-@long
 def test_an_update_replaces_the_release_before_and_python_daemon_works(tmp_path, python_daemon):
     """pip removes daemon/__init__.py with that release, although it is python-daemon's by then."""
     environment = Environment(tmp_path)
@@ -85,7 +80,6 @@ def test_an_update_replaces_the_release_before_and_python_daemon_works(tmp_path,
     assert (environment.python(THEIRS), environment.python(OURS)) == ("True", VERSION)
 
 
-@long
 def test_both_work_from_different_folders_of_the_module_path(tmp_path, python_daemon):
     """As with `pip install --user`, or a package of the operating system."""
     ours, theirs = Environment(tmp_path / "ours"), Environment(tmp_path / "theirs")
@@ -96,7 +90,6 @@ def test_both_work_from_different_folders_of_the_module_path(tmp_path, python_da
         assert (first.python(THEIRS), first.python(OURS)) == ("True", VERSION)
 
 
-@long
 def test_both_work_with_an_editable_installation(tmp_path, python_daemon):
     environment = Environment(tmp_path / "environment")
     environment.install("--editable", copy_source(tmp_path / "clone"))

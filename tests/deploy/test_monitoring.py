@@ -41,7 +41,6 @@ def test_alerts_and_panels_ask_for_metrics_that_exist():
     assert asked <= NAMES
 
 
-@pytest.mark.long
 def test_the_alerts_fire_when_they_should_and_only_then(promtool):
     promtool("test", "rules", str(Path(__file__).with_name("alerts.yml")))
 

@@ -15,7 +15,7 @@ from tests.releases.programs import RELEASES, source_of
 from tests.system.page import Page
 from tests.system.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.cold]
+pytestmark = pytest.mark.cold
 
 OWN_CODE = """
 import torch, hypothesis

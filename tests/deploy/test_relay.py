@@ -8,16 +8,12 @@ import sys
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
-import pytest
-
 from daemon.version import VERSION
 from learner.protocol.libraries import NO_TORCH
 from tests.deploy.installations import JOB, Environment, run, wheel_of
 from tests.releases.programs import ROOT
 from tests.system.documents import blocks
 from tests.system.waiting import wait_until
-
-pytestmark = pytest.mark.long
 
 
 def install_as_the_manual_says(folder):

@@ -18,8 +18,6 @@ from daemon.version import VERSION
 from tests.deploy.installations import JOB, UNIT, Environment, make_root, run, wheel_of
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
 SYSTEMD = Path("/usr/lib/systemd/systemd")
 NAMESPACES = ("--mount", "--pid", "--net", "--ipc", "--uts", "--cgroup", "--fork", "--kill-child")
 # Arguments: the new root, then the folders that it borrows.

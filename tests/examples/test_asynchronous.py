@@ -39,7 +39,6 @@ def test_in_sync_a_round_takes_as_long_as_the_slowest_peer(small):
     assert {at: len(seen) for at, seen in compare.sync(small).items()} == {10: 8, 20: 8}
 
 
-@pytest.mark.long
 def test_the_other_ways_get_the_same_time(small):
     assert {at: len(seen) for at, seen in compare.asynchronous(small).items()} == {10: 8, 20: 8}
     assert {at: len(seen) for at, seen in compare.without_it(small).items()} == {10: 7, 20: 7}

@@ -12,8 +12,6 @@ from benchmarks.rounds.network import open_daemons
 from cli.local.daemons import local_peer
 from tests.examples.node_project import ROOT, build, needs_node
 
-pytestmark = [pytest.mark.long, pytest.mark.process]
-
 TYPE_CHECKS = """
 import type { Errors, Events, Params, Results } from "./gossipd.js";
 

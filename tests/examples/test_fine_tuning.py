@@ -25,7 +25,6 @@ def test_two_lines_of_a_script_are_for_gossipd(script):
     assert not any("seed" in line for line in lines)
 
 
-@pytest.mark.long
 @pytest.mark.skipif(find_spec("peft") is None, reason="peft is not installed")
 def test_three_owners_save_one_adapter_although_one_joins_late(tmp_path):
     tiny_bases.of_bert(tmp_path / "base", words=TOPICS)

@@ -25,7 +25,6 @@ def test_every_algorithm_makes_a_job(name):
     assert job.training.rounds > compare.ENTRY + compare.WATCHED
 
 
-@pytest.mark.long
 def test_a_newcomer_starts_from_the_average_of_its_neighbours_plain_or_not_at_all(small):
     average, plain, nobody = (compare.course(small, start) for start in compare.STARTS)
     assert average.started_at > 0.8

@@ -46,7 +46,6 @@ def write_mnist(folder):
             (folder / f"{side}-{name}-ubyte").write_bytes(head + values.byte().numpy().tobytes())
 
 
-@pytest.mark.long
 def test_it_goes_from_the_split_to_trained_peers_and_plots(tmp_path, monkeypatch):
     pytest.importorskip("matplotlib").use("agg")
     from matplotlib import pyplot

@@ -14,8 +14,6 @@ from overlay.peer import MAX_NOTE_BYTES, open_peer
 
 FOLDER = Path(__file__).parents[2] / "examples" / "overlay"
 
-pytestmark = pytest.mark.long
-
 
 def on_trio(test):
     @functools.wraps(test)

@@ -51,7 +51,6 @@ def test_a_joining_owner_allows_what_the_job_names(job):
     assert JobBoard((), source=config.data.source).refusal(job)
 
 
-@pytest.mark.long
 def test_every_image_is_trained_on_by_one_owner_and_the_held_out_ones_by_nobody(owners):
     own = [{p.name for p in (owner / "train").rglob("*.png")} for owner in owners.iterdir()]
     held_out = [{p.name for p in (owner / "test").rglob("*.png")} for owner in owners.iterdir()]
@@ -60,7 +59,6 @@ def test_every_image_is_trained_on_by_one_owner_and_the_held_out_ones_by_nobody(
     assert len(set().union(*parts)) == sum(map(len, parts)) == 1797
 
 
-@pytest.mark.long
 def test_a_class_that_an_owner_lacks_keeps_its_number(job, owners):
     north, south = loaded(job, owners / "north"), loaded(job, owners / "south")
     assert north.class_names == south.class_names
@@ -69,13 +67,11 @@ def test_a_class_that_an_owner_lacks_keeps_its_number(job, owners):
     assert north.y_test.tolist() == south.y_test.tolist()
 
 
-@pytest.mark.long
 def test_folders_are_not_written_over(owners, make_folders):
     with pytest.raises(FileExistsError):
         make_folders.write(owners)
 
 
-@pytest.mark.long
 def test_the_model_goes_with_the_owners_images(job, owners, monkeypatch):
     monkeypatch.syspath_prepend(str(EXAMPLE))
     north = loaded(job, owners / "north")

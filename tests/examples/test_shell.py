@@ -17,7 +17,6 @@ from gossipd.starting import is_running
 SCRIPT = Path(__file__).parents[2] / "examples" / "shell" / "run.sh"
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.skipif(not all(map(shutil.which, ("curl", "jq"))), reason="needs curl and jq"),
 ]
 

@@ -17,7 +17,6 @@ FOLDER = ROOT / "examples" / "sweep"
 LIMIT_S = 300  # for each program that the sweep starts
 
 
-@pytest.mark.long
 def test_optuna_runs_two_trials_and_names_the_better_one(tmp_path, monkeypatch, capsys):
     pytest.importorskip("optuna")
     train = shell.join([sys.executable, str(FOLDER / "train.py"), "1"])

@@ -30,7 +30,6 @@ def as_a_program(monkeypatch):
     torch.set_num_threads(threads)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_a_script_needs_three_lines_for_gossipd_and_trains_without_a_network(
     name, as_a_program, capsys
@@ -41,7 +40,6 @@ def test_a_script_needs_three_lines_for_gossipd_and_trains_without_a_network(
     assert float(capsys.readouterr().out) > 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_owners_with_unequal_data_end_with_one_model(name, owners):
     found = trial(name, owners, alone=[LITTLE_DATA])

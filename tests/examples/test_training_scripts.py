@@ -23,7 +23,6 @@ def test_the_jobs_train_scripts_with_four_peers(file):
     assert (job.partition.parts, job.training.min_peers) == (4, 4)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("example", "figure"), [("language_model", "bits_per_byte"), ("segmentation", "dice")]
 )

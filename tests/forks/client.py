@@ -1,4 +1,4 @@
-"""Start the long tests' Python programs as forks of servers that have done the imports.
+"""Start the tests' Python programs as forks of servers that have done the imports.
 
 A daemon and its learner import for longer than most tests use them. `install` changes `Popen`, so
 that it asks a server (`server.py`) for the process. That is a real one, with its own id, signals,

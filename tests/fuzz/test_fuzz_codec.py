@@ -9,7 +9,6 @@ from tests.fuzz.inputs import TARGETS, check, inputs, quick
 CODECS = ("control", "data", "enrol", "notes")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", CODECS)
 @quick
 @given(data=st.data())

@@ -11,7 +11,6 @@ from tests.fuzz.control_api import check_answer
 from tests.fuzz.inputs import TARGETS, check, inputs, quick
 
 
-@pytest.mark.long
 @quick
 @given(inputs("rpc"))
 @example(b"\xff\xfe")
@@ -21,14 +20,12 @@ def test_whatever_a_caller_asks(data):
     check("rpc", data)
 
 
-@pytest.mark.long
 @quick
 @given(st.text(max_size=300))
 def test_whatever_text_a_caller_sends(text):
     check("rpc", text.encode("utf-8", "surrogatepass"))
 
 
-@pytest.mark.long
 @quick
 @given(inputs("http"))
 def test_whatever_a_request_says(data):

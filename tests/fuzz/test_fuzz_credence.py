@@ -13,7 +13,6 @@ from tests.fuzz.targets import believing
 from tests.fuzz.world import World
 
 
-@pytest.mark.long
 @quick
 @given(inputs("credence"))
 def test_whatever_a_neighbour_says(data):

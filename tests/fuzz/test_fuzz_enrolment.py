@@ -1,20 +1,17 @@
 """A member that enrols others answers an applicant once, or ends the connection."""
 
-import pytest
 from hypothesis import given
 
 from overlay.enrolment.messages import ENROL, Apply, Granted
 from tests.fuzz.inputs import TARGETS, check, inputs, quick
 
 
-@pytest.mark.long
 @quick
 @given(inputs("enrolment"))
 def test_whatever_an_applicant_says(data):
     check("enrolment", data)
 
 
-@pytest.mark.long
 @quick
 @given(inputs("preview"))
 def test_whatever_a_member_shows_to_a_tickets_holder(data):

@@ -172,7 +172,6 @@ def test_older_daemons_do_not_know_the_job():
     assert unknown_to(20, JOB) == []
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")  # of the libraries
 class TestTrainersGoOnBeyondTheirPlan:
     """They plan six steps, and manage five in each of three rounds."""

@@ -169,7 +169,6 @@ def test_a_second_attach_replaces_the_first(learner, training, is_same):
     script.ended()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("last", "ends"),
     [("pass", True), ("sys.exit()", True), ("sys.exit(0)", True), ("sys.exit(1)", False),

@@ -6,8 +6,6 @@ import re
 from pathlib import Path
 from typing import Annotated, get_args, get_origin
 
-import pytest
-
 from daemon.events import LASTING
 from gossipd.api.events import EVENTS, WARNINGS
 from gossipd.api.schema import Schemas
@@ -39,7 +37,6 @@ def kinds_in(expression):
     return {value for value in constants if KIND.fullmatch(str(value))}
 
 
-@pytest.mark.long
 def test_the_source_emits_exactly_the_declared_kinds():
     emitted = {"gap"}
     for call in emitting_calls():
@@ -51,7 +48,6 @@ def test_the_source_emits_exactly_the_declared_kinds():
     assert emitted - {"http.response"} == EVENTS.keys()  # that is a kind of ASGI
 
 
-@pytest.mark.long
 def test_data_that_are_written_in_the_call_have_the_declared_keys():
     calls = [call for call in emitting_calls() if isinstance(call.args[-1], ast.Dict)]
     assert calls

@@ -191,9 +191,7 @@ def test_what_is_no_client_is_refused(given, words):
         alone(given)
 
 
-@pytest.mark.long
 @pytest.mark.cold
-@pytest.mark.process
 def test_neither_flower_nor_torch_is_imported():
     code = """
 import sys, gossipd
@@ -206,7 +204,6 @@ assert not {"flwr", "torch"} & sys.modules.keys()
     subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 def test_all_kinds_of_clients_of_the_real_flower(learner, training, monkeypatch):
     monkeypatch.setenv("FLWR_TELEMETRY_ENABLED", "0")
@@ -268,7 +265,6 @@ def test_all_kinds_of_clients_of_the_real_flower(learner, training, monkeypatch)
     script.ended()
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 def test_a_client_app_is_told_its_partition(monkeypatch):
     monkeypatch.setenv("FLWR_TELEMETRY_ENABLED", "0")

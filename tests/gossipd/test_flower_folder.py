@@ -125,8 +125,7 @@ def write_app(folder, monkeypatch):
     sys.modules.pop("my_app", None)
 
 
-def needs_flower(test):
-    return pytest.mark.long(pytest.mark.filterwarnings("ignore")(test))
+needs_flower = pytest.mark.filterwarnings("ignore")
 
 
 def seen():

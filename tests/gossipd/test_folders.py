@@ -79,7 +79,6 @@ def assert_same_tensors(ours, theirs):
     assert all(torch.equal(ours[name], theirs[name]) for name in ours)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "case", ["tied", "bfloat16", "frozen", "compiled", "ddp", "renamed", "experts", "statistics"]
 )
@@ -122,7 +121,6 @@ def test_a_whole_model_loads_with_the_same_outputs(case, exported, transformers,
         assert load_file(out / "model.safetensors").keys() != model.state_dict().keys()
 
 
-@pytest.mark.long
 def test_a_classifier_with_lora_is_what_peft_saves(exported, transformers, peft, folder):
     transformers.BertModel(transformers.BertConfig(**SIZES)).save_pretrained(folder / "base")
 
@@ -142,7 +140,6 @@ def test_a_classifier_with_lora_is_what_peft_saves(exported, transformers, peft,
     assert (out / "adapter_config.json").read_text() == (own / "adapter_config.json").read_text()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("case", ["bfloat16", "more words", "norms too", "prompt", "add_adapter"])
 def test_an_adapter_loads_with_the_same_outputs(case, exported, transformers, peft, folder):
     dtype = torch.bfloat16 if case == "bfloat16" else torch.float32
@@ -163,7 +160,6 @@ def test_an_adapter_loads_with_the_same_outputs(case, exported, transformers, pe
     assert_same_outputs(peft.PeftModel.from_pretrained(base, exported(model)), model)
 
 
-@pytest.mark.long
 def test_a_model_without_a_folder_is_trained_all_the_same(
     exported, transformers, peft, folder, capsys
 ):

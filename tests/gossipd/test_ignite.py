@@ -13,7 +13,6 @@ from learner.job.reading import job_from_file
 from tests.gossipd.test_trainers import beside, trained
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.filterwarnings("ignore"),  # of the libraries
     pytest.mark.xdist_group("monai"),  # it takes seconds to import
 ]

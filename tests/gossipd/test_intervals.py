@@ -109,7 +109,6 @@ def test_many_records_are_measured_twice_only():
     assert found.standard_error == pytest.approx(stats.sem(values), rel=0.3)
 
 
-@pytest.mark.long
 def test_intervals_of_few_skewed_losses_cover_their_mean():
     found = [estimate(means(normal(25, seed) ** 2), POSITIVE) for seed in range(400)]
     assert 0.93 <= sum(one.low <= 1 <= one.high for one in found) / len(found) <= 0.99

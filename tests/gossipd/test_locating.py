@@ -62,7 +62,6 @@ def test_a_socket_stays_relative_where_only_that_fits(first_folder, monkeypatch)
     assert locate(data_dir="peer").socket_path == Path("peer/control.sock")
 
 
-@pytest.mark.long
 def test_the_import_of_the_package_notes_the_working_directory(first_folder):
     script = """
 import os, gossipd

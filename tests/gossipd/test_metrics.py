@@ -29,7 +29,6 @@ def records(width, *, present=None, ties=False, count=200):
     return Predictions(outputs.round() if ties else outputs, y)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("ties", [False, True])
 @pytest.mark.parametrize(("event", "threshold"), [(1, 0.5), (0, 0.5), (0, 0.2), (1, 0.9)])
 def test_two_classes(sk, ties, event, threshold):
@@ -60,7 +59,6 @@ def test_two_classes(sk, ties, event, threshold):
     assert np.array(scoring.risks(seen).roc_curve()) == pytest.approx(np.stack([false, found], 1))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("width", "present"), [(5, 5), (5, 3), (5, 1), (2, 1)])
 def test_more_classes_and_absent_ones(sk, width, present):
     seen, every = records(width, present=present), range(width)
@@ -82,7 +80,6 @@ def test_more_classes_and_absent_ones(sk, width, present):
     assert Scoring(CLASS).main_figure(seen) == ("loss" if width == 2 else "accuracy")
 
 
-@pytest.mark.long
 def test_labels(sk):
     outputs = records(3, ties=True).outputs
     y = (outputs + records(4).outputs[:, :3] > 1).float()
@@ -100,7 +97,6 @@ def test_labels(sk):
     assert {name: found[name] for name in wanted} == pytest.approx(wanted)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("spreads", [(12.0,), (12.0, 0.5, 300.0)])
 def test_values_in_their_units(sk, spreads):
     y = records(len(spreads)).outputs
@@ -167,7 +163,6 @@ def test_figures_for_people():
     assert shown("mean_absolute_error", 12345.6, "€") == "12,346 €"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("width", "repeats"), [(2, 1), (2, 10), (5, 1), (5, 10)])
 def test_the_lead_of_coin_tosses_is_standard_normal_also_in_groups(width, repeats):
     random, found = torch.Generator().manual_seed(0), []

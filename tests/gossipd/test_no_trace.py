@@ -54,7 +54,6 @@ def run_job(learner, **job):
     return evaluation
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")  # of the libraries
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 def test_the_only_peer_has_the_same_weights_and_graphs(learner, training, graphs, monkeypatch, way):
@@ -114,7 +113,7 @@ def take_step(model, optimizer):
     [
         ("usual", {"algorithm": "scaffold"}),
         ("usual", {"algorithm": "qg-dsgdm"}),
-        pytest.param("usual", {"round_s": 0.1}, marks=pytest.mark.long),
+        ("usual", {"round_s": 0.1}),
         ("wrapped", {"algorithm": "scaffold"}),
         ("unnamed", {}),
         ("dictionary", {}),
@@ -171,7 +170,6 @@ def test_the_hooks_end_with_their_peer():
     assert not optimizer._optimizer_step_post_hooks
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.usefixtures("training", "without_collector")
 def test_a_private_optimizer_ends_with_its_script():

@@ -5,7 +5,7 @@ import torch
 
 from tests.gossipd import odd_scripts as odd
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("training")]
+pytestmark = pytest.mark.usefixtures("training")
 
 # A share of the variance. With Adam, runs that differ in a few steps end up to half as far apart.
 NOISE = 0.003

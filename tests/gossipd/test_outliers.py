@@ -66,7 +66,6 @@ def held_back(learner, rounds=10, **settings):
     return [done.round for done in replies if "last good model" in str(done.outlier)]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("value", [999999.0, math.nan])
 @pytest.mark.parametrize(
     ("optimizer", "has_norm", "settings"),
@@ -90,7 +89,6 @@ def test_two_accidents_leave_no_trace(learner, training, optimizer, has_norm, se
     assert largest < 100
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("value", [999999.0, math.nan])
 @pytest.mark.parametrize("step", [0, 3])
 @pytest.mark.parametrize("optimizer", [momentum, torch.optim.Adam])
@@ -124,7 +122,6 @@ def fit(bad, *, steps=10**6, beta=0.0, truth=lambda step: 1.0):
     return float(weights["w"][0]), step
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_on_host", [True, False])
 @pytest.mark.parametrize("step", range(4 * STEPS))
 def test_an_accident_in_any_step_is_discarded(learner, training, monkeypatch, step, is_on_host):
@@ -276,7 +273,6 @@ def test_a_jump_of_the_learning_rate_is_no_accident(learner, training):
     script.ended()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("frozen_by", ["rate", "group", "requires_grad"])
 def test_unfreezing_a_layer_that_is_exchanged_already_is_no_accident(learner, training, frozen_by):
     def train():

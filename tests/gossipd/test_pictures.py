@@ -29,7 +29,6 @@ def test_the_largest_cameras_are_within_the_limit(tmp_path):
         assert image.size == (14_204, 10_652)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("colours", ["rgb", "grey"])
 @pytest.mark.parametrize("mode", ["RGB", "RGBA", "CMYK", "L", "LA", "P", "1", "I;16", "F"])
 @pytest.mark.parametrize("shape", [(97, 61), (3, 700), (700, 3)])

@@ -5,7 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 import torch
 from torch import nn
 
@@ -107,7 +106,6 @@ def test_a_checkpoint_during_an_exchange_keeps_the_rounds_of_its_turn(learner, s
     again.close()
 
 
-@pytest.mark.long
 def test_processes_that_exit_during_an_exchange_have_ended(learner, folder, training):
     command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2"]
     script = Path(__file__).with_name("distributed_script.py")

@@ -6,8 +6,6 @@ import torch
 from learner.protocol.messages import AwaitScript, Mix, RunLocal, SaveCheckpoint, Snapshot
 from tests.gossipd.conftest import LearnerThread
 
-pytestmark = pytest.mark.long
-
 
 @pytest.mark.parametrize("algorithm", ["dpsgd", "scaffold"])
 @pytest.mark.parametrize(

@@ -30,7 +30,6 @@ def model():
     return made
 
 
-@pytest.mark.long
 def test_rows_of_pandas(model):
     pd = pytest.importorskip("pandas")
     frame = pd.DataFrame(

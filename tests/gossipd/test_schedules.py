@@ -6,8 +6,6 @@ from torch.optim import lr_scheduler
 
 from gossipd.trainers.schedules import Schedule, can_follow
 
-pytestmark = pytest.mark.long  # the first optimizer imports for seconds
-
 SCHEDULERS = {
     "function": lambda o: lr_scheduler.LambdaLR(o, lambda step: 1 - step / 12),
     "recursive": lambda o: lr_scheduler.StepLR(o, 3, 0.5),

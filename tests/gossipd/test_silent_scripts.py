@@ -14,7 +14,7 @@ from tests.gossipd import odd_scripts as odd
 from tests.gossipd import silent_scripts as silent
 from tests.gossipd.test_outliers import STEPS, held_back, run
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("training")]
+pytestmark = pytest.mark.usefixtures("training")
 
 
 def pair(task, optimizer, loop, accidents=()):

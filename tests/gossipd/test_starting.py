@@ -15,7 +15,7 @@ from cli.local.daemons import local_peer, wait_until
 from gossipd import daemon_process
 from gossipd.client import REFUSED, USAGE
 
-pytestmark = [pytest.mark.long, pytest.mark.cold, pytest.mark.posix("fork and /proc")]
+pytestmark = [pytest.mark.cold, pytest.mark.posix("fork and /proc")]
 TOUR = Path(__file__).parents[2] / "examples" / "tour.toml"
 FREE = "127.0.0.1:0"
 

@@ -140,7 +140,6 @@ def test_a_new_task_trains_and_predicts(waits, tmp_path):
     assert [*map(float, first.split(",")[2:])] == pytest.approx(np.load(waits)["y"][0])
 
 
-@pytest.mark.long
 def test_a_new_task_is_compared_by_its_loss(waits, tmp_path):
     """The joint model has the true weights, and the owner only 4 records."""
     data = {"source": f"npz:{waits}", "target": "rate"}
@@ -202,7 +201,6 @@ def test_a_model_file_of_an_unknown_task_gives_no_answers(tmp_path, target):
     assert str(raised.value).isprintable()
 
 
-@pytest.mark.long
 def test_no_code_outside_the_tasks_compares_a_target_with_a_name():
     found = [
         f"{path.relative_to(ROOT)}: {ast.unparse(node)}"

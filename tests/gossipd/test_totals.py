@@ -44,7 +44,6 @@ def test_what_cannot_be_added_is_refused(terms):
         totals.total(terms)
 
 
-@pytest.mark.long
 def test_labelled_counts_are_not_added_by_position():
     counts = pytest.importorskip("pandas").Series(["a", "b", "b"]).value_counts()
     with pytest.raises(ValueError, match="reindex"):

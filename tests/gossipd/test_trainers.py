@@ -17,7 +17,6 @@ from learner.imports import torchvision
 from learner.protocol.messages import Snapshot
 
 pytestmark = [
-    pytest.mark.long,
     # What the libraries warn about is not ours to change.
     pytest.mark.filterwarnings("ignore"),
 ]

@@ -11,8 +11,6 @@ import pytest
 
 import gossipd
 
-pytestmark = pytest.mark.process
-
 PACKAGE = Path(gossipd.__file__).parent
 PROGRAM = """\
 import gossipd
@@ -33,7 +31,6 @@ daemon.call("of.a_later_release")["anything"]
 """
 
 
-@pytest.mark.long
 def test_mypy_finds_wrong_keys_in_a_users_program(tmp_path):
     venv.create(tmp_path / "env", symlinks=True)
     (installed,) = tmp_path.glob("env/lib/python3.??/site-packages")
@@ -56,7 +53,6 @@ def test_the_client_and_its_types_need_only_the_standard_library():
     assert "gossipd.api.study" in modules_after("import gossipd.daemon, gossipd.api.calls", "-S")
 
 
-@pytest.mark.long
 @pytest.mark.cold
 def test_the_help_of_gossipctl_loads_no_types():
     modules = modules_after("import cli.gossipctl; cli.gossipctl.parser()")

@@ -24,8 +24,6 @@ from learner.session import Session
 from tests import tiny_bases
 from tests.tiny_bases import own_caches  # noqa: F401
 
-pytestmark = pytest.mark.long
-
 TOPIC = {"topic": {"kind": "category", "values": ["a", "b"], "predict": True}}
 NOTE = {"note": {"kind": "text", "buckets": 64, "flag": True}}
 WEIGHT = {"weight": {"kind": "number", "typical": 15, "spread": 10}}  # its input follows the text

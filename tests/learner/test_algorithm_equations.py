@@ -226,7 +226,6 @@ def optimizer(name, given):
     return Optimizer(lr=given.lr, momentum=momentum, clip_norm=0, weight_decay=given.decay)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("decay", [0.0, 0.2])
 @pytest.mark.parametrize("steps", [1, 3])
 @pytest.mark.parametrize("name", NAMES)
@@ -382,7 +381,6 @@ def test_gtadam_keeps_its_moment_estimates_at_a_restart():
     assert all(torch.equal(algorithm.memory[key], before[key]) for key in algorithm.memory)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["d2", "exact-diffusion", "gt-nsgdm"])
 def test_local_work_can_be_repeated_before_mixing(name):
     """A learner may crash between local work and mixing, and resume from a checkpoint."""
@@ -406,7 +404,6 @@ def test_local_work_can_be_repeated_before_mixing(name):
 # Convergence.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "exact"),
     [
@@ -440,7 +437,6 @@ PUSH = torch.tensor(
 FALLING = Optimizer(lr=0.05, momentum=0, clip_norm=0, schedule="linear")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("weighting", ["equal", "samples"])
 def test_push_sum_finds_the_right_optimum_on_a_directed_graph(weighting):
     assert torch.allclose(PUSH.sum(0), torch.ones(5, dtype=torch.float64))
@@ -454,7 +450,6 @@ def test_push_sum_finds_the_right_optimum_on_a_directed_graph(weighting):
     assert float((x - other).norm(dim=1).min()) > 0.9
 
 
-@pytest.mark.long
 def test_plain_averaging_on_a_directed_graph_is_biased():
     problem = Quadratics.random(5)
     rows = PUSH / PUSH.sum(1, keepdim=True)  # row-stochastic, as plain averaging needs
@@ -552,7 +547,6 @@ def test_with_fragments_the_momentum_counts_from_exchange_to_exchange():
         torch.testing.assert_close(play(algorithm, PATH, [round]), torch.from_numpy(x))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", NAMES)
 def test_a_single_peer_finds_the_minimum_with_every_algorithm(name):
     problem = Quadratics.random(1)

@@ -91,7 +91,6 @@ def test_which_algorithms_keep_a_sum():
 # Messages.
 
 
-@pytest.mark.long
 @each
 def test_a_message_has_the_announced_length_and_its_own_memory(name, few_samples):
     algorithm = together(name, few_samples)
@@ -122,7 +121,6 @@ def test_a_message_is_vectors_followed_by_scalars(name, few_samples):
 # All peers at once must equal separate peers.
 
 
-@pytest.mark.long
 @each
 def test_stacked_peers_equal_separate_peers(name, few_samples):
     whole, peers = scattered(together(name, few_samples)), scattered(apart(name, few_samples))
@@ -143,7 +141,6 @@ def test_stacked_peers_equal_separate_peers(name, few_samples):
 # State.
 
 
-@pytest.mark.long
 @each
 @pytest.mark.parametrize("rounds", [3, 4])
 def test_training_from_a_restored_state_is_bit_identical(name, few_samples, rounds):
@@ -158,7 +155,6 @@ def test_training_from_a_restored_state_is_bit_identical(name, few_samples, roun
     assert same(resumed.state(), straight.state())
 
 
-@pytest.mark.long
 @each
 def test_a_state_saved_between_local_work_and_mixing_is_complete(name, few_samples):
     straight, resumed = (scattered(together(name, few_samples)) for _ in range(2))
@@ -172,7 +168,6 @@ def test_a_state_saved_between_local_work_and_mixing_is_complete(name, few_sampl
     assert same(resumed.state(), straight.state())
 
 
-@pytest.mark.long
 @each
 def test_memory_tensors_are_never_changed_in_place(name, few_samples):
     algorithm = scattered(together(name, few_samples))
@@ -186,7 +181,6 @@ def test_memory_tensors_are_never_changed_in_place(name, few_samples):
             assert same(shallow, deep), (round, work)
 
 
-@pytest.mark.long
 @each
 def test_state_tensors_do_not_share_storage(name, few_samples):
     """safetensors refuses to write such tensors, and a checkpoint may be saved at any time."""
@@ -201,7 +195,6 @@ def test_state_tensors_do_not_share_storage(name, few_samples):
             assert len({tensor.untyped_storage().data_ptr() for tensor in tensors}) == len(tensors)
 
 
-@pytest.mark.long
 @each
 def test_a_restart_resets_only_state_with_a_constant_sum(name, few_samples):
     algorithm = scattered(together(name, few_samples))
@@ -216,7 +209,6 @@ def test_a_restart_resets_only_state_with_a_constant_sum(name, few_samples):
     assert algorithm.x.isfinite().all()
 
 
-@pytest.mark.long
 @each
 def test_forget_resets_all_state(name, few_samples):
     used, fresh = together(name, few_samples), together(name, few_samples)
@@ -235,7 +227,6 @@ def alone(algorithm, rounds):
         algorithm.mix(mixed(algorithm, torch.eye(len(algorithm.x)), algorithm.local(round)))
 
 
-@pytest.mark.long
 @each_that_trains
 def test_a_peer_without_neighbours_trains(name, few_samples):
     optimizer = Optimizer(lr=0.2, momentum=0.6)
@@ -256,7 +247,6 @@ def test_consensus_without_neighbours_changes_nothing(few_samples):
     assert (algorithm.take_progress().losses, algorithm.take_progress().steps) == (None, 0)
 
 
-@pytest.mark.long
 @each_that_trains
 def test_the_learning_rate_schedule_ends_with_the_job(name, few_samples):
     """Independent of the number of updates that an algorithm makes per round."""
@@ -277,7 +267,6 @@ def normed(input_shape, classes):
     return nn.Sequential(nn.Linear(*input_shape, 4), nn.BatchNorm1d(4), nn.Linear(4, classes))
 
 
-@pytest.mark.long
 @each_that_trains
 def test_batchnorm_statistics_converge_without_overshooting(name, few_samples):
     """With tiny steps and always the same batch, running_mean and running_var move from 0 and 1 to
@@ -300,7 +289,6 @@ def test_batchnorm_statistics_converge_without_overshooting(name, few_samples):
     torch.testing.assert_close(now, end, rtol=0.05, atol=0.05)
 
 
-@pytest.mark.long
 @each_that_trains
 def test_frozen_parameters_do_not_change(name, few_samples):
     optimizer = Optimizer(

@@ -40,7 +40,6 @@ def sites(name, problem, optimizer, steps, *, scaled=True):
     return [by_clock(p, k, common if scaled else k) for p, k in zip(peers, steps, strict=True)]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "lr", "momentum"),
     [
@@ -82,7 +81,6 @@ def test_with_a_constant_gradient_scaled_steps_are_the_effective_ones(steps):
     assert torch.allclose(play_apart([by_clock(timed, steps, 5)], alone, range(1, 5)), expected)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("name", "momentum"), [("dpsgd", 0), ("dpsgd", 0.9), ("qg-dsgdm", 0.9)])
 @pytest.mark.parametrize("steps", [(1, 40, 40, 40, 40, 40), (10, 40, 40, 40, 40, 40)])
 def test_a_slow_site_does_not_make_long_steps_on_a_ring_diverge(name, momentum, steps):

@@ -21,8 +21,6 @@ from learner.training.objective import Objective
 from tests import tiny_bases
 from tests.tiny_bases import own_caches  # noqa: F401
 
-pytestmark = pytest.mark.long
-
 COLUMNS = {
     "age": {"kind": "number", "typical": 15, "spread": 10},
     "note": {"kind": "text", "buckets": 64, "flag": True},

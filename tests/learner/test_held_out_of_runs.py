@@ -89,7 +89,6 @@ def test_the_split_is_that_of_the_run_whose_model_fits(peer, monkeypatch):
     assert peer.start("c", ("old", "another layout"))[1] == fresh
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("before", [197, 198, 200, 201])
 def test_rows_that_were_added_before_the_upgrade(peer, monkeypatch, before):
     peer.has(slice(before))

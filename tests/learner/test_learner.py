@@ -87,7 +87,6 @@ def test_mixing_equals_w_times_x(ready, small_job):
     torch.testing.assert_close(torch.stack([model_of(learner) for learner in two]), w @ sent)
 
 
-@pytest.mark.long
 def test_peers_start_from_the_same_model_and_train_together(ready, small_job):
     three = [ready(small_job, part) for part in range(3)]
     assert torch.equal(model_of(three[0]), model_of(three[2]))
@@ -154,7 +153,6 @@ def test_long_work_pauses_between_batches_for_commands_in_looks(ready, small_job
     )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["dpsgd", "qg-dsgdm", "noloco", "gt"])
 def test_a_round_saved_in_the_middle_is_continued(ready, configure, small_job, monkeypatch, name):
     job = dataclasses.replace(
@@ -384,7 +382,6 @@ def with_tensors(path, **changes):
     safetensors.torch.save_file({**tensors, **changes}, path)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ALGORITHMS)
 def test_an_import_equals_a_bootstrap_from_the_same_model(ready, small_job, tmp_path, name):
     mode = "sync" if TRAITS[name].sync else "async"
@@ -413,7 +410,6 @@ def test_an_import_drops_the_local_work_of_the_current_round(ready, small_job, t
     assert isinstance(mix(learner, 1, 1.0, [], torch.empty(0)), messages.Failed)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("change", "kind"),
     [
@@ -435,7 +431,6 @@ def test_an_import_of_another_model_changes_nothing(ready, small_job, tmp_path, 
     assert torch.equal(model_of(learner), model_of(twin))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("buffers", ["average", "keep"])
 def test_all_buffers_are_imported(ready, small_job, tmp_path, buffers):
     job = dataclasses.replace(
@@ -457,7 +452,6 @@ def test_all_buffers_are_imported(ready, small_job, tmp_path, buffers):
     assert all(torch.equal(again[name], tensor) for name, tensor in changed.items())
 
 
-@pytest.mark.long
 def test_a_failed_import_does_not_change_buffers(ready, small_job, tmp_path, monkeypatch):
     job = dataclasses.replace(
         small_job, model=Model("torchvision:mnasnet0_5", buffers="keep"), partition=Partition()
@@ -491,7 +485,6 @@ def test_buffers_that_are_kept_are_not_exchanged(configure, small_job):
 # Algorithms.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", [name for name in LOCKSTEP if name != "scaffold"])
 def test_learners_equal_the_laboratory(ready, small_job, name):
     """Without a wire format. scaffold always has one: see
@@ -515,7 +508,6 @@ def test_learners_equal_the_laboratory(ready, small_job, name):
     torch.testing.assert_close(models, laboratory.x, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("between", [False, True])
 @pytest.mark.parametrize("name", LOCKSTEP)
 def test_a_resumed_algorithm_has_its_state(ready, configure, small_job, name, between):

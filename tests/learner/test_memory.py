@@ -25,7 +25,6 @@ def largest_tensor(work):
     return max(event.self_cpu_memory_usage for event in seen.events())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "command", [messages.Evaluate(), messages.Judge(), messages.OfferMerge(1)], ids=repr
 )
@@ -42,7 +41,6 @@ def test_with_fragments_looking_at_a_model_does_not_copy_it(ready, small_job, co
     assert largest_tensor(lambda: ask(command)) < 2 * VALUES
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("algorithm", ["consensus", "dpsgd"])
 def test_an_exchange_makes_no_tensor_and_no_segment_of_a_models_size(ready, small_job, algorithm):
     model = Model("mlp", options={"hidden": [300, 300]})
@@ -68,7 +66,6 @@ def test_an_exchange_makes_no_tensor_and_no_segment_of_a_models_size(ready, smal
     assert None not in segments
 
 
-@pytest.mark.long
 def test_scaffold_mixes_without_a_tensor_of_a_models_size(ready, small_job):
     model = Model("mlp", options={"hidden": [700, 700]})
     learner = ready(replace(small_job, model=model, algorithm=Algorithm("scaffold")))
@@ -106,7 +103,6 @@ def test_a_mixing_in_place_that_fails_leaves_the_model_as_it_was(
     assert model() == before
 
 
-@pytest.mark.long
 def test_frozen_weights_get_their_mark_without_a_copy():
     layout, x = SimpleNamespace(trained=VALUES, fixed=VALUES), torch.ones(VALUES)
     x[::2] = 3

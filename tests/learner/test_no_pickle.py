@@ -83,7 +83,6 @@ def _never_pickles(call):
     return isinstance(allowed, ast.Constant) and allowed.value is False
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("package", PACKAGES)
 def test_no_module_unpickles_or_evaluates(package):
     paths = sorted((ROOT / package).rglob("*.py"))

@@ -9,8 +9,6 @@ from learner import programs, questions
 from learner.programs import DIED, ProgramFailed, answer_in, ask
 from learner.questions import CheckCode, Checked, TryGpu
 
-pytestmark = pytest.mark.process
-
 
 def brought(code):
     return CheckCode(["net.py:make"], f"import os\n{code}\ndef make(): ...")
@@ -20,7 +18,6 @@ def test_what_the_code_of_a_job_prints_is_not_taken_for_the_answer():
     assert ask(brought("print('{'); os.write(1, b'[')")) is None
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize(
     ("code", "kind", "message"),

@@ -102,7 +102,6 @@ def test_the_work_in_place_has_the_bits_of_local_and_mix_and_leaves_a_saved_stat
     )
 
 
-@pytest.mark.long
 def test_with_a_delay_it_beats_dpsgd_and_resumes_with_the_same_bits():
     problem = Quadratics.random(5)
     plain, corrected, resumed = (
@@ -148,7 +147,6 @@ def test_it_follows_its_equations(monkeypatch):
         torch.testing.assert_close(models, torch.from_numpy(next(expected)), rtol=1e-4, atol=1e-5)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "optimizer", [PLAIN, Optimizer(name="adam", lr=0.05, clip_norm=0, schedule="linear")]
 )
@@ -163,7 +161,6 @@ def test_unequal_peers_come_much_closer_to_the_joint_optimum_than_with_dpsgd(opt
     assert errors["scaffold"] < errors["dpsgd"] / 4
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("sample", [3, 4])
 def test_players_that_circle_lose_their_momentum(monkeypatch, sample):
     monkeypatch.setattr(scaffold, "SAMPLE_VALUES", sample)
@@ -198,7 +195,6 @@ def test_the_corrections_add_up_to_zero_beside_a_peer_without_gradients(monkeypa
     ).norm()
 
 
-@pytest.mark.long
 def test_the_others_forget_a_peer_that_has_left():
     problem = Quadratics.random(4)
     peers = peers_of(problem)
@@ -216,7 +212,6 @@ def test_an_old_correction_is_dropped(missed, is_kept):
     assert ("correction" in algorithm.memory) == is_kept
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("bad_rounds", [(1,), (4,), (3, 4)])
 @pytest.mark.parametrize("count", [2, 5])
 def test_the_gradient_of_a_bad_record_reaches_no_correction(bad_rounds, count):

@@ -50,7 +50,6 @@ def job_of(source="own", **more):
     return job_from_table(table | more, source="the job")
 
 
-@pytest.mark.long
 def test_a_drafted_job_trains_and_its_file_answers_with_risks(tmp_path):
     x, y = records(400, step=1.0)
     rows = zip(x[:, 0].tolist(), *y.T.tolist(), strict=True)
@@ -129,7 +128,6 @@ def test_the_laboratory_reaches_the_loss_of_the_true_model(tmp_path):
     assert lab.run(job).rounds[-1].test_loss == pytest.approx([true] * 3, rel=0.02)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("events", "verdict"), [(10**6, "unclear"), (1, "too_few")])
 def test_compare_counts_the_events(tmp_path, events, verdict):
     job = job_of(arrays(tmp_path, 300, events), partition={"kind": "none"})
@@ -175,7 +173,6 @@ def test_a_scripts_outputs_and_targets_are_scored():
     assert "swap" in evaluated(x, y.flip(1))[1]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("sign", "events", "verdict"),
     [(1, 500, messages.HELPS), (-1, 500, messages.HARMS), (-1, 2, messages.UNSURE), (-1, 0, None)],

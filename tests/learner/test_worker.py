@@ -31,7 +31,6 @@ def ask(sock, message, payload=b""):
     return channel.receive()
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.posix("the test passes a socket by its descriptor")
 def test_a_worker_process_trains_and_mixes_and_exits_when_its_channel_closes(
@@ -55,7 +54,6 @@ def test_a_worker_process_trains_and_mixes_and_exits_when_its_channel_closes(
     assert worker.wait(LIMIT_S) == 0
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.posix("the test passes a socket by its descriptor")
 def test_a_worker_exits_when_its_parent_dies_although_its_channel_is_open():

@@ -15,8 +15,6 @@ from overlay.wire.records import Fate, Member, State, Vote
 from tests.overlay.one_machine import LAN
 from tests.overlay.words import witnessed
 
-pytestmark = pytest.mark.long
-
 
 @pytest.mark.parametrize(
     ("seed", "max_members"), [*((seed, 24) for seed in range(20)), *((s, 200) for s in range(2))]

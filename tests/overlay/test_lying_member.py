@@ -26,7 +26,6 @@ def lies(world, liar, subject):
     yield fated(Fate(subject.id, life + 5, State.DEAD, votes))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, 1])
 def test_a_member_that_lies_for_a_minute_evicts_nobody(grown_signed, seed):
     world = grown_signed(14, seed=seed)
@@ -53,7 +52,6 @@ def accuse_everybody(world, liar, links, *, by_table=False):
         world.inject(world.peer(peer).number, liar.number, lie)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("by_table", [False, True])
 def test_a_member_that_accuses_everybody_makes_nobody_suspect_and_nobody_answers(
     make_world, by_table
@@ -69,7 +67,6 @@ def test_a_member_that_accuses_everybody_makes_nobody_suspect_and_nobody_answers
     assert world.run_until(world.converged, 5.0) is not None, world
 
 
-@pytest.mark.long
 def test_a_silent_member_is_found_while_another_accuses_everybody(make_world):
     world = make_world(seed=3).settled(24)
     liar, victim = world.peers[0], world.peers[9]
@@ -82,7 +79,6 @@ def test_a_silent_member_is_found_while_another_accuses_everybody(make_world):
     assert world.believed(victim.number, State.DEAD)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("seed", [0, 1])
 def test_two_or_three_observers_that_lie_for_a_minute_evict_nobody(grown_signed, count, seed):

@@ -56,7 +56,6 @@ def test_the_revoked_peer_hears_it_and_is_alone_and_still(grown_signed):
     assert world.sent_by[5] == 0
 
 
-@pytest.mark.long
 def test_a_peer_that_was_cut_off_learns_a_revocation_from_the_tables(grown_signed):
     world = grown_signed(12)
     world.cut_off(7)

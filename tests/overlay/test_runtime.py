@@ -94,7 +94,6 @@ async def ends(socket):
 # Joining.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("count", [2, 5, 10])
 def test_peers_that_join_through_one_converge(run_cluster, count):
     async def scenario(cluster):
@@ -207,7 +206,6 @@ def test_a_single_peer_may_change_its_network(run_cluster, memory, id_of):
     run_cluster(scenario)
 
 
-@pytest.mark.long
 def test_peers_that_all_join_each_other_found_one_network_and_are_told_its_id(run_cluster, memory):
     async def scenario(cluster):
         peers = [await cluster.start(number, network_id="") for number in range(5)]
@@ -224,7 +222,6 @@ def test_peers_that_all_join_each_other_found_one_network_and_are_told_its_id(ru
     run_cluster(scenario)
 
 
-@pytest.mark.long
 def test_peers_that_join_each_other_in_a_chain_found_one_network(run_cluster, memory):
     async def scenario(cluster):
         peers = [await cluster.start(number, network_id="") for number in range(8)]
@@ -237,7 +234,6 @@ def test_peers_that_join_each_other_in_a_chain_found_one_network(run_cluster, me
     run_cluster(scenario)
 
 
-@pytest.mark.long
 def test_no_network_is_founded_before_all_seeds_answered(run_cluster, memory):
     async def scenario(cluster):
         peers = [await cluster.start(number, network_id="") for number in range(3)]
@@ -254,7 +250,6 @@ def test_no_network_is_founded_before_all_seeds_answered(run_cluster, memory):
     run_cluster(scenario)
 
 
-@pytest.mark.long
 def test_a_busy_seed_accepts_new_peers_later(run_cluster, member, memory, monkeypatch):
     async def scenario(cluster):
         seed, *_ = await cluster.grow(12)
@@ -727,7 +722,6 @@ def test_two_trackers_have_no_data_link(run_cluster, memory):
 # Leaving and crashing.
 
 
-@pytest.mark.long
 def test_all_peers_learn_that_a_member_left(run_cluster, memory):
     async def scenario(cluster):
         peers = await cluster.grow(5)
@@ -746,7 +740,6 @@ def test_all_peers_learn_that_a_member_left(run_cluster, memory):
     run_cluster(scenario)
 
 
-@pytest.mark.long
 def test_a_killed_peer_is_dead_for_all_within_a_second(run_cluster, memory):
     async def scenario(cluster):
         peers = await cluster.grow(8)
@@ -830,7 +823,6 @@ def misbehaved_peers(cluster, peer):
     return [data["peer"] for _, data in cluster.peers[peer].listener.kinds("peer.misbehaved")]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "nonsense",
     [
@@ -976,7 +968,6 @@ UPGRADE = (
 )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "opening",
     [
@@ -1037,7 +1028,6 @@ def test_a_new_connection_replaces_the_oldest_one_in_the_handshake(run_cluster, 
     run_cluster(scenario)
 
 
-@pytest.mark.long
 def test_idle_connections_do_not_block_new_peers(run_cluster, three_slots, memory):
     async def keep_dialling(cluster, target):
         while True:
@@ -1110,7 +1100,6 @@ FLOODS = [
 ]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("message", FLOODS, ids=lambda message: type(message).__name__)
 def test_a_flooding_peer_loses_its_link_and_is_told_the_reason(
     run_cluster, member, memory, message
@@ -1199,7 +1188,6 @@ def test_a_peer_with_a_penalty_is_not_dialled(run_cluster, member, memory):
     run_cluster(scenario)
 
 
-@pytest.mark.long
 def test_too_many_wants_end_the_link_with_the_reason(run_cluster, member):
     async def scenario(cluster):
         one, _ = await cluster.grow(2)
@@ -1376,7 +1364,6 @@ def test_an_address_in_use_is_an_os_error(run, member, memory):
     run(main, jump=False, limit_s=10)
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("hashed_at_once")
 @pytest.mark.parametrize("lost", ["data link", "both links"])
 def test_a_transfer_goes_on_after_a_lost_link(run_cluster, lost):

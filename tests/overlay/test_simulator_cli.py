@@ -45,7 +45,6 @@ def in_a_process(line, *, hash_seed):
     return result.stdout
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "line",
     [

@@ -7,7 +7,6 @@ import pytest
 from benchmarks.overlay import CASES
 from overlay.simulator.report import simulate
 
-pytestmark = pytest.mark.long
 # Peers, and for how many seconds the trouble lasts.
 SIZES = {
     "crash": (400, 0),

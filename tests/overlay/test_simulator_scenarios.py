@@ -32,7 +32,6 @@ def simulated(scenario, *, peers=24, seed=1, latency="lan", loss=0.0, **options)
 # Scenarios.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("how", "latest_s"),
     # refused at once; silent at most 3.5 s, then 0.5 s to ask, 0.8 s to refute (4.8 s at most)
@@ -51,7 +50,6 @@ def test_all_survivors_detect_the_killed_peers_in_time_and_no_others(
     assert report["healed_s"] == report["full_degree_s"]
 
 
-@pytest.mark.long
 def test_the_network_recovers_after_churn_and_knows_all_new_peers():
     report = simulated("churn", peers=40, duration_s=20.0, joins=1.0, leaves=0.5)
     assert report["false_deaths"] == 0, report
@@ -61,7 +59,6 @@ def test_the_network_recovers_after_churn_and_knows_all_new_peers():
     assert report["events"]["member.left"] > 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("peers", "groups"), [(2, 2), (7, 3), (30, 2)])
 def test_a_partition_is_detected_and_the_network_recovers(peers, groups):
     report = simulated("partition", peers=peers, groups=groups, duration_s=20.0)
@@ -77,7 +74,6 @@ def test_a_partition_may_have_more_groups_than_peers():
     assert report["healed_s"] <= 15.0, report
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("scenario", ["slow", "flap"])
 @pytest.mark.parametrize("peers", [2, 12, 40])
 def test_only_interrupted_peers_are_declared_dead(scenario, peers):
@@ -87,13 +83,13 @@ def test_only_interrupted_peers_are_declared_dead(scenario, peers):
     assert report["healed_s"] <= 15.0, report
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("scenario", "seed"),
     [
         ("slow", 1),
         ("flap", 2),
-        *(pytest.param("flap", seed, marks=pytest.mark.long) for seed in (3, 4)),
+        ("flap", 3),
+        ("flap", 4),
     ],
 )
 def test_healthy_peers_stay_alive_while_half_are_interrupted(scenario, seed):
@@ -102,7 +98,6 @@ def test_healthy_peers_stay_alive_while_half_are_interrupted(scenario, seed):
     assert report["healed_s"] <= 15.0, report
 
 
-@pytest.mark.long
 def test_packet_loss_causes_no_false_deaths():
     report = simulated("kill", fraction=0.1, latency="wan", loss=0.02)
     assert report["false_deaths"] == 0, report
@@ -112,7 +107,6 @@ def test_packet_loss_causes_no_false_deaths():
 # Reports.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("scenario", ["kill", "churn", "partition", "slow", "flap"])
 def test_reports_are_complete_and_reproducible(scenario):
     def report(seed):
@@ -126,7 +120,6 @@ def test_reports_are_complete_and_reproducible(scenario):
     ) + str(report(2)["bytes_per_peer_s_during"])
 
 
-@pytest.mark.long
 def test_the_traffic_in_steady_state_is_as_documented():
     report = simulated("kill", fraction=0.1, peers=30)
     assert report["messages_per_peer_s"] == pytest.approx(6, rel=0.1)

@@ -44,7 +44,6 @@ def amended_jobs(job):
     yield "name", replace(job, name="other")
 
 
-@pytest.mark.long
 def test_every_amendment_has_words_and_no_key():
     job = Job(study=Study(sites=("North", "South")))
     sections = "|".join(section.name for section in fields(job))

@@ -158,7 +158,6 @@ def web(daemons, tmp_path):
 # Certificates.
 
 
-@pytest.mark.long
 @on_trio()
 async def test_without_a_certificate_only_enrolment_is_reached(web):
     address = web.founder.address
@@ -178,7 +177,6 @@ async def test_without_a_certificate_only_enrolment_is_reached(web):
                 pass
 
 
-@pytest.mark.long
 @on_trio()
 async def test_a_certificate_of_another_authority_is_refused(web):
     other = of_another_network(web.new_folder())
@@ -188,7 +186,6 @@ async def test_a_certificate_of_another_authority_is_refused(web):
                 pass
 
 
-@pytest.mark.long
 @on_trio()
 async def test_an_expired_certificate_is_refused(web):
     late = certified_by(web.founder.data_dir, web.new_folder(), lifetime_s=-60)
@@ -201,7 +198,6 @@ async def test_an_expired_certificate_is_refused(web):
         pass
 
 
-@pytest.mark.long
 @on_trio()
 async def test_a_revoked_peer_is_told_dropped_and_refused_everywhere(web):
     mallory = await web.member()
@@ -226,7 +222,6 @@ async def test_a_revoked_peer_is_told_dropped_and_refused_everywhere(web):
     assert denied.value.kind == "revoked"
 
 
-@pytest.mark.long
 @on_trio()
 async def test_nobody_speaks_under_a_stolen_id(web):
     """With a right certificate and another key: somebody else's record is none of the speaker's."""
@@ -246,7 +241,6 @@ async def test_nobody_speaks_under_a_stolen_id(web):
             await line.receive()
 
 
-@pytest.mark.long
 @on_trio()
 async def test_a_data_link_belongs_to_whoever_holds_its_control_link(web):
     owner, thief = await web.member(), await web.member()
@@ -265,7 +259,6 @@ async def test_a_data_link_belongs_to_whoever_holds_its_control_link(web):
 # Tickets.
 
 
-@pytest.mark.long
 @on_trio()
 async def test_a_used_ticket_lets_nobody_else_in(web):
     ticket = read_ticket(web.founder.call("network.invite", uses=1)["ticket"])
@@ -277,7 +270,6 @@ async def test_a_used_ticket_lets_nobody_else_in(web):
     assert denied.value.kind == "used"
 
 
-@pytest.mark.long
 @on_trio()
 async def test_an_altered_ticket_is_refused(web):
     text = web.founder.call("network.invite")["ticket"]
@@ -299,7 +291,6 @@ async def test_an_altered_ticket_is_refused(web):
         assert denied.value.kind == kind
 
 
-@pytest.mark.long
 @on_trio()
 async def test_other_members_ask_for_a_ticket_once_and_only_with_the_right_secret(web):
     whole = read_ticket(web.founder.call("network.invite")["ticket"])
@@ -313,7 +304,6 @@ async def test_other_members_ask_for_a_ticket_once_and_only_with_the_right_secre
         await enrol(Tcp(), replace(whole, addresses=issuer), new_key())
 
 
-@pytest.mark.long
 @on_trio()
 async def test_an_expired_ticket_is_refused_whatever_it_says_itself(web):
     short = read_ticket(web.founder.call("network.invite", ttl_s=1.0)["ticket"])
@@ -324,7 +314,6 @@ async def test_an_expired_ticket_is_refused_whatever_it_says_itself(web):
         assert denied.value.kind == "expired"
 
 
-@pytest.mark.long
 def test_a_daemon_with_a_damaged_ticket_says_so_and_does_not_start(web):
     text = web.founder.ticket
     damaged = text[:40] + ("A" if text[40] != "A" else "B") + text[41:]
@@ -392,7 +381,6 @@ def forgeries(mallory, victim):
     yield "a revocation by a member", Revoked((mine_out,)), "may not do that"
 
 
-@pytest.mark.long
 @on_trio()
 async def test_a_forged_word_costs_the_link_and_changes_nothing(web):
     victim = web.peers[2]
@@ -415,7 +403,6 @@ async def test_a_forged_word_costs_the_link_and_changes_nothing(web):
     assert all(incarnation(peer, victim) < forged for peer in web.peers)
 
 
-@pytest.mark.long
 @on_trio()
 async def test_a_replayed_record_is_no_news(web):
     """The record of an earlier life, true and signed, takes nobody back."""
@@ -450,7 +437,6 @@ async def test_a_replayed_record_is_no_news(web):
     assert all(web.held(p)[victim.peer_id] == "alive" for p in web.peers)
 
 
-@pytest.mark.long
 @on_trio()
 async def test_what_was_said_in_another_network_does_not_count_in_this_one(web):
     mallory = await web.member()
@@ -501,7 +487,6 @@ async def lie_about(web, mallory, victim, held, seconds):
     raise AssertionError
 
 
-@pytest.mark.long
 @on_trio()
 async def test_a_single_lying_observer_evicts_nobody(web):
     mallory = await web.member()
@@ -530,7 +515,6 @@ async def link_to(peer, member, stack):
             await trio.sleep(0.1)
 
 
-@pytest.mark.long
 @on_trio(40)
 async def test_a_lie_about_a_life_far_ahead_does_not_lock_a_member_out(web, daemons):
     """A member rises above every doubt, up to a bound, and nobody believes what is beyond: a doubt
@@ -585,7 +569,6 @@ BOMBS = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("bomb", BOMBS.values(), ids=BOMBS)
 @on_trio()
 async def test_a_bomb_on_a_control_link_costs_that_link(web, bomb):
@@ -597,7 +580,6 @@ async def test_a_bomb_on_a_control_link_costs_that_link(web, bomb):
     web.assert_light()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("bomb", BOMBS.values(), ids=BOMBS)
 @on_trio()
 async def test_a_bomb_on_a_data_link_or_at_enrolment_costs_that_connection(web, bomb):
@@ -613,7 +595,6 @@ async def test_a_bomb_on_a_data_link_or_at_enrolment_costs_that_connection(web, 
     web.assert_light()
 
 
-@pytest.mark.long
 @on_trio()
 async def test_greetings_out_of_turn_cost_the_connection(web):
     mallory = await web.member()
@@ -645,7 +626,6 @@ async def dribble(stream, data):
         await trio.sleep_forever()
 
 
-@pytest.mark.long
 @pytest.mark.alone
 @on_trio(40)
 async def test_while_200_connections_stall_an_honest_peer_joins(web, tmp_path_factory):
@@ -736,7 +716,6 @@ def takers(mallory, peers):
     return [peer for peer in peers[1:] if peer.peer_id in wanted]
 
 
-@pytest.mark.long
 @pytest.mark.alone
 @on_trio(120)  # twenty start
 async def test_twenty_stay_alive_and_linked_while_a_member_floods_10000_messages_a_second(
@@ -818,7 +797,6 @@ def training(learners, tmp_path):
     web.assert_sound()
 
 
-@pytest.mark.long
 @on_trio(40)
 async def test_rubbish_offered_as_a_round_is_refused_and_counted_and_rounds_go_on(training):
     """Offers of 2^40 - 1 bytes, of another layout, of an old round, and NaN."""
@@ -851,7 +829,6 @@ async def test_rubbish_offered_as_a_round_is_refused_and_counted_and_rounds_go_o
         assert peer.call("train.status")["state"] == "training"
 
 
-@pytest.mark.long
 @on_trio(40)
 async def test_rounds_go_on_while_a_member_floods(training):
     victim, other = training.peers
@@ -864,7 +841,6 @@ async def test_rounds_go_on_while_a_member_floods(training):
     assert round_of(other) > before[1] + 3
 
 
-@pytest.mark.long
 @on_trio(40)
 async def test_a_plain_members_job_is_nobodys(training):
     victim = training.founder

@@ -2,15 +2,12 @@
 
 import json
 
-import pytest
-
 from cli import gossipctl
 from daemon.storage import audit
 from daemon.storage.backup import back_up, restore
 from tests.system.swarm import open_swarm
 
 
-@pytest.mark.long
 def test_the_log_names_each_person_and_outlasts_a_backup(tmp_path_factory, capsys):
     def ctl(*words):
         return gossipctl.main([*map(str, words)]), capsys.readouterr().out

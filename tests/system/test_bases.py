@@ -18,7 +18,6 @@ from tests.system.swarm import assert_sound, open_swarm
 from tests.system.waiting import wait_until
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.skipif(not libraries.is_installed("timm"), reason="timm is not installed"),
 ]
 

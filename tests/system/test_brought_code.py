@@ -38,7 +38,6 @@ def ctl(peer, *arguments):
     return subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=60)
 
 
-@pytest.mark.long
 @pytest.mark.skipif(bool(not_prevented()), reason="this system cannot confine processes")
 def test_code_runs_after_its_owner_has_read_it(network):
     job = network.job()

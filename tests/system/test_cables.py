@@ -25,7 +25,6 @@ def waits(peer):
     return peer.call("train.status")["state"] == "waiting"
 
 
-@pytest.mark.long
 def test_daemons_train_over_a_network_and_go_on_when_a_pulled_cable_is_back(tmp_path_factory):
     """Three are needed: while one is cut off, all wait."""
     folder = tmp_path_factory.mktemp("k")
@@ -65,7 +64,6 @@ def pull_and_put_back(swarm, network):
     assert_sound(peers)
 
 
-@pytest.mark.long
 @pytest.mark.alone
 def test_a_peer_whose_address_changes_is_back_at_once(tmp_path_factory):
     folder = tmp_path_factory.mktemp("k")

@@ -1,11 +1,7 @@
 """One study in which the owners change their minds at every turn, without typing a command."""
 
-import pytest
-
 from tests.system.changes_of_mind import amendments, home, models
 from tests.system.test_home_in_browser import choose, found, sites, take_part  # noqa: F401
-
-pytestmark = pytest.mark.long
 
 
 def plan_with_mistakes(founder):

@@ -2,7 +2,7 @@
 
 What always has to hold: nobody who runs and can be reached is declared dead, whoever is back is
 back as itself, and the links are those that the graph wants once the fault is over. The choices are
-drawn from GOSSIPD_CHAOS_SEED, printed when a test fails.
+drawn from TESTS_SEED, printed when a test fails.
 """
 
 import os
@@ -30,10 +30,7 @@ from tests.system.swarm import (
 from tests.system.tcp_proxy import BLACK_HOLE, Behaviour
 from tests.system.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.alone]
-
-# Taken out of the environment: the daemons would refuse a GOSSIPD_ variable that they do not know.
-SEED = int(os.environ.pop("GOSSIPD_CHAOS_SEED", "7"))
+SEED = int(os.environ.get("TESTS_SEED", "0"))
 
 # The `local` profile: silence is noticed after 1.2 to 2.5 s, refuted or proven after 0.5 to 2.5 s.
 UNNOTICED_S = 0.7
@@ -48,7 +45,7 @@ BOTH = DEAF | MUTE
 
 @pytest.fixture(autouse=True)
 def rng():
-    print(f"GOSSIPD_CHAOS_SEED={SEED}")
+    print(f"TESTS_SEED={SEED}")
     return random.Random(SEED)
 
 

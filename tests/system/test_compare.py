@@ -14,8 +14,6 @@ from gossipd_study.drafts.drafted_job import draft_job
 from learner.job.columns import OwnTable
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
 
 def ctl(peer, *words):
     command = [sys.executable, "-m", "cli.gossipctl", "--data-dir", peer.data_dir, "--json", *words]

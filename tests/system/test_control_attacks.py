@@ -65,7 +65,6 @@ def control(tmp_path_factory):
         yield Control(stack.enter_context(local_peer("a", folder, flags)))
 
 
-@pytest.mark.long
 @pytest.mark.cold
 def test_a_cross_site_post_is_refused(control):
     """What a page may send without asking, and what it may send after it rebound its name; with
@@ -83,7 +82,6 @@ def test_a_cross_site_post_is_refused(control):
     assert control.is_well()
 
 
-@pytest.mark.long
 @pytest.mark.alone
 def test_a_slow_loris_is_cut_while_another_client_is_served(control):
     heads = [socket.create_connection(control.address) for _ in range(30)]
@@ -137,7 +135,6 @@ def test_the_read_only_token_cannot_stop_the_daemon(control):
     assert control.is_well()
 
 
-@pytest.mark.long
 def test_gossipctl_with_the_read_only_token_reads_and_is_not_allowed_to_stop(control):
     token_file = control.peer.data_dir / "read.token"
     command = [sys.executable, "-m", "cli.gossipctl", "--url", control.url]
@@ -151,7 +148,6 @@ def test_gossipctl_with_the_read_only_token_reads_and_is_not_allowed_to_stop(con
     assert control.is_well()
 
 
-@pytest.mark.long
 def test_tokens_are_the_owners_alone_and_in_no_log_status_or_event(control):
     shown = [control.peer.log, json.dumps(control.peer.events(""))]
     shown += [json.dumps(control.peer.call(method)) for method in ("node.info", "node.status")]
@@ -160,7 +156,6 @@ def test_tokens_are_the_owners_alone_and_in_no_log_status_or_event(control):
         assert not [text for text in shown if control.token(name) in text]
 
 
-@pytest.mark.long
 def test_beyond_loopback_the_api_is_served_over_tls_to_clients_that_verify_it(tmp_path_factory):
     folder = tmp_path_factory.mktemp("tls")
     certificate, key = make_certificate(folder)
@@ -189,7 +184,6 @@ def test_beyond_loopback_the_api_is_served_over_tls_to_clients_that_verify_it(tm
         pass
 
 
-@pytest.mark.long
 def test_who_reads_nothing_does_not_keep_the_daemon_from_leaving(tmp_path_factory):
     folder = tmp_path_factory.mktemp("stuck") / "a"
     with local_peer("a", folder, ["--no-learner"]) as peer, socket.socket(socket.AF_UNIX) as stuck:

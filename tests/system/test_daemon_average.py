@@ -17,7 +17,7 @@ from daemon.storage import audit
 from gossipd.client import NOT_ALLOWED, TIMED_OUT, locate
 from tests.system.documents import ROOT
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("average")]
+pytestmark = pytest.mark.xdist_group("average")
 
 NAMES = ["peer0", "peer1", "peer2"]
 

@@ -43,7 +43,6 @@ def test_a_killed_daemon_is_known_to_every_survivor_as_dead_and_a_leaver_as_left
     assert kinds.count("member.left") == 1
 
 
-@pytest.mark.long
 def test_sigterm_ends_all_daemons_of_a_network(swarm):
     peers = swarm.found(2)
     for peer in peers:
@@ -51,7 +50,6 @@ def test_sigterm_ends_all_daemons_of_a_network(swarm):
     assert [peer.process.wait(20) for peer in peers] == [0, 0]
 
 
-@pytest.mark.long
 def test_a_daemon_that_is_killed_again_and_again_leaves_one_record_and_no_ghosts(swarm):
     """It is itself again each time, and finds its network without being told; as do all at once."""
     peers = swarm.found(4)
@@ -90,7 +88,6 @@ def saved_incarnation(peer):
     return int(on_disk(peer, "SELECT value FROM meta WHERE key = 'incarnation'"))
 
 
-@pytest.mark.long
 def test_two_daemons_never_share_a_data_directory(network):
     first = network.start("a", "--no-learner")
     with (
@@ -101,7 +98,6 @@ def test_two_daemons_never_share_a_data_directory(network):
     assert first.call("node.status")["members"] == 1
 
 
-@pytest.mark.long
 def test_a_lone_founder_may_join_another_network_and_a_member_may_not(network):
     first = network.start("a", "--no-learner")
     second = network.start("b", "--no-learner", alone=True)
@@ -130,7 +126,6 @@ def linked_by(first, second):
     return status is not None and status["neighbours"] == [first.peer_id] and mesh([first, second])
 
 
-@pytest.mark.long
 def test_a_join_that_nobody_answers_says_so(network):
     peer = network.start("a", "--no-learner")
     with (
@@ -155,7 +150,6 @@ NOISE = [
 ]
 
 
-@pytest.mark.long
 def test_noise_on_the_peer_port_costs_the_noisy_connection_only(swarm):
     """Before TLS, and inside it from somebody who shows no certificate."""
     first, second = swarm.found(2)
@@ -194,7 +188,6 @@ def answer_to(peer, data, *, tls=None, most=1000):
     return said
 
 
-@pytest.mark.long
 @pytest.mark.cold
 def test_a_tracker_runs_where_torch_is_not_installed(tmp_path):
     code = (
@@ -219,7 +212,6 @@ def test_a_tracker_runs_where_torch_is_not_installed(tmp_path):
         process.stdout.close()
 
 
-@pytest.mark.long
 def test_daemons_that_were_all_told_to_join_each_other_found_one_network(swarm):
     with ExitStack() as stack:
         ports = [stack.enter_context(reserved_port()) for _ in range(4)]

@@ -10,8 +10,6 @@ import pytest
 from tests.system.browser import PHONE, assert_accessible, browser, picture
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
 NAMES = ("alice", "bob", "frank")
 CHARTS = "document.querySelectorAll('#charts figure:not([hidden]) .bk-Figure').length === 6"
 TRY_SOCKET = """([address, token]) => new Promise((done) => {

@@ -19,7 +19,7 @@ from tests.daemon.worlds import seeds
 from tests.system.days_script import OWNERS
 from tests.system.waiting import wait_until
 
-pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.posix]
+pytestmark = pytest.mark.posix
 SCRIPT = str(Path(__file__).with_name("days_script.py"))
 LIMIT_S = 120.0
 JOB = 'model.name = "script"\n[training]\nmin_peers = 2\nlocal_steps = {}\ncheckpoint_every = 1\n'

@@ -26,8 +26,6 @@ REFERENCE = {f"{name}.md" for name in manual.contents()["Reference"]}
 WITHOUT_EXAMPLE = REFERENCE | {"installing.md", "guide/speed.md"}
 FOLLOWED_ELSEWHERE = {"start.md"}  # by test_start_page.py, on three machines
 
-pytestmark = pytest.mark.long
-
 
 def documents_to_follow():
     for document in DOCUMENTS:
@@ -58,7 +56,6 @@ def source_of(words):
     return path / "__main__.py" if path.is_dir() else path.with_suffix(".py")
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize("command", sorted({c for text in TEXTS.values() for c in mentioned(text)}))
 def test_every_command_in_a_sentence_exists_with_its_options(command):

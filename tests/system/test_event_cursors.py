@@ -10,8 +10,6 @@ from daemon.storage.backup import back_up, restore
 from gossipd.client import NOT_ALLOWED, UNREACHABLE, Target
 from gossipd.events import follow
 
-pytestmark = pytest.mark.long
-
 FLAGS = ["--no-learner", "--control-tcp", "127.0.0.1:0"]
 
 

@@ -16,7 +16,7 @@ from gossipd.script.config_values import FRESH, SET
 from gossipd.system import shell
 from tests.system.waiting import wait_until
 
-pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.posix]
+pytestmark = pytest.mark.posix
 FOLDS = str(Path(__file__).with_name("folds_script.py"))
 LIMIT_S = 90.0
 

@@ -16,8 +16,6 @@ def swarm(tmp_path_factory):
         yield made
 
 
-@pytest.mark.long
-@pytest.mark.alone
 def test_members_whose_founder_was_away_call_nobody_dead_and_return_with_a_ticket(swarm):
     config = swarm.folder / "gossipd.toml"
     config.write_text(f"[overlay]\ncertificate_days = {LIFETIME_S / 86400}\n")

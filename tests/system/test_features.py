@@ -14,7 +14,7 @@ from tests import tiny_bases
 from tests.counted_bases import save_pictures
 from tests.system.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.alone]
+pytestmark = pytest.mark.alone
 
 JOB = """
 [model]

@@ -13,7 +13,7 @@ from gossipd import flower
 from tests.system.swarm import open_swarm
 from tests.system.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.process, pytest.mark.filterwarnings("ignore")]
+pytestmark = pytest.mark.filterwarnings("ignore")
 ROUNDS, LR, LIMIT_S = 5, 0.02, 120.0
 JOB = {"model": {"name": "script"}, "training": {"min_peers": 3}}
 

@@ -16,7 +16,7 @@ from gossipd import connect
 from gossipd.launch import module_command
 from gossipd.system.status_line import RELEASE
 
-pytestmark = [pytest.mark.long, pytest.mark.posix("pseudo-terminals")]
+pytestmark = pytest.mark.posix("pseudo-terminals")
 
 LIMIT_S = 120
 RUN = [*module_command("cli.gossipd"), "run", "--listen", "127.0.0.1:0"]

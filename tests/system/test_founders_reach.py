@@ -8,8 +8,6 @@ from cli import gossipctl
 from cli.local.daemons import local_peer
 from gossipd.client import ControlError
 
-pytestmark = [pytest.mark.long, pytest.mark.process]
-
 STUDY = {"model": {"name": "script"}, "study": {"sites": ["North", "South"]}}
 
 

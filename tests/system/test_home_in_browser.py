@@ -16,8 +16,6 @@ from tests.system.changes_of_mind import home
 from tests.system.owner import owner
 from tests.system.test_study_in_browser import patients, table
 
-pytestmark = pytest.mark.long
-
 CALL = """method => import('./daemon.js').then(({ daemon }) => daemon.call(method))
     .then(() => 'allowed', (error) => error.message)"""
 

@@ -14,8 +14,6 @@ from tests.system.namespaces import open_internet
 from tests.system.swarm import open_swarm
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
 JOB = """
 model.name = "linear"
 training = {rounds = 3, local_steps = 2, min_peers = 2}

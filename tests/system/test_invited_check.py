@@ -41,7 +41,6 @@ def test_what_is_no_ticket_is_refused_and_not_quoted(text):
     assert (code, "ticket" in words, "secret" in words) == (USAGE, True, False)
 
 
-@pytest.mark.long
 def test_a_partner_checks_its_table_and_then_joins_with_the_same_ticket(
     swarm, tmp_path, tmp_path_factory
 ):

@@ -1,11 +1,8 @@
 """Joining a peer that is a neighbour already."""
 
-import pytest
-
 from cli.local.daemons import local_peer, wait_until
 
 
-@pytest.mark.long
 def test_joining_a_peer_that_has_just_opened_the_link_succeeds(tmp_path_factory):
     folder = tmp_path_factory.mktemp("j")
     with (

@@ -10,7 +10,6 @@ from tests.system.waiting import wait_until
 pytest.importorskip("matplotlib")
 
 
-@pytest.mark.long
 def test_a_picture_shows_this_peer_and_its_neighbours(network, tmp_path):
     peers = [network.start("a", "--job", str(network.job()))]
     peers += [network.start(name) for name in "bc"]

@@ -38,7 +38,6 @@ def ctl(peer, *arguments):
     return done.stdout
 
 
-@pytest.mark.long
 def test_four_daemons_learn_in_spite_of_a_fifth_that_lies(network):
     (network.folder / "job.toml").write_text(JOB)
     first = network.start("peer-0", "--job", str(network.folder / "job.toml"))
@@ -72,7 +71,6 @@ def test_four_daemons_learn_in_spite_of_a_fifth_that_lies(network):
     assert liar.peer_id in first.call("node.status")["neighbours"]
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize(
     ("flags", "words"),

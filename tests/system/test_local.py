@@ -7,7 +7,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 from safetensors.numpy import load_file
 
 JOB = """
@@ -27,7 +26,6 @@ edges = ["ann bob 0.3", "bob cem 0.3"]
 """
 
 
-@pytest.mark.long
 def test_a_job_runs_on_real_daemons_and_leaves_its_models(tmp_path):
     (tmp_path / "job.toml").write_text(JOB)
     command = [sys.executable, "-m", "cli.gossipd", "local", str(tmp_path / "job.toml")]
@@ -59,7 +57,6 @@ def try_script(folder, *words):
     )
 
 
-@pytest.mark.long
 def test_a_script_with_several_runs_needs_no_job_file(tmp_path):
     script = Path(__file__).with_name("folds_script.py")
     done = try_script(tmp_path, "--json", "--set", "lr=0.25", script, "all")
@@ -72,7 +69,6 @@ def test_a_script_with_several_runs_needs_no_job_file(tmp_path):
     assert [row["round"] for row in summary["peers"][1]["history"]] == [*range(1, 8)]
 
 
-@pytest.mark.long
 def test_the_crash_of_any_peers_script_is_shown_with_its_traceback(tmp_path):
     (tmp_path / "train.py").write_text(
         "import os, time\ntime.sleep(100) if os.environ['GOSSIPD_DATA_PART'] == '1/2' else 1 / 0"

@@ -35,7 +35,6 @@ def gossipctl(peer, *words, **options):
     return subprocess.run(command, capture_output=True, text=True, timeout=300, **options)
 
 
-@pytest.mark.long
 def test_files_are_the_callers_although_the_daemon_has_a_private_temporary_folder(
     tmp_path_factory, monkeypatch
 ):

@@ -12,7 +12,7 @@ from cli.local.daemons import local_peer
 from learner.imports import torchvision
 from tests.system.waiting import wait_until
 
-pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.filterwarnings("ignore")]
+pytestmark = pytest.mark.filterwarnings("ignore")
 JOB = {
     "algorithm": "dpsgd",
     "model": {"name": "script"},

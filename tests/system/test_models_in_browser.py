@@ -16,8 +16,6 @@ from tests.system.browser import browser
 from tests.system.changes_of_mind.home import check
 from tests.system.owner import LIMIT_S, owner
 
-pytestmark = pytest.mark.long
-
 TRIAL = {
     "outcome": "Status",
     "time": "follow-up (days)",

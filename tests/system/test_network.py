@@ -51,7 +51,6 @@ def refused(name, folder, *flags):
     return done.returncode, done.stderr.splitlines()[-1]
 
 
-@pytest.mark.long
 def test_an_invited_peer_is_a_member_and_a_ticket_serves_once(swarm):
     first = swarm.start("first")
     ticket = ctl(first, "invite", "--ttl", "10m").strip()
@@ -84,7 +83,6 @@ def test_an_invited_peer_is_a_member_and_a_ticket_serves_once(swarm):
     whole(first, swarm.start("second", "--join", ticket))
 
 
-@pytest.mark.long
 def test_a_ticket_outlives_its_makers_address(swarm):
     first = swarm.start("first")
     second = swarm.start("second", "--join", first.ticket)
@@ -100,7 +98,6 @@ def test_a_ticket_outlives_its_makers_address(swarm):
     whole(moved, second, swarm.start("third", "--join", invited["ticket"]))
 
 
-@pytest.mark.long
 def test_a_deputy_takes_over_when_the_founder_is_lost(swarm):
     founder = swarm.start("founder")
     lake, ward = (swarm.start(name, "--join", founder.ticket) for name in ("lake", "ward"))
@@ -128,7 +125,6 @@ def test_a_deputy_takes_over_when_the_founder_is_lost(swarm):
     assert lake.call("network.invite", role="issuer")["role"] == "issuer"
 
 
-@pytest.mark.long
 def test_an_invitation_for_another_machine_makes_the_founder_listen_for_others(swarm):
     founder = swarm.start("founder", "--listen", "")
     assert "gossipctl invite --remote" in founder.call("network.invite")["warning"]
@@ -144,7 +140,6 @@ def test_an_invitation_for_another_machine_makes_the_founder_listen_for_others(s
     assert ctl(founder, "tickets").startswith("no ticket can be used")
 
 
-@pytest.mark.long
 def test_an_issuer_invites_while_the_founder_is_dead_and_a_member_cannot(swarm):
     founder, issuer, member = swarm.found(3)
     swarm.kill([founder])
@@ -170,7 +165,6 @@ def test_an_issuer_invites_while_the_founder_is_dead_and_a_member_cannot(swarm):
         assert peer.call("job.show")["author"] == issuer.peer_id
 
 
-@pytest.mark.long
 def test_a_revoked_member_is_out_everywhere_and_stays_out(swarm):
     founder, issuer = swarm.found(2)
     code, words = ctl(issuer, "revoke", "p0", check=False)
@@ -224,7 +218,6 @@ def remembers_one(peer):
     return on_disk(peer, "SELECT count(*) FROM revocations") == 1
 
 
-@pytest.mark.long
 @pytest.mark.alone
 def test_a_certificate_renews_itself_and_the_links_stay_up(swarm):
     config = swarm.folder / "gossipd.toml"
@@ -244,7 +237,6 @@ def test_a_certificate_renews_itself_and_the_links_stay_up(swarm):
     whole(first, second, third)
 
 
-@pytest.mark.long
 def test_two_daemons_with_one_identity_say_so_and_a_new_key_ends_it(swarm):
     peers = swarm.found(3)
     mine = peers[2]
@@ -296,7 +288,6 @@ checkpoint_every = 5
 """
 
 
-@pytest.mark.long
 def test_a_new_key_is_a_new_id_in_the_same_network_and_training_goes_on(tmp_path_factory):
     folder = tmp_path_factory.mktemp("r")
     (folder / "job.toml").write_text(JOB)
@@ -346,7 +337,6 @@ def rounds(peer):
     return status["round"] if status else 0
 
 
-@pytest.mark.long
 def test_a_new_member_gets_the_job_of_a_founder_that_was_revoked(network):
     founder = network.start("founder", "--job", str(network.job()))
     lake = network.start("lake")

@@ -13,8 +13,6 @@ from learner.data import dataset
 from learner.job.reading import job_from_json
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
 JOB = """
 [model]
 name = "linear"

@@ -25,7 +25,6 @@ def manager(tmp_path_factory):
         yield made, path
 
 
-@pytest.mark.long
 def test_systemd_is_told_when_it_is_ready_how_it_goes_and_when_it_ends(manager, tmp_path_factory):
     listener, path = manager
     environment = ("env", f"NOTIFY_SOCKET={path}", "WATCHDOG_USEC=400000")
@@ -52,7 +51,6 @@ def gossipd(*words):
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.long
 def test_a_restored_peer_is_the_same_and_goes_on(network):
     alice = network.start("alice", "--job", str(network.job()))
     network.start("bob")

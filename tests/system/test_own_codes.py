@@ -4,8 +4,6 @@ import subprocess
 import sys
 import tomllib
 
-import pytest
-
 from tests.system.waiting import wait_until
 
 START_S = 90.0
@@ -17,7 +15,6 @@ def save(path, head, row):
     return str(path)
 
 
-@pytest.mark.long
 def test_a_founder_with_codes_trains_with_a_site_that_lacks_the_column(network):
     folder = network.folder / "drafted"
     north = save(

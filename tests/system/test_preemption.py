@@ -17,7 +17,7 @@ from daemon.storage.lock import reading
 from gossipd.launch import module_command
 
 # The tests signal a launcher's children, which forks are not.
-pytestmark = [pytest.mark.long, pytest.mark.cold]
+pytestmark = pytest.mark.cold
 
 LIMIT_S = 120
 JOB = 'algorithm = "dpsgd"\n[model]\nname = "script"\n[training]\nrounds = 100000\nmin_peers = {}\n'

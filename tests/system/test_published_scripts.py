@@ -5,12 +5,9 @@ import subprocess
 import sys
 from functools import partial
 
-import pytest
-
 import gossipd
 from tests.system.waiting import wait_until
 
-pytestmark = [pytest.mark.process, pytest.mark.long]
 LIMIT_S = 300.0
 START = """
 import os, sys, torch, gossipd

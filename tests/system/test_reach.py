@@ -35,26 +35,22 @@ def meet(tmp_path_factory):
     return run
 
 
-@pytest.mark.long
 def test_two_peers_behind_routers_that_keep_ports_are_linked_directly(meet):
     way, _ = meet("drop", "refuse", but="relayed")
     assert way == "punched"
 
 
-@pytest.mark.long
 def test_two_peers_behind_routers_with_random_ports_are_linked_through_a_third_one(meet):
     way, findings = meet("random", "drop", but="direct")
     assert way == "relayed"
     assert not [finding for finding in findings if finding["state"] == "problem"]
 
 
-@pytest.mark.long
 def test_a_router_that_forwards_ports_makes_its_peer_reachable(meet):
     way, _ = meet("upnp", "random", but="relayed")
     assert way == "direct"
 
 
-@pytest.mark.long
 def test_somebody_at_home_invites_somebody_in_another_home(tmp_path_factory):
     """Without any public machine."""
     folder = tmp_path_factory.mktemp("r")
@@ -67,7 +63,6 @@ def test_somebody_at_home_invites_somebody_in_another_home(tmp_path_factory):
         wait_until(lambda: friend.call("node.status")["neighbours"], LINKED_S, "a link")
 
 
-@pytest.mark.long
 def test_a_ticket_that_works_at_home_only_says_so(tmp_path_factory):
     folder = tmp_path_factory.mktemp("r")
     with open_internet() as internet, open_swarm(folder, "--no-learner") as swarm:

@@ -6,13 +6,9 @@ from collections import Counter
 from contextlib import closing
 from urllib.parse import urlsplit
 
-import pytest
-
 from cli.local.daemons import local_peer
 from daemon.control.access import NO_TOKEN, ONLY_READS, WRONG_LINK, WRONG_TOKEN
 from daemon.storage import audit
-
-pytestmark = pytest.mark.long
 
 
 def post(url, path, **headers):

@@ -21,8 +21,6 @@ from tests.system.swarm import assert_sound, links, open_swarm, states
 from tests.system.waiting import wait_until
 from tests.test_architecture import ROOMS, imports
 
-pytestmark = pytest.mark.long
-
 LIMIT_S = 90
 OUTBOUND = ("--listen", "", "--outbound-only")
 TRACKER = ("--no-learner", *OUTBOUND)

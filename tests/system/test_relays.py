@@ -43,8 +43,6 @@ def closed(tmp_path_factory):
         yield start
 
 
-@pytest.mark.long
-@pytest.mark.process
 @pytest.mark.alone  # it allows no false death
 def test_members_that_cannot_be_dialled_train_through_another_one(closed):
     web = closed(4, open_ones=1)
@@ -53,7 +51,6 @@ def test_members_that_cannot_be_dialled_train_through_another_one(closed):
     assert_sound(web.peers)
 
 
-@pytest.mark.long
 @pytest.mark.alone
 def test_a_relay_that_crashes_is_replaced_and_nobody_else_is_declared_dead(closed):
     web = closed(5, open_ones=2)
@@ -65,7 +62,6 @@ def test_a_relay_that_crashes_is_replaced_and_nobody_else_is_declared_dead(close
     assert_sound(others)
 
 
-@pytest.mark.long
 @pytest.mark.alone
 def test_a_relay_that_stops_to_answer_costs_nobody_else_its_place(closed):
     web = closed(5, open_ones=2)
@@ -79,7 +75,6 @@ def test_a_relay_that_stops_to_answer_costs_nobody_else_its_place(closed):
         founder.resume()
 
 
-@pytest.mark.long
 @pytest.mark.cold  # a masked sum of peers with different seeds of `hash`
 def test_members_that_close_their_doors_later_are_linked_through_another_one(closed):
     web = closed(4, open_ones=4)

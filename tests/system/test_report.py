@@ -3,12 +3,8 @@
 import subprocess
 import sys
 
-import pytest
-
 from tests.system.browser import assert_accessible, browser
 from tests.system.waiting import wait_until
-
-pytestmark = pytest.mark.long
 
 TALL = {"width": 1000, "height": 1350}
 JOB = """

@@ -12,8 +12,6 @@ from gossipd.launch import module_command
 from tests.system import curves_script
 from tests.system.browser import PHONE, assert_accessible, browser, picture
 
-pytestmark = [pytest.mark.process, pytest.mark.long]
-
 LIMIT_S = 90.0
 ROUNDS = 12
 JOB = f"""

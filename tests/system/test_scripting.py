@@ -8,8 +8,6 @@ import pytest
 from cli.local.daemons import local_peer
 from gossipd.launch import module_command
 
-pytestmark = pytest.mark.long
-
 
 @pytest.fixture
 def alice(tmp_path_factory, monkeypatch):

@@ -14,7 +14,6 @@ from cli.local.daemons import local_peer
 from gossipd.system import shell
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.process
 COMMAND = [sys.executable, str(Path(__file__).with_name("training_script.py")), "0.01"]
 LIMIT_S = 60.0
 
@@ -35,7 +34,6 @@ def rounds(peer, least):
     return status(peer)["round"]
 
 
-@pytest.mark.long
 def test_a_killed_script_is_back_at_its_neighbours_round_and_saves_at_the_end(tmp_path):
     train = ["--train", shell.join(COMMAND)]
     with local_peer("a", tmp_path / "a", train) as one:
@@ -50,7 +48,6 @@ def test_a_killed_script_is_back_at_its_neighbours_round_and_saves_at_the_end(tm
         assert (tmp_path / "b" / "saved").read_text() == "the daemon stops"
 
 
-@pytest.mark.long
 def test_a_script_started_by_hand_trains_on_without_its_daemon_and_attaches_again(tmp_path):
     with local_peer("a", tmp_path / "a") as one:
         one.call("job.submit", job=job(checkpoint_every=5))
@@ -75,7 +72,6 @@ def test_a_script_started_by_hand_trains_on_without_its_daemon_and_attaches_agai
             script.wait()
 
 
-@pytest.mark.long
 def test_a_script_that_fails_before_its_first_turn_is_not_started_again(tmp_path):
     train = ["--train", shell.join([sys.executable, "-c", "import no_such_module"])]
     with local_peer("a", tmp_path / "a", train) as one:
@@ -88,7 +84,6 @@ def test_a_script_that_fails_before_its_first_turn_is_not_started_again(tmp_path
         wait_until(lambda: len(one.events("script.ended")) == 2, LIMIT_S, "it is tried again")
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.posix("SIGTERM")
 def test_gossipd_run_ends_with_its_script_and_takes_the_daemon_along(tmp_path):
@@ -112,7 +107,6 @@ def test_gossipd_run_ends_with_its_script_and_takes_the_daemon_along(tmp_path):
         run.wait()
 
 
-@pytest.mark.long
 def test_gossipd_run_trains_a_job_to_its_end_and_stops_its_daemon(tmp_path):
     job_file = tmp_path / "job.toml"
     job_file.write_text('[model]\nname = "script"\n[training]\nrounds = 3\n')

@@ -22,7 +22,6 @@ from gossipd.system import channels
 from gossipd.system.passed_memory import new_memory
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.xdist_group("shared average"),
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux passes memory"),
 ]

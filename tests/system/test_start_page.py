@@ -92,7 +92,6 @@ def sections():
         yield heading, steps(part)
 
 
-@pytest.mark.long
 @pytest.mark.alone  # it has a time limit, and compare runs at the lowest priority
 def test_three_owners_who_follow_the_page_train_together_within_three_minutes():
     with ExitStack() as stack:

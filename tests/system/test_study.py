@@ -18,8 +18,6 @@ from tests.releases.programs import source_of
 from tests.system.conftest import JOB
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
 LIMIT_S = 15.0
 ROWS = {"North": 150, "South": 110, "Lake": 90, "East": 70, "West": 130}
 

@@ -7,13 +7,11 @@ from docs.programs import surface
 from docs.programs.answers import from_answers
 
 
-@pytest.mark.long
 def test_real_answers_have_all_released_keys():
     results = {line for line in surface.released() if line.startswith(surface.RESULT)}
     assert "\n".join(surface.problems(from_answers(), results)) == ""
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("short_drafts")
 @pytest.mark.filterwarnings("ignore")  # those of transformers
 def test_the_other_methods_have_real_answers_too():

@@ -5,8 +5,6 @@ import re
 import subprocess
 import sys
 
-import pytest
-
 from benchmarks.tables.variants import Style, ward, written
 from tests.system.waiting import wait_until
 
@@ -39,7 +37,6 @@ def mixed(peer):
     return peer.call("train.status")["mixed"]
 
 
-@pytest.mark.long
 def test_tables_of_other_forms_train_together_and_others_say_why_not(network):
     rows = ward()
     north = founded(network, rows[:150])
@@ -74,7 +71,6 @@ def test_tables_of_other_forms_train_together_and_others_say_why_not(network):
     assert not re.search(r"(?<![\w.])73800(?!\w)", str(north.call("train.status")))
 
 
-@pytest.mark.long
 def test_plain_tables_with_other_columns_are_not_mixed(network):
     rows = [{"age": n % 90, "sodium": 130 + n % 9, "sick": n % 2} for n in range(60)]
     others = [{"height": 150 + n % 40, "lactate": n % 5, "sick": n % 2} for n in range(60)]
@@ -103,7 +99,6 @@ def test_plain_tables_with_other_columns_are_not_mixed(network):
     assert not mixed(other)
 
 
-@pytest.mark.long
 def test_a_table_with_thousands_of_columns(network):
     """What its columns mean does not fit into the job's message."""
     draw = random.Random(3)
@@ -118,7 +113,6 @@ def test_a_table_with_thousands_of_columns(network):
     assert south.call("job.show")["job"]["data"]["columns"] == {}
 
 
-@pytest.mark.long
 def test_owners_agree_on_one_scale(network):
     rows = sorted(ward(500), key=lambda row: row["age"])
     north = founded(network, rows[:250])

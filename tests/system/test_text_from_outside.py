@@ -3,7 +3,6 @@
 import sys
 from contextlib import asynccontextmanager
 
-import pytest
 import trio
 
 from cli.local.daemons import local_peer
@@ -54,7 +53,6 @@ async def linked(peer):
         await socket.close(f"closed{HOSTILE}")
 
 
-@pytest.mark.long
 @on_trio()
 async def test_a_hostile_peer_writes_neither_on_the_terminal_nor_in_the_log(tmp_path_factory):
     folder = tmp_path_factory.mktemp("t")

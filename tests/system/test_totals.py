@@ -16,8 +16,6 @@ from tests.system.documents import ROOT
 from tests.system.test_study import ROWS, Year
 from tests.system.waiting import wait_until
 
-pytestmark = pytest.mark.long
-
 SITES = ("North", "South", "Lake")
 GOSSIPD = [sys.executable, "-m", "cli.gossipd"]
 LIMIT_S = 90.0

@@ -30,7 +30,6 @@ def wait_for_round(peer, number):
     wait_until(there, START_S, f"round {number} of {peer.name}")
 
 
-@pytest.mark.long
 def test_a_killed_learner_comes_back_from_its_checkpoint_and_the_overlay_never_notices(network):
     first = network.start("a", "--job", str(network.job()))
     second = network.start("b")
@@ -63,7 +62,6 @@ min_peers = 5
 """
 
 
-@pytest.mark.long
 def test_all_have_one_model_also_if_one_is_killed_in_the_merge(network):
     job = network.folder / "merged.toml"
     job.write_text(MERGED.format(hidden=40_000))  # a message of 12 MB: the merge takes a second
@@ -81,7 +79,6 @@ def test_all_have_one_model_also_if_one_is_killed_in_the_merge(network):
     assert distance_of_exports(paths) < 1e-5
 
 
-@pytest.mark.long
 def test_a_newcomer_starts_from_its_neighbours_and_a_restarted_daemon_goes_on(network):
     first = network.start("a", "--job", str(network.job()))
     wait_for_round(first, 30)
@@ -108,7 +105,6 @@ def fill(path):
             file.write(bytes(4096))
 
 
-@pytest.mark.long
 def test_a_full_disk_costs_a_checkpoint_and_not_the_training(network, tmp_path):
     small = network.folder / "a"
     small.mkdir()
@@ -133,7 +129,6 @@ def test_a_full_disk_costs_a_checkpoint_and_not_the_training(network, tmp_path):
         subprocess.run(["umount", str(small)], check=True, capture_output=True)
 
 
-@pytest.mark.long
 def test_a_job_that_cannot_run_says_what_is_wrong_and_a_better_one_replaces_it(network):
     peer = network.start("a")
     with pytest.raises(ControlError, match="did you mean 'rounds'"):
@@ -145,7 +140,6 @@ def test_a_job_that_cannot_run_says_what_is_wrong_and_a_better_one_replaces_it(n
     wait_until(lambda: train(peer)["state"] == "finished", START_S, "the better job is done")
 
 
-@pytest.mark.long
 def test_foreign_clients_call_every_read_only_method(network):
     peer = network.start("a", "--job", str(network.job()))
     wait_for_round(peer, 5)

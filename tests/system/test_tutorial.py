@@ -10,7 +10,6 @@ from tests.system.browser import browser
 PUBLISHED = "hazard ratio 0.93, 95 % confidence interval 0.63 to 1.37"
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("short_drafts")
 @pytest.mark.xdist_group("tutorial")  # so that it begins early, and no worker waits for its end
 def test_the_page_and_the_report_have_the_published_result(tmp_path_factory):

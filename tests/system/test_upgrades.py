@@ -16,8 +16,6 @@ from tests.system.waiting import wait_until
 
 NEW, START_S, ALONE_S = "", 40, 1.0
 
-pytestmark = pytest.mark.long
-
 
 @pytest.fixture
 def before():

@@ -1,12 +1,8 @@
 """On the page, a site declines without data, another is added, withdraws and returns."""
 
-import pytest
-
 from tests.system.browser import browser
 from tests.system.owner import owner
 from tests.system.test_study_in_browser import check, patients, table
-
-pytestmark = pytest.mark.long
 
 
 def see_state(founder, site, state):

@@ -1,4 +1,4 @@
-"""The installer's whole life under Wine. Build it first: `make installer test-windows`."""
+"""The installer's whole life under Wine. Build it first: `make installer test-wine`."""
 
 import json
 import re
@@ -19,7 +19,6 @@ INSTALLER = ROOT / "dist" / f"gossipd-{VERSION}-setup.exe"
 EXTRAS = "opacus, pydicom, pyreadstat, timm, transformers"
 
 pytestmark = [
-    pytest.mark.long,
     needs_wine,
     pytest.mark.skipif(not INSTALLER.exists(), reason="see: make installer"),
 ]

@@ -15,7 +15,7 @@ from gossipd.launch import module_command
 from tests.system.waiting import wait_until
 from tests.windows.wine import DRIVE, LIMIT_S, WINE, needs_wine, python, start
 
-pytestmark = [pytest.mark.long, needs_wine]
+pytestmark = needs_wine
 
 PATIENT = ["--profile", "wan", "--threads", "1"]
 ROUNDS = 30  # so the run goes on for long after the fifth, in which a site is killed
@@ -95,7 +95,7 @@ def bits(tensors):
 
 # After the study, which takes as long as both: the other worker of xdist gets them.
 def test_the_seam_keeps_its_contracts():
-    tests = ["-m", "long or not long", "-p", "no:cacheprovider", "tests/gossipd/system"]
+    tests = ["-p", "no:cacheprovider", "tests/gossipd/system"]
     assert " passed" in python("-m", "pytest", *tests, folder=DRIVE / "gossipd")
 
 

@@ -1,4 +1,4 @@
-"""Runs Windows' programs in the Wine that `make test-windows` sets up."""
+"""Runs Windows' programs in the Wine that `make test-wine` sets up."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ DRIVE = WINE / "prefix" / "drive_c"
 LIMIT_S = 300.0
 OUTPUT_BYTES = 1 << 20  # it waits in a pipe, because Python under Wine cannot write to a Linux file
 
-needs_wine = pytest.mark.skipif(not (WINE / "python").exists(), reason="see: make test-windows")
+needs_wine = pytest.mark.skipif(not (WINE / "python").exists(), reason="see: make test-wine")
 
 
 @contextmanager

@@ -27,7 +27,6 @@ def test_dot_of_a_one_way_graph_has_arrows(topology_answer):
     assert text.count(" -> ") == 2
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("directed", [False, True])
 def test_a_picture_is_drawn(topology_answer, tmp_path, directed):
     pytest.importorskip("matplotlib")
@@ -35,7 +34,6 @@ def test_a_picture_is_drawn(topology_answer, tmp_path, directed):
     assert (tmp_path / "graph.png").read_bytes().startswith(b"\x89PNG")
 
 
-@pytest.mark.long
 def test_a_picture_that_cannot_be_written_says_so(topology_answer, tmp_path):
     pytest.importorskip("matplotlib")
     with pytest.raises(ControlError, match="cannot write") as caught:

@@ -69,7 +69,6 @@ def test_all_rounds_are_fetched_page_by_page(monkeypatch):
     assert all_rounds(None, since=7) == stored[6:]
 
 
-@pytest.mark.long
 def test_tensorboard_reads_what_was_written(tmp_path):
     pytest.importorskip("tensorboard")
     from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
@@ -111,7 +110,6 @@ def test_names_that_mlflow_would_take_for_one_stay_different(names):
     assert written["IoU_5" if "IoU_5" in names else "x" * MAX_NAME] in names
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_windows", [False, True])
 def test_mlflow_accepts_every_name(is_windows, monkeypatch):
     validation = pytest.importorskip("mlflow.utils.validation")
@@ -124,7 +122,6 @@ def test_mlflow_accepts_every_name(is_windows, monkeypatch):
         assert not any(part.endswith((" ", ".")) for part in written.split("/"))
 
 
-@pytest.mark.long
 def test_mlflow_keeps_the_rounds_and_the_job(tmp_path, monkeypatch):
     mlflow = pytest.importorskip("mlflow")
     monkeypatch.setenv("MLFLOW_TRACKING_URI", tmp_path.as_uri())
@@ -151,7 +148,6 @@ def test_mlflow_keeps_the_rounds_and_the_job(tmp_path, monkeypatch):
     }
 
 
-@pytest.mark.long
 def test_what_mlflow_refuses_is_an_error_that_the_command_reports(tmp_path, monkeypatch):
     pytest.importorskip("mlflow")
     monkeypatch.setenv("MLFLOW_TRACKING_URI", "nonsense://x")

@@ -115,7 +115,6 @@ def test_deleted_runs_are_named_by_their_numbers():
     assert text.startswith("deleted the checkpoints of runs 1 to 3, 7, f: 2.0 kB freed")
 
 
-@pytest.mark.long
 def test_runs_are_drawn_with_their_labels_as_plain_text(tmp_path):
     pytest.importorskip("matplotlib")
     rounds = [{"round": n, "at": 0, "loss": 1 / n, "reported": {"$dice_$": n}} for n in (1, 2)]
@@ -130,7 +129,6 @@ def test_runs_are_drawn_with_their_labels_as_plain_text(tmp_path):
         metric_plot.draw(histories, ["iou"])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "metrics"), [(2, 1), (metric_plot.MAX_RUNS, 30)])
 def test_a_large_config_leaves_the_picture_its_ordinary_size(count, metrics):
     pytest.importorskip("matplotlib")

@@ -48,7 +48,6 @@ def launch(folder, script):
     return subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True)
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize("send", ["kill", "killpg"])
 def test_a_signal_arrives_once(tmp_path, send):
@@ -62,7 +61,6 @@ def test_a_signal_arrives_once(tmp_path, send):
         assert launcher.wait(60) == 11
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize("send", ["kill", "killpg"])
 def test_a_killed_launcher_takes_all_processes_of_its_script_along(tmp_path, send):
@@ -81,7 +79,6 @@ def test_a_signal_that_a_batch_file_repeats_counts_once():
     assert signals == [signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, signal.SIGINT]
 
 
-@pytest.mark.long
 def test_a_script_without_a_handler_dies_of_the_signal(tmp_path):
     with launch(tmp_path, "import time; print(flush=True); time.sleep(60)") as launcher:
         launcher.stdout.readline()
@@ -100,7 +97,6 @@ def test_under_nohup_a_hangup_stays_ignored():
     assert signals == [signal.SIGUSR1]
 
 
-@pytest.mark.long
 def test_torchrun_gives_its_workers_two_minutes_and_paths_are_absolute(tmp_path, monkeypatch):
     from torch.distributed import run
 

@@ -190,7 +190,6 @@ def test_models_are_exported_by_name(world, tmp_path):
     assert not (tmp_path / "run").exists()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("predicts", [True, False])
 def test_a_picture_is_drawn(world, tmp_path, predicts):
     pytest.importorskip("matplotlib")

@@ -41,7 +41,6 @@ async def watched(nursery, peer, **settings):
     nursery.start_soon(call_owner, peer.node)
 
 
-@pytest.mark.long
 async def test_an_owner_is_called_once_for_each_thing_that_lasts(
     peers, small_job, calls, seldom_heartbeats
 ):
@@ -67,7 +66,6 @@ async def test_an_owner_is_called_once_for_each_thing_that_lasts(
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.long
 async def test_only_chosen_occasions_and_nothing_short(peers, small_job, calls):
     async with trio.open_nursery() as nursery, peers() as start:
         founder = await start("founder", work_s=20)

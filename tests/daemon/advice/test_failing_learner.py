@@ -47,7 +47,6 @@ def ends(peer):
     return len(peer.saw("learner.died") + peer.saw("train.retry"))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "error", "since", "work_s", "remedy"),
     [
@@ -87,7 +86,6 @@ async def test_the_owner_is_told_all_the_time_until_the_learner_has_recovered(
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.long
 async def test_single_deaths_with_recoveries_between_them_are_no_problem(peers, job):
     async with peers() as start:
         one = await start("a", job=training(job, checkpoint_every=1), work_s=10)

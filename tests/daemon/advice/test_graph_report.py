@@ -32,8 +32,6 @@ def test_a_peer_outside_the_graph_has_no_weights():
     assert (report["weights"], report["self_weight"]) == ({}, None)
 
 
-@pytest.mark.long
-@pytest.mark.process
 async def test_the_separate_process_returns_the_same(tmp_path, monkeypatch):
     (tmp_path / "daemon.py").write_text("raise RuntimeError('code of the folder that it is in')")
     monkeypatch.chdir(tmp_path)

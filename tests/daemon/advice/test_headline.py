@@ -113,7 +113,6 @@ async def test_the_doctor_names_the_port_and_who_can_reach_it(peers):
         assert "gossipctl invite --remote" in port.remedy
 
 
-@pytest.mark.long
 async def test_a_peer_without_links_says_since_when_it_is_cut_off(peers, small_job):
     training = dataclasses.replace(small_job.training, rounds=100_000)
     async with peers() as start:

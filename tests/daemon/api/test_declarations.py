@@ -164,8 +164,6 @@ async def test_the_check_sees_a_peers_answers_and_events(peers, violations, monk
     }
 
 
-@pytest.mark.long
-@pytest.mark.process
 def test_the_check_sees_what_a_real_daemons_client_gets(tmp_path, violations, monkeypatch):
     monkeypatch.delitem(keys_of("PrivacyReset"), "taken")
     monkeypatch.delitem(published()["x-events"], "privacy.reset")

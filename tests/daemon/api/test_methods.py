@@ -60,7 +60,6 @@ async def test_a_failed_import_returns_the_reason(error, code, data):
 # The mixing graph.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("count", "robust", "shown"),
     [

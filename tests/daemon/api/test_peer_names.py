@@ -51,7 +51,6 @@ async def test_a_name_of_two_machines_excludes_neither_until_one_is_revoked(peer
         assert await ann.call("train.block", peer="bob") == {"peer": new.id, "blocked": True}
 
 
-@pytest.mark.long
 async def test_average_takes_the_live_one_of_two_machines_with_one_name(peers):
     async with peers(certified=True) as start:
         ann, _, new = await with_bob_set_up_anew(start)
@@ -64,7 +63,6 @@ async def test_average_takes_the_live_one_of_two_machines_with_one_name(peers):
         assert (error.why, error.peers) == ("invalid", sorted([new.id[:8], third.id[:8]]))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("named_in", ["first job", "added job", "ticket"])
 async def test_a_site_without_a_member_is_not_a_member_that_has_its_name(
     peers, small_job, named_in
@@ -100,7 +98,6 @@ async def test_a_sites_member_can_be_revoked_before_its_record_is_known(peers):
         assert (await north.call("network.revoke", peer="Lake"))["revoked"] == "k" * 52
 
 
-@pytest.mark.long
 async def test_without_certificates_a_site_is_the_member_with_its_name(peers, small_job):
     async with peers() as start:
         north, lake = await start("North"), await start("Lake")

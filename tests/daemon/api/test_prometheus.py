@@ -146,7 +146,6 @@ def test_a_resting_job_keeps_its_series_and_has_its_time_when_all_rest(node):
     assert with_two_jobs(node, ("finished", 90), ("finished", 60))[name] == "60.0"
 
 
-@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
 @pytest.mark.parametrize(
     "commit", ["0396abb", "f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7", TODAY]

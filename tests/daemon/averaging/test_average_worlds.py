@@ -10,10 +10,9 @@ from tests.daemon.averaging.callers import average, last_mean, members, together
 from tests.daemon.worlds import seeds
 
 TIMEOUT_S = 25
-SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in seeds(6, first=4))]
+SEEDS = seeds(10)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_each_call_gets_the_true_mean_of_its_peers_or_an_error_in_time(peers, seed):
     rng = random.Random(seed)
@@ -80,10 +79,9 @@ async def test_each_call_gets_the_true_mean_of_its_peers_or_an_error_in_time(pee
 
 
 MEANS = 8
-LOOP_SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in seeds(5, first=1))]
+LOOP_SEEDS = seeds(6)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", LOOP_SEEDS)
 async def test_loops_with_restarts_share_each_mean_and_end_together(peers, seed):
     """Each program trains from its last mean, and catches up when it is late or has restarted."""

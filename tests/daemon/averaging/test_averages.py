@@ -37,7 +37,6 @@ def state_dict(seed):
     return {**tensors, "steps": torch.tensor(100_000 + seed), "empty": torch.zeros(0, 2)}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("masked", [False, True])
 async def test_all_get_the_same_bits_of_the_weighted_mean_in_each_type(peers, masked):
     given = [state_dict(seed) for seed in range(3)]
@@ -71,7 +70,6 @@ async def test_small_numbers_keep_their_precision_beside_large_ones(peers):
     assert torch.equal(mean.value, x)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("numbers", [[0.01, 0.5, -1e9], [7, 2**40], [1e30]])
 async def test_what_a_masked_sum_would_round_away_is_refused(peers, numbers):
     async with peers() as start:
@@ -102,7 +100,6 @@ async def test_masked_shares_do_not_show_the_tensor(peers):
     assert [len(set(share)) for share in shares] == [256, 256]
 
 
-@pytest.mark.long
 async def test_a_caller_within_the_grace_is_in_and_a_later_one_is_told(peers):
     async with peers() as start:
         a, b, c, d = await members(start, "abcd")
@@ -118,7 +115,6 @@ async def test_a_caller_within_the_grace_is_in_and_a_later_one_is_told(peers):
         assert [len(mean.peers) for mean in again] == [4] * 4
 
 
-@pytest.mark.long
 async def test_the_grace_begins_anew_with_a_new_quorum_and_leaves_time_for_the_sum(peers):
     async with peers() as start:
         a, b, c, d = await members(start, "abcd")
@@ -133,7 +129,6 @@ async def test_the_grace_begins_anew_with_a_new_quorum_and_leaves_time_for_the_s
         assert (mean.why, mean.peers) == (None, ["a", "c"])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("ahead", [0, 1])
 async def test_peers_without_learners_get_over_a_lost_link(peers, ahead):
     cuts = []
@@ -174,7 +169,6 @@ async def test_a_failed_call_frees_its_tensor_without_the_garbage_collector(
         assert [lease() for lease in leases] == [None]
 
 
-@pytest.mark.long
 async def test_a_loop_with_one_key_stays_in_step_and_within_the_rate_limit(peers, monkeypatch):
     monkeypatch.setattr(averages, "BURST_S", 0)
 
@@ -200,7 +194,6 @@ async def test_keys_do_not_mix_and_open_calls_are_limited(peers):
     assert (same.why, fifth.why) == ("busy", "busy")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("masked", [False, True])
 async def test_a_crash_costs_a_retry_unless_the_sum_is_masked(peers, masked):
     async def crash(*_):
@@ -245,7 +238,6 @@ async def test_a_client_that_has_gone_is_not_in_the_mean(peers):
     assert (mean.peers, mean.value[0]) == (["b", "c"], 2)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("x", "parameters", "words"),
     [
@@ -296,7 +288,6 @@ async def test_a_timeout_during_the_transfer_names_the_slow_member(peers):
     assert "within 3 s: the data of b have not arrived" in error.message
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("how", ["peers", "block"])
 async def test_a_member_that_is_not_admitted_gets_nothing(peers, how):
     async with peers() as start:
@@ -322,7 +313,6 @@ async def test_the_weight_zero_follows_and_one_member_may_be_enough(peers):
         assert (alone.peers, alone.value[0]) == (["a"], 7)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "parameters", "why", "words"),
     [
@@ -389,7 +379,6 @@ async def test_the_process_is_replaced_and_ends_with_the_notice_when_idle(peers,
         await a.until(lambda: not a.catalogue.notices.own(AVERAGES.name).text)
 
 
-@pytest.mark.long
 async def test_sixteen_of_a_larger_network_link_up_and_a_further_one_is_told(peers):
     async with peers() as start:
         start.network.one_way_s = 0.03

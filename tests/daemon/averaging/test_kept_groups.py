@@ -31,7 +31,6 @@ async def all_average(group, **parameters):
     return await together(*(average(peer, n, **parameters) for n, peer in enumerate(group)))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("masking", [{}, {"masked": True, "peers": ABC}], ids=["plain", "masked"])
 @pytest.mark.parametrize("lag_s", [0, 1])
 async def test_a_repeated_call_takes_two_notes_a_member_and_two_round_trips(
@@ -55,7 +54,6 @@ async def test_a_repeated_call_takes_two_notes_a_member_and_two_round_trips(
     assert means[2].took_s < 0.21
 
 
-@pytest.mark.long
 async def test_members_that_do_not_call_cost_one_grace_period(peers):
     async with peers() as start:
         a, b, c, _ = await members(start, "abcd")
@@ -67,7 +65,6 @@ async def test_members_that_do_not_call_cost_one_grace_period(peers):
     assert (mean.number, mean.peers) == (5, ["a", "b"])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("one_way_s", [0, 0.05])
 async def test_a_newcomer_gets_into_a_tight_loop(peers, one_way_s):
     async def loop(peer, *, after_s=0):
@@ -88,7 +85,6 @@ async def test_a_newcomer_gets_into_a_tight_loop(peers, one_way_s):
     assert max(mean.took_s for mean in first) < 1
 
 
-@pytest.mark.long
 async def test_two_groups_with_one_key_find_each_other_after_a_cut(peers):
     async with peers() as start:
         group = await members(start, "abcd")
@@ -110,7 +106,6 @@ async def test_two_groups_with_one_key_find_each_other_after_a_cut(peers):
     assert len(set(numbers)) == 1
 
 
-@pytest.mark.long
 async def test_the_kept_group_obeys_each_calls_limits(peers):
     async with peers() as start:
         a, b, c = await members(start, ABC)
@@ -169,7 +164,6 @@ async def test_a_program_with_an_older_checkpoint_is_told_and_can_follow(peers):
     assert (mean.number, mean.value[0]) == (42, 5)
 
 
-@pytest.mark.long
 async def test_a_wrong_number_harms_only_its_caller(peers):
     async with peers() as start:
         a, b, c = await members(start, ABC)
@@ -196,7 +190,6 @@ async def test_a_refused_tensor_leaves_the_others_offers_open(peers):
     assert (mean.why, mean.took_s < 0.1) == (None, True)
 
 
-@pytest.mark.long
 async def test_an_offer_may_overtake_the_end_of_the_first_mean(peers, monkeypatch):
     send = Partners.send
     put, delayed = trio.open_memory_channel(1000)

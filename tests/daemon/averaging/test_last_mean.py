@@ -18,7 +18,6 @@ def actions(peer):
     return [entry["action"] for entry in entries if entry["action"].startswith("average")]
 
 
-@pytest.mark.long
 async def test_a_newcomer_gets_the_last_mean_and_is_in_the_next(peers):
     async with peers() as start:
         a, b, c = await members(start, "abc")
@@ -52,7 +51,6 @@ async def test_an_older_mean_is_never_given_as_the_last(peers):
         assert (await last_mean(a)).value[0] == 3
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("repeats", [1, 2], ids=["agreed", "kept group"])
 @pytest.mark.parametrize(
     ("keeper", "partner", "why"),
@@ -106,7 +104,6 @@ async def test_no_mean_is_given_without_an_entry_in_the_audit_log(peers):
     assert "audit log" in error.message
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "spoil",
     [

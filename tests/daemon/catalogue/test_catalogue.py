@@ -46,7 +46,6 @@ def round_of(peer):
     return 0 if of(peer) is None else of(peer).local.progress.position.round
 
 
-@pytest.mark.long
 async def test_two_jobs_train_beside_each_other(peers):
     async with peers() as start:
         a, b, c = [await begun(start, name) for name in "abc"]
@@ -65,7 +64,6 @@ async def test_two_jobs_train_beside_each_other(peers):
         await a.until(lambda: a.progress.position.round > before + 3)  # the first job goes on
 
 
-@pytest.mark.long
 async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypatch):
     monkeypatch.setattr("daemon.job.training.places.TURN_S", TURN_S)
     async with peers() as start:
@@ -88,7 +86,6 @@ async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypa
         assert training(b) == [False, True]
 
 
-@pytest.mark.long
 async def test_a_crash_in_one_job_costs_the_other_no_round(peers):
     async with peers() as start:
         a, b = [await begun(start, name) for name in "ab"]
@@ -101,7 +98,6 @@ async def test_a_crash_in_one_job_costs_the_other_no_round(peers):
         assert b.progress.health.alone_rounds == a.progress.health.alone_rounds == 0
 
 
-@pytest.mark.long
 async def test_who_leaves_a_job_keeps_its_model_and_can_return(peers):
     async with peers() as start:
         a, b = [await begun(start, name) for name in "ab"]

@@ -147,7 +147,6 @@ def graphs_at_once(monkeypatch):
     monkeypatch.setattr("daemon.api.overlay.run_graph_report", at_once)
 
 
-@pytest.mark.long
 async def test_each_job_is_described_as_if_it_was_the_only_one(peers, tmp_path):
     pytest.importorskip("opacus")
     alone = {}

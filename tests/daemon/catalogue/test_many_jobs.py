@@ -2,7 +2,6 @@
 
 import dataclasses
 
-import pytest
 import trio
 
 from daemon.catalogue import Terms
@@ -16,7 +15,6 @@ def sent(peer):
     return peer.overlay.traffic().control_sent
 
 
-@pytest.mark.long
 async def test_an_idle_peer_sends_nothing_about_twenty_jobs(peers, seldom_heartbeats):
     async with peers() as start:
         everybody = [await start(f"p{n}", learner={"enabled": False}) for n in range(PEERS)]

@@ -42,7 +42,6 @@ async def until(node, condition):
         await node.catalogue.news()
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # of Hypercorn
 async def test_added_jobs_stay_when_their_author_is_revoked(tmp_path_factory, small_job):
     folder = tmp_path_factory.mktemp("r")

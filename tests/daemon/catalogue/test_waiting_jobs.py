@@ -25,7 +25,6 @@ def turn_of_the_first_job(monkeypatch):
     monkeypatch.setattr(Places, "turn", 0)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("job", "reason"), [(NEEDS_TWO, "at least 2"), (STUDY, "waits for b")])
 async def test_a_job_gives_way_until_its_partner_comes(peers, job, reason):
     async with peers() as start:
@@ -49,7 +48,6 @@ async def test_a_paused_job_gives_way_until_it_is_resumed(peers):
         await a.until(lambda: a.progress.state == "training", 2 * GRACE_S)
 
 
-@pytest.mark.long
 async def test_a_job_whose_data_fail_gives_way_until_its_owner_acts(peers):
     async with peers() as start:
         a = await start("a", job=FIRST, work_s=5.0)

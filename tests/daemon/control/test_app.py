@@ -92,7 +92,6 @@ async def test_other_requests_get_an_error_with_the_valid_paths(serving, method,
         assert (await server.http(method, path)).status == status
 
 
-@pytest.mark.long
 async def test_the_size_of_a_body_is_limited(serving):
     async with serving() as server:
         largest = json.dumps(STATUS).encode().ljust(MAX_BODY_BYTES)

@@ -28,7 +28,6 @@ def log(tmp_path):
     return tmp_path / audit.FILE
 
 
-@pytest.mark.long
 async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
     tmp_path, monkeypatch
 ):
@@ -127,7 +126,6 @@ async def test_a_run_is_recorded_although_its_caller_is_cancelled(tmp_path):
     assert [entry["job"] for entry in audit.read(tmp_path)[0]] == ["ward 1-a"]
 
 
-@pytest.mark.long
 def test_a_daemon_writes_its_entries_in_order_and_never_in_the_event_loop(
     tmp_path_factory, monkeypatch
 ):

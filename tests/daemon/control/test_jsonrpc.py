@@ -365,13 +365,11 @@ def test_any_bytes_get_a_valid_answer(body):
     check_responses(trio.run(answer, body, METHODS))
 
 
-@pytest.mark.long
 @given(JSON | NEARLY | st.lists(NEARLY | JSON, max_size=4))
 def test_any_json_gets_a_valid_answer(value):
     check_responses(trio.run(answer, json.dumps(value), METHODS))
 
 
-@pytest.mark.long
 @pytest.mark.cold
 def test_a_slow_checker_of_formats_is_not_loaded_but_stays_importable(tmp_path):
     (tmp_path / "rfc3987_syntax.py").write_text("print('loaded')\nis_valid_syntax = None")

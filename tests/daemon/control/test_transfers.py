@@ -105,7 +105,6 @@ async def error_of(function, *arguments):
     return caught.value
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_tls", [False, True])
 async def test_a_model_goes_out_and_in(served, certificate, is_tls):
     async with served(tls=listener.Tls(*certificate) if is_tls else None) as daemon:

@@ -36,7 +36,6 @@ async def test_a_subscription_that_is_ahead_of_the_daemon_gets_a_gap_and_new_eve
         assert (await read(client))["params"]["kind"] == "member.dead"
 
 
-@pytest.mark.long
 async def test_a_subscription_gets_all_kept_events_however_many(serving):
     async with serving() as server, server.websocket() as client:
         events = [server.events.add(kind) for kind in "abc" * 400]

@@ -10,8 +10,6 @@ import re
 from collections import defaultdict
 from pathlib import Path
 
-import pytest
-
 from daemon.job.state import progress
 
 ROOT = Path(progress.__file__).parents[3]
@@ -71,7 +69,6 @@ def test_each_form_of_a_write_is_seen():
         assert written_fields(source) == {("results", "metrics")}
 
 
-@pytest.mark.long
 def test_each_field_has_one_writing_module():
     writers = defaultdict(set)
     for package in ("daemon", "gossipd_study"):

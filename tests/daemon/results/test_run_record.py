@@ -11,7 +11,6 @@ from daemon.results.run_record import read_record
 from learner.job.settings import Model, Training
 
 
-@pytest.mark.long
 async def test_a_record_has_who_took_part_and_what_was_sent(peers, small_job):
 
     job = dataclasses.replace(small_job, training=Training(rounds=60, local_steps=1, min_peers=2))

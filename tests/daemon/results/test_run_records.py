@@ -48,7 +48,6 @@ async def train_together(pair, job, **options_by_name):
     assert [script.ended().error for script in scripts] == [None, None]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("event", "reason"),
     [
@@ -87,7 +86,6 @@ async def test_a_missing_owner_is_named_and_its_last_model_kept(peers, tmp_path,
         assert kept.sum() == pytest.approx(STEPS * run["last_complete_round"], abs=STEPS)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("gossip", "training"),
     [({"topology": "random-matching"}, {}), ({}, {"mode": "async"})],
@@ -116,7 +114,6 @@ async def test_an_owner_that_is_back_for_a_moment_does_not_replace_the_kept_mode
     assert exports == [5, 20]
 
 
-@pytest.mark.long
 async def test_a_run_that_was_split_stays_incomplete(peers):
     first, *_ = owners = owners_of("abcd", rounds=10, min_peers=2)
     async with peers() as start:
@@ -129,7 +126,6 @@ async def test_a_run_that_was_split_stays_incomplete(peers):
         assert [(await runs_of(owner.peer))[0]["is_complete"] for owner in owners] == [False] * 4
 
 
-@pytest.mark.long
 async def test_a_script_that_dies_before_the_first_round_is_missed(peers):
     a, b, c = owners = owners_of("abc", rounds=3, min_peers=2)
     c._script_returns_at = 1e6
@@ -141,7 +137,6 @@ async def test_a_script_that_dies_before_the_first_round_is_missed(peers):
         assert (await runs_of(a.peer))[0]["missing"].startswith("c took part in none of 3 rounds")
 
 
-@pytest.mark.long
 async def test_an_owner_of_the_run_before_is_missed_until_it_is_blocked(peers):
     async with peers() as start:
         a, b = pair = [await start("a"), await start("b")]
@@ -164,7 +159,6 @@ def with_outputs(records, right):
     return {"evaluate": lambda: {"outputs": outputs, "targets": targets}}
 
 
-@pytest.mark.long
 async def test_scores_are_shared_by_consent_and_within_the_limits(peers):
     async def shared_accuracy(number, records, right):
         job = script_job(number, min_peers=2)
@@ -190,7 +184,6 @@ async def test_scores_are_shared_by_consent_and_within_the_limits(peers):
         assert "scores" in {entry["what"] for entry in (await b.call("privacy.sent"))["sent"]}
 
 
-@pytest.mark.long
 async def test_the_first_report_after_the_end_is_of_the_final_model(peers):
     def report_early(peer, _):
         if peer.round == 1:
@@ -208,7 +201,6 @@ async def test_the_first_report_after_the_end_is_of_the_final_model(peers):
         assert run["earlier_metrics"] == {"other": 1}
 
 
-@pytest.mark.long
 async def test_a_lost_final_checkpoint_is_fetched_from_a_partner_or_refused(peers, tmp_path):
     def lose_final(peer, run):
         """Put the other run's weights there, as if they were an earlier state."""

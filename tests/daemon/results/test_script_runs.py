@@ -85,7 +85,6 @@ def columns(runs, *keys):
     return [tuple(run[key] for key in keys) for run in runs]
 
 
-@pytest.mark.long
 async def test_rows_are_consecutive_and_outlive_their_checkpoints(peers, read, monkeypatch):  # noqa: F811
     async with peers() as start:
         a = await start("a")
@@ -124,7 +123,6 @@ async def test_rows_are_consecutive_and_outlive_their_checkpoints(peers, read, m
         assert (await call("job.show", run=first))["job"]["experiment"]["config"] == {"lr": 0.1}
 
 
-@pytest.mark.long
 async def test_a_run_that_goes_on_as_a_later_version_is_one_row(peers):
     job = script_job(1, "fold0", rounds=6, lr=0.1)
     async with peers() as start:
@@ -151,7 +149,6 @@ async def test_a_run_that_goes_on_as_a_later_version_is_one_row(peers):
         }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("has_script", [False, True])
 async def test_a_finished_runs_figures_never_change(peers, has_script):
     async def figures(peer):
@@ -183,7 +180,6 @@ async def test_a_finished_runs_figures_never_change(peers, has_script):
         assert [await figures(peer) for peer in pair] == before
 
 
-@pytest.mark.long
 async def test_figures_of_another_model_than_the_final_one_are_marked(peers, tmp_path):
     async with peers() as start:
         a = await start("a")
@@ -200,7 +196,6 @@ async def test_figures_of_another_model_than_the_final_one_are_marked(peers, tmp
         assert marked["metrics"] == long["metrics"]
 
 
-@pytest.mark.long
 async def test_the_model_that_the_current_run_will_continue_is_not_old(peers):
     async with peers() as start:
         a = await start("a")
@@ -211,7 +206,6 @@ async def test_the_model_that_the_current_run_will_continue_is_not_old(peers):
         assert columns(await runs_of(a), "row", "is_current") == [(1, False), (None, True)]
 
 
-@pytest.mark.long
 async def test_the_runs_of_a_release_without_a_table_get_rows(peers, read):  # noqa: F811
     async with peers() as start:
         a = await start("a")
@@ -234,7 +228,6 @@ async def test_the_runs_of_a_release_without_a_table_get_rows(peers, read):  # n
         assert columns(await runs_of(a), *keys) == columns(runs, *keys)
 
 
-@pytest.mark.long
 @pytest.mark.study
 async def test_an_earlier_run_of_a_built_in_model_stays_in_the_list(peers, small_job):
     async with peers() as start:
@@ -247,7 +240,6 @@ async def test_an_earlier_run_of_a_built_in_model_stays_in_the_list(peers, small
         assert ("row" in first, second["row"]) == (False, 1)
 
 
-@pytest.mark.long
 async def test_the_commands_take_numbers_and_names_without_a_daemon(
     peers, tmp_path, monkeypatch, capsys
 ):

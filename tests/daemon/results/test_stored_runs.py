@@ -55,7 +55,6 @@ def two_jobs(peers, small_job):
     return start
 
 
-@pytest.mark.long
 async def test_an_earlier_runs_model_and_metrics_are_there_while_another_job_trains(
     two_jobs, tmp_path
 ):
@@ -85,7 +84,6 @@ async def test_an_earlier_runs_job_is_shown(two_jobs, small_job):
         assert await call("job.show", run=current["run"]) == current
 
 
-@pytest.mark.long
 async def test_the_current_model_is_there_while_training_is_stopped(two_jobs, tmp_path):
     async with two_jobs() as (a, call, _, _model):
         await a.job.stop(True)
@@ -96,7 +94,6 @@ async def test_the_current_model_is_there_while_training_is_stopped(two_jobs, tm
         assert (await call("model.evaluate"))["round"] == a.progress.checkpoint.round
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "method", ["metrics.get", "job.show", "model.evaluate", "model.export", "model.export best"]
 )
@@ -112,7 +109,6 @@ async def test_an_unknown_run_is_refused_with_the_command_that_lists_them(
             assert caught.value.code == Code.UNKNOWN_RUN
 
 
-@pytest.mark.long
 async def test_code_that_the_owner_has_taken_back_does_not_run_for_an_evaluation(peers, small_job):
     own = "learner.model.networks:linear"
     async with peers() as begin:

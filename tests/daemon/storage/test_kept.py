@@ -189,7 +189,6 @@ def test_a_conversion_that_is_killed_at_any_step_loses_nothing(folder, update):
     assert tree(folder)[1] == "converted"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("step", range(20))
 def test_going_back_can_be_killed_and_repeated(folder, update, step):
     before = tree(folder)

@@ -71,7 +71,6 @@ def use(store):
     store.add_rounds([Round(time.time(), "2-y", 1, {})])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("kind", "every"), [("zeros", 1), ("noise", 4), ("sector", 3)])
 def test_one_damaged_page_costs_no_other_page(tmp_path, written, kind, every, monkeypatch):
     monkeypatch.setattr(rescue.os, "fsync", lambda descriptor: None)

@@ -280,7 +280,6 @@ def on_disk(folder):
     return sum(path.stat().st_size for path in folder.glob("state.db*"))
 
 
-@pytest.mark.long
 def test_the_database_stays_within_its_limit_however_large_the_rounds_are(tmp_path, small):
     store, largest = Store(tmp_path / "state.db"), 0
     store._db.execute("PRAGMA wal_autocheckpoint = 50")

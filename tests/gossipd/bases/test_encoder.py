@@ -16,8 +16,6 @@ from gossipd.bases.storage import find
 from tests import tiny_bases
 from tests.gossipd.bases.test_contents import written
 
-pytestmark = pytest.mark.long
-
 TEXTS = ["a cat", "", "x " * 100, "two dogs and 1 cat"]
 NOISE = numpy.random.default_rng(0).integers(256, size=(10, 40, 60, 3), dtype=numpy.uint8)
 PICTURES = [*map(Image.fromarray, NOISE), Image.fromarray(NOISE[0]).convert("L")]

@@ -9,8 +9,6 @@ from gossipd.bases import hub
 from gossipd.bases.pin import BaseError
 from gossipd.bases.pinning import pin
 
-pytestmark = pytest.mark.long
-
 
 @pytest.fixture
 def server(monkeypatch):

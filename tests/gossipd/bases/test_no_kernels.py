@@ -15,8 +15,6 @@ from gossipd.bases.encoder import Encoder
 from gossipd.bases.pin import LIBRARIES, BaseError
 from tests import tiny_bases
 
-pytestmark = pytest.mark.long
-
 MAKERS = {"timm": [tiny_bases.of_timm], "transformers": [tiny_bases.of_vit, tiny_bases.of_bert]}
 
 

@@ -7,8 +7,6 @@ import pytest
 
 from gossipd.bases import libraries
 
-pytestmark = pytest.mark.long
-
 NO_HUB = 77
 # In a process of its own, because the hub's client reads its settings only once.
 PROGRAM = f"""

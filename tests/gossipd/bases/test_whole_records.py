@@ -14,8 +14,6 @@ from learner.data.account import Account
 from learner.data.tables.files.cells import of_texts
 from tests import tiny_bases
 
-pytestmark = pytest.mark.long
-
 
 def cropping_vit(folder):
     """Its processor is saved as transformers 5 saves that of CLIP."""

@@ -54,7 +54,6 @@ def test_what_a_script_names_is_compared_as_words(value, words):
     assert facts({}, x=value) == {"x": words}
 
 
-@pytest.mark.long
 def test_long_lists_are_compared_by_a_digest():
     vocabulary = {f"word{number}": number for number in range(50_000)}
     (word,) = facts({}, tokenizer=vocabulary)["tokenizer"]
@@ -68,7 +67,6 @@ def test_an_object_cannot_be_compared():
         facts({}, tokenizer=object())
 
 
-@pytest.mark.long
 def test_a_script_that_replaces_another_has_to_agree_with_it(learner, training, folder):
     """Also after a restart of the learner."""
 

@@ -347,7 +347,6 @@ def test_too_little_memory_is_a_reason_unless_the_script_has_its_share_already(m
     assert reasons[1:] == ["", ""]
 
 
-@pytest.mark.long
 def test_several_processes_correct_as_one():
     script = Path(__file__).with_name("corrected_processes.py")
     command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2"]

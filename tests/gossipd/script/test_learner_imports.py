@@ -41,7 +41,6 @@ print(*sys.modules)
 """
 
 
-@pytest.mark.long
 @pytest.mark.cold
 def test_the_learner_of_a_script_loads_no_reader_of_tables_or_pictures(folder):
     run = subprocess.run(

@@ -85,7 +85,6 @@ def test_precisions_agree_or_are_named():
     )
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 def test_peft_classifiers(tmp_path):
     torchvision()

@@ -14,8 +14,6 @@ from gossipd.script.ranks import Ranks
 from gossipd.script.recovery import Recovery
 from gossipd.script.unfreezing import TrainedModel
 
-pytestmark = pytest.mark.long
-
 ADAPTIVE = [
     *(f"torchao.optim.{name}" for name in ("AdamW8bit", "AdamW4bit", "AdamWFp8")),
     *(f"bitsandbytes.optim.{name}" for name in ("AdamW8bit", "AdamW32bit", "AdEMAMix8bit")),

@@ -54,7 +54,6 @@ def test_all_peers_share_one_group_which_ends_with_the_default_one():
         assert group() is None
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("ranks")
 @pytest.mark.posix("PyTorch has no HashStore on Windows")
 def test_a_single_process_may_shard_its_model():
@@ -68,7 +67,6 @@ def test_a_single_process_may_shard_its_model():
     assert written.tolist() == [1, 1, 1]
 
 
-@pytest.mark.long
 @pytest.mark.posix("the script forks")
 @pytest.mark.skipif(torch.__version__ < "2.7", reason="FSDP2 does not run on the CPU")
 def test_every_process_gets_the_weights_or_all_refuse(tmp_path):

@@ -63,14 +63,12 @@ def test_an_unreadable_tensor_is_compared_by_its_bytes_and_not_exchanged():
         exchanged({"w": model.table})
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize(("way", "error"), [("trained int8", 3 / 127), ("int8 products", 0)])
 def test_torchao_weights_take_the_joint_values(way, error):
     torch.testing.assert_close(*exchanged(WAYS[way]().model), rtol=0, atol=error)
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("way", ["torchao AdamW8bit", "bitsandbytes AdamW8bit"])
 def test_quantized_momentum_shows_that_a_script_has_trained(monkeypatch, way):

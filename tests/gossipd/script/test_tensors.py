@@ -42,7 +42,6 @@ def test_tensors_keep_the_names_of_the_users_own_model():
     assert names(both) == [f"{number}.{name}" for number in range(2) for name in own]
 
 
-@pytest.mark.long
 def test_wrapped_layers_have_the_names_of_the_layers():
     plain = nn.Sequential(nn.Linear(2, 2), nn.BatchNorm1d(2))
     wrapped = nn.Sequential(torch.compile(checkpoint_wrapper(plain[0]), backend="eager"), plain[1])

@@ -103,7 +103,6 @@ def test_declared_statistics_may_differ_when_a_script_attaches_again(said, train
     assert training(lambda: gossipd.attach(model, **options)).ended().reason == "enough"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_given", [True, False])
 @pytest.mark.parametrize("way", ["undeclared", "personal", "module", "parameters"])
 def test_weights_of_a_loss_that_contains_the_model(said, learner, way, is_given):
@@ -129,7 +128,6 @@ def test_a_fit_that_builds_the_module_anew_is_reported(said):
     assert said(model, fit, optimizer).count("SGD trains another copy of the attached model") == 2
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["large", "attribute", "mask", "minimum", "unsaved"])
 def test_one_value_that_changes_in_the_last_round_is_reported(said, name):
     optimizer = sgd(model := nn.Linear(2, 2))

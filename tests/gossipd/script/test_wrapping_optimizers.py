@@ -78,7 +78,7 @@ def sent_in_rounds(learner, script, rounds=2):
     return [sent.item() for _, sent in found]
 
 
-@pytest.mark.parametrize("wrap", [Lookahead, pytest.param(timm_lookahead, marks=pytest.mark.long)])
+@pytest.mark.parametrize("wrap", [Lookahead, timm_lookahead])
 def test_lookahead_is_exchanged_after_its_own_step_and_does_not_undo_that(learner, training, wrap):
     model = model_at(101)
     optimizer = wrap(SGD(model.parameters(), lr=1))
@@ -164,7 +164,6 @@ def test_a_schedule_free_optimizer_ends_with_the_model_of_the_network(learner, t
     assert (distances, model.weight.item()) == ([7, 6, 5, 4], 24)
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # torch's own use of TorchScript
 def test_zero_redundancy_reports_a_step_when_the_processes_have_the_same_weights():
     from torch.distributed.optim import ZeroRedundancyOptimizer

@@ -38,7 +38,6 @@ def assert_equal(ours: torch.Tensor, theirs: torch.Tensor) -> None:
     assert float((ours - theirs).abs().max()) <= 1e-5 * scale
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("n", "f", "d"), SIZES)
 @pytest.mark.parametrize("name", RULES)
 def test_an_aggregator_equals_byzfls(name, n, f, d):

@@ -113,7 +113,6 @@ FORMULAS = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("small_chunks", [False, True])
 @pytest.mark.parametrize(("n", "f"), [(9, 2), (8, 3), (11, 4), (5, 1)])
 @pytest.mark.parametrize("name", RULES)
@@ -140,7 +139,6 @@ def test_an_aggregator_changes_no_input_and_has_no_state(name):
     assert torch.equal(torch.random.get_rng_state(), state)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("size", [1e30, 3e38])
 @pytest.mark.parametrize("name", RULES)
 def test_huge_rows_give_finite_results(name, size):
@@ -172,7 +170,6 @@ def test_equal_vectors_give_that_vector(name):
     torch.testing.assert_close(answer, expected, rtol=1e-6, atol=1e-6)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(set(AGGREGATORS) - {"MoNNA", "MDA"}))  # MDA's ties
 @settings(max_examples=10, deadline=None)
 @given(order=st.permutations(range(N)))
@@ -183,7 +180,6 @@ def test_the_order_of_the_vectors_does_not_matter(name, order):
     )
 
 
-@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(n=st.integers(1, 9), f=st.integers(0, 4), seed=st.integers(0, 10**6), points=st.booleans())
 def test_mda_finds_the_lexicographically_first_subset_of_least_diameter(n, f, seed, points):
@@ -195,7 +191,6 @@ def test_mda_finds_the_lexicographically_first_subset_of_least_diameter(n, f, se
     torch.testing.assert_close(selecting.MDA(f)(rows), expected)
 
 
-@pytest.mark.long
 @settings(max_examples=40, deadline=None)
 @given(n=st.integers(1, 9), f=st.integers(0, 4), seed=st.integers(0, 10**6))
 def test_smea_finds_the_least_spread(n, f, seed):

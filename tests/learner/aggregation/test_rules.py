@@ -169,7 +169,6 @@ def test_every_rule_has_its_formula_here():
     assert set(FORMULAS) == set(RULES) == {*REWEIGHINGS, "mean", "ios", *BY_COORDINATE}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", RULES)
 @settings(max_examples=40, deadline=None)
 @given(count=st.integers(0, 9), liars=st.integers(1, 6), seed=st.integers(0, 10**6))
@@ -202,7 +201,6 @@ def test_balance_follows_its_parameters(round, gamma, kappa, alpha):
     assert len(counted) > 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", WHOLE)
 @settings(max_examples=20, deadline=None)
 @given(count=st.integers(0, 9), liars=st.integers(1, 6), seed=st.integers(0, 10**6))
@@ -251,7 +249,6 @@ DIRECTIONS = [
 ]  # fmt: skip
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(set(RULES) - {"mean"}))
 @pytest.mark.parametrize("same", [True, False])
 @pytest.mark.parametrize("size", [1e2, 1e6, 1e30, 3e38])

@@ -96,7 +96,6 @@ def both(name, aggregation, search):
     return ours, getattr(ATTACKS, name)(agg=rule(aggregator, RULES), pre_agg_list=chain, **search)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("search", SEARCHES)
 @pytest.mark.parametrize("aggregation", AGGREGATIONS)
 @pytest.mark.parametrize("name", NAMES)
@@ -107,7 +106,6 @@ def test_an_optimal_attack_equals_byzfls(name, aggregation, search):
         assert_equal(ours(honest), theirs(honest.clone()))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("search", SEARCHES)
 @pytest.mark.parametrize("aggregation", PLATEAUS)
 @pytest.mark.parametrize("name", NAMES)

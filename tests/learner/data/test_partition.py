@@ -37,7 +37,6 @@ def asked(kind, parts, labels, data):
             return Partition(kind, parts, data.draw(st.sampled_from([0.001, 0.1, 1, 1e6])))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", RULES)
 @settings(max_examples=25)
 @given(label_lists, st.integers(1, 30), st.integers(0, 2**31 - 1), st.data())

@@ -71,7 +71,6 @@ def test_the_report_of_a_data_set_has_the_kind_and_the_class_names():
     assert str(report(dataset, Partition("none"), 7)).splitlines()[3].split()[:2] == ["1/1", "40"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("classes", "parts"), [(3, 4), (12, 30), (30, 6)])
 def test_a_figure_is_drawn_for_few_and_many_classes(tmp_path, classes, parts):
     labels = torch.arange(400) % classes

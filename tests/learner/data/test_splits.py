@@ -220,7 +220,6 @@ requests = st.integers(1, 6).flatmap(
 )
 
 
-@pytest.mark.long
 @settings(max_examples=60)
 @given(requests)
 def test_allocated_counts_are_the_requested_ones_rounded(request):
@@ -243,7 +242,6 @@ def test_allocated_counts_are_the_requested_ones_rounded(request):
         assert abs(row.sum() - fractions[0] * sum(available)) < 1 + 1e-6
 
 
-@pytest.mark.long
 @settings(max_examples=60)
 @given(requests)
 def test_the_fractions_in_the_advice_work(request):

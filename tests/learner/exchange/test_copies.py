@@ -88,7 +88,6 @@ def either(ready, small_job, request):
     return Peers(ready, job_of(small_job, request.param))
 
 
-@pytest.mark.long
 def test_the_sum_of_all_models_stays_the_same_while_they_approach_each_other(either):
     before, spread = either.total(), float((either.model("a") - either.model("b")).norm())
     for _ in range(80):
@@ -97,7 +96,6 @@ def test_the_sum_of_all_models_stays_the_same_while_they_approach_each_other(eit
     assert float((either.model("a") - either.model("b")).norm()) < 0.1 * spread
 
 
-@pytest.mark.long
 def test_missed_rounds_new_links_and_new_models_preserve_the_sum(either):
     either.play()
     before = either.total()
@@ -141,7 +139,6 @@ def test_a_round_that_is_repeated_does_not_add_changes_twice(three):
     assert torch.equal(three.learners["a"]._session._exchange.copies._theirs["b"][1].values, once)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("what", ["nan", "places", "no copy"])
 def test_invalid_changes_are_left_out_and_the_copy_is_deleted(three, what):
     three.play()

@@ -68,7 +68,6 @@ def test_records_in_another_order_are_not_paired():
     assert found.gain == pytest.approx(1 / 1.02 - 1)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_mean", [False, True])
 def test_flipped_labels_are_named_and_noise_is_not(is_mean):
     assert not any(trial(seed, "noise", is_mean=is_mean).named for seed in range(8))

@@ -70,7 +70,6 @@ def judged(labels, *, gossip=PLAIN, algorithm="dpsgd", rounds=10, samples=500):
     return found
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("gossip", [PLAIN, Gossip(wire="int8"), Gossip(fragments=2)])
 @pytest.mark.parametrize(("labels", "verdict"), [(lambda y, _: y, HELPS), (shuffled, HARMS)])
 def test_right_labels_help_and_wrong_ones_harm(labels, verdict, gossip):
@@ -87,7 +86,6 @@ def test_harm_is_also_found_with_the_default_algorithm():
     assert judged(shuffled, algorithm="qg-dsgdm").verdict == HARMS
 
 
-@pytest.mark.long
 def test_few_samples_or_rounds_say_nothing():
     assert judged(shuffled, samples=3).verdict == UNSURE
     assert judged(shuffled, rounds=2).verdict == UNSURE

@@ -41,7 +41,6 @@ def test_one_percent_of_a_large_model_takes_one_percent_of_the_bytes():
     assert 4 * 11_000_000 / top_k.changes_bytes > 99
 
 
-@pytest.mark.long
 def test_a_copy_reaches_a_message_that_stays_the_same(top_k):
     message, copy = random(), empty()
     for _ in range(3 * VALUES // SENT):

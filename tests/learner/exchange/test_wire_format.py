@@ -51,7 +51,6 @@ def test_values_that_are_not_finite_show_in_every_codec(messages, kind):
     assert [is_finite(message, VALUES) for message in arrived] == [False, False, True]
 
 
-@pytest.mark.long
 def test_int8_rounds_without_bias_and_the_same_at_every_repetition(messages):
     wire = WireFormat.of_model("int8", VALUES, exact=0, seed=1)
 

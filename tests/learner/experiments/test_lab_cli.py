@@ -55,7 +55,6 @@ def call(capsys):
     return run
 
 
-@pytest.mark.long
 def test_an_experiment_prints_its_table_and_writes_its_files(write, call, tmp_path):
     path = write("seeds = [1, 2]", '[grid]\n"optimizer.lr" = [0.05, 0.1]')
     out = tmp_path / "results"
@@ -98,7 +97,6 @@ def test_a_run_that_diverged_is_shown_as_such(write, call):
     assert (result["table"][0]["diverged"], result["table"][0]["test_loss"]) == (1, None)
 
 
-@pytest.mark.long
 def test_a_consensus_job_has_no_accuracies(call, tmp_path):
     path = tmp_path / "values.toml"
     path.write_text(
@@ -145,7 +143,6 @@ def test_an_invalid_number_of_workers_or_threads_is_refused(
     assert words in capsys.readouterr().err
 
 
-@pytest.mark.long
 def test_a_split_is_shown_and_drawn(write, call, tmp_path):
     write()
     job, png = tmp_path / "job.toml", tmp_path / "split.png"
@@ -167,7 +164,6 @@ def test_a_broken_job_is_refused(call, tmp_path):
     assert complaints
 
 
-@pytest.mark.long
 def test_gossipd_lab_runs_this_program(write):
     command = [sys.executable, "-m", "cli.gossipd", "lab", "run", str(write()), "--json"]
     command += ["--workers", "1"]
@@ -228,7 +224,6 @@ def test_all_files_are_checked_before_the_first_runs(queue, call):
     assert last == "nothing has run; correct b.toml, c.toml, d.toml, e.toml, f.toml"
 
 
-@pytest.mark.long
 def test_an_experiment_that_fails_does_not_lose_the_others(queue, call):
     files = queue(a="", b="job.partition.parts = 4000", c="")
     status, text, complaints = call("run", *files, "--quiet")
@@ -260,7 +255,6 @@ def test_an_unexpected_error_ends_only_its_experiment(queue, call, monkeypatch):
     assert "a.toml: BrokenProcessPool: a worker was killed" in complaints
 
 
-@pytest.mark.long
 def test_each_experiment_of_a_queue_has_its_own_plot(queue, call):
     assert call("run", *queue(a="", b=""), "--quiet", "--out", "out")[0] == 0
     assert sorted(path.name for path in Path("out").glob("*.png")) == ["plot-1.png", "plot-2.png"]

@@ -17,7 +17,6 @@ def measured(evaluator, outcome):
     return measure_clients(evaluator, outcome.snapshots[-1])
 
 
-@pytest.mark.long
 def test_curvature_equals_that_of_the_dense_hessian(evaluator, outcome):
     model, (x, y) = outcome.snapshots[-1].local[1], evaluator.samples("peer:1", 100)
 
@@ -35,7 +34,6 @@ def test_curvature_equals_that_of_the_dense_hessian(evaluator, outcome):
     assert found.error < 0.2 * found.value
 
 
-@pytest.mark.long
 def test_every_client_has_every_measure(measured):
     alone = {name for name, values in measured.items() if len(values) == 1}
     assert alone == {"diversity", "barrier of layer 1", "barrier of layer 3"}
@@ -44,7 +42,6 @@ def test_every_client_has_every_measure(measured):
         assert all(map(math.isfinite, measured[name])), name
 
 
-@pytest.mark.long
 def test_distances_of_labels(measured, evaluator):
     labels = evaluator.dataset.y_train
     everybody = torch.bincount(labels, minlength=10) / len(labels)
@@ -54,7 +51,6 @@ def test_distances_of_labels(measured, evaluator):
     assert measured["label_distance"][2] == pytest.approx(float((own - everybody).abs().sum()))
 
 
-@pytest.mark.long
 def test_the_accuracies_of_all_classes_make_up_that_of_the_client(measured, evaluator):
     _, y = evaluator.samples(limit=2000)
     shares = torch.bincount(y, minlength=10) / len(y)

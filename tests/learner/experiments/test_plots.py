@@ -39,7 +39,6 @@ def size_of(path):
     return struct.unpack(">II", head[16:24])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "how"),
     [
@@ -60,14 +59,12 @@ def test_a_figure_of_the_right_size_is_written_without_pyplot(
     assert 5_000 < path.stat().st_size < 500_000
 
 
-@pytest.mark.long
 def test_the_suffix_determines_the_format(tmp_path, made):
     path = tmp_path / "plot.svg"
     plot(path, "an experiment", made(2))
     assert "<svg" in path.read_text()
 
 
-@pytest.mark.long
 def test_a_run_without_rounds_is_skipped(tmp_path, made):
     runs = made(2)
     runs[0][1].rounds[:] = []

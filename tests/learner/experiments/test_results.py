@@ -42,7 +42,6 @@ def read(folder, query):
         return [dict(row) for row in database.execute(query)]
 
 
-@pytest.mark.long
 def test_all_data_of_a_run_is_stored(folder, done):
     rows = read(folder, "SELECT * FROM runs")
     assert [row["run"] for row in rows] == [1, 2]
@@ -90,7 +89,6 @@ def test_results_are_appended(folder, done):
     assert [(row["run"], row["n"]) for row in counts] == [(1, 11), (2, 11), (3, 11)]
 
 
-@pytest.mark.long
 def test_a_run_without_predictions_and_one_that_diverged_are_stored(tmp_path, done):
     spec, _ = done[0]
     results = Results(tmp_path)
@@ -103,7 +101,6 @@ def test_a_run_without_predictions_and_one_that_diverged_are_stored(tmp_path, do
     assert [row["error"] for row in errors] == ["", "the loss is not finite"]
 
 
-@pytest.mark.long
 def test_an_incomplete_run_is_not_stored(tmp_path, done):
     spec, _ = done[0]
     results = Results(tmp_path)
@@ -113,7 +110,6 @@ def test_an_incomplete_run_is_not_stored(tmp_path, done):
     assert read(tmp_path, "SELECT * FROM runs") == []
 
 
-@pytest.mark.long
 def test_parquet_has_the_same_tables(folder):
     parquet = pytest.importorskip("pyarrow.parquet")
     paths = write_parquet(Results(folder))
@@ -131,7 +127,6 @@ def test_empty_tables_have_their_columns(tmp_path):
     assert parquet.read_table(peers).num_rows == 0
 
 
-@pytest.mark.long
 def test_missing_pyarrow_is_reported_with_the_path_of_the_results(folder, monkeypatch):
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     with pytest.raises(LearnerError, match=r"install pyarrow.*results\.sqlite"):

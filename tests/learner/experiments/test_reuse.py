@@ -66,7 +66,6 @@ def as_before(results, column, *path):
     return key
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "setting",
     [

@@ -64,7 +64,6 @@ def figures(folder):
     return repr(sorted(found.items()))
 
 
-@pytest.mark.long
 def test_nothing_is_computed_twice_unless_asked(file, call):
     file.write_text(EXPERIMENT.replace("ROUNDS", "2").replace("[1, 2]", "[1]"))
     first = call("run", file, "--workers", 1, "--quiet")
@@ -76,7 +75,6 @@ def test_nothing_is_computed_twice_unless_asked(file, call):
     assert min(run.ended for run in results.runs()) > max(ended)
 
 
-@pytest.mark.long
 def test_the_commands_for_stored_runs(file, call, tmp_path):
     file.write_text(MEASURED.replace("ROUNDS", "2").replace("[1, 2]", "[1]"))
     call("run", file, "--workers", 1, "--quiet")
@@ -102,7 +100,6 @@ def test_the_commands_for_stored_runs(file, call, tmp_path):
     assert not list((tmp_path / "lab-results" / "models").iterdir())
 
 
-@pytest.mark.long
 def test_each_stored_round_can_be_measured(file, call, tmp_path):
     one = MEASURED.replace("ROUNDS", "2").replace("[1, 2]", "[1]").replace(', "federated"', "")
     file.write_text('snapshots = 2\nmeasured = "stored"\n' + one)
@@ -115,7 +112,6 @@ def test_each_stored_round_can_be_measured(file, call, tmp_path):
     assert "Measures over the rounds" in (tmp_path / "report.html").read_text()
 
 
-@pytest.mark.long
 def test_a_measure_that_a_model_lacks_is_left_out_of_the_report(file, call, tmp_path):
     call("run", file, "--workers", 1, "--quiet")
     results = Results(tmp_path / "lab-results")
@@ -127,7 +123,6 @@ def test_a_measure_that_a_model_lacks_is_left_out_of_the_report(file, call, tmp_
     assert "Measures over the rounds" in (tmp_path / "report.html").read_text()
 
 
-@pytest.mark.long
 def test_the_line_between_models_of_two_runs(file, call, tmp_path, capsys):
     file.write_text("snapshots = 2\n" + EXPERIMENT.replace("ROUNDS", "2"))
     call("run", file, "--workers", 1, "--quiet")
@@ -143,7 +138,6 @@ def test_the_line_between_models_of_two_runs(file, call, tmp_path, capsys):
         assert why in capsys.readouterr().err
 
 
-@pytest.mark.long
 def test_a_run_of_another_version_hides_no_other_run(file, call, tmp_path, capsys):
     call("run", file, "--workers", 1, "--quiet")
     with (
@@ -157,7 +151,6 @@ def test_a_run_of_another_version_hides_no_other_run(file, call, tmp_path, capsy
     assert "run 2 is not shown: gossipd" in seen.err
 
 
-@pytest.mark.long
 def test_unknown_runs_are_named_in_the_error(file, capsys, tmp_path):
     assert main(["list"]) == 1
     assert "there are no results in lab-results" in capsys.readouterr().err
@@ -167,7 +160,6 @@ def test_unknown_runs_are_named_in_the_error(file, capsys, tmp_path):
     assert "there is no run 'nothing'" in capsys.readouterr().err
 
 
-@pytest.mark.long
 def test_a_queue_that_is_killed_five_times_gives_the_same_results(file, tmp_path):
     file.write_text(MEASURED.replace("ROUNDS", "60"))
     command = [sys.executable, "-m", "learner.experiments", "run", str(file), "--quiet", "--out"]
@@ -189,7 +181,6 @@ def test_a_queue_that_is_killed_five_times_gives_the_same_results(file, tmp_path
     assert figures(tmp_path / "killed") == figures(tmp_path / "whole")
 
 
-@pytest.mark.long
 @pytest.mark.alone  # Ray's workers have a low priority: they would wait for every other test
 def test_a_ray_cluster_gives_the_same_results(file, call, tmp_path):
     pytest.importorskip("ray")

@@ -35,7 +35,6 @@ def test_a_mistake_is_reported_on_standard_error(job_file, capsys, parts, text, 
     assert message in capsys.readouterr().err
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(set(ALGORITHMS) - {"consensus"}))
 def test_every_algorithm_trains_without_neighbours(small_job, name):
     training = Training(rounds=40, local_steps=2)

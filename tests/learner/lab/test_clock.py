@@ -45,7 +45,6 @@ def test_a_slow_peer_takes_part_once_in_each_of_its_rounds(make_values, asynchro
     assert peers.completed == [6, 6, 2]
 
 
-@pytest.mark.long
 def test_a_peer_ten_times_slower_does_not_delay_the_others(make_job, asynchronous):
     job = make_job(training=ASYNC, gossip={"topology": "complete"})
     peers = asynchronous(job, work=[1.0] * 5 + [10.0])
@@ -73,7 +72,6 @@ def test_over_a_one_way_edge_only_the_receiver_gets_a_step(make_values, asynchro
     assert peers.x.flatten().tolist() == [2, 8]
 
 
-@pytest.mark.long
 def test_asynchronous_peers_reach_consensus(make_values, asynchronous):
     start = [float(number) for number in range(8)]
     for topology in ("expander", "one-peer-exponential", "base-k"):
@@ -85,7 +83,6 @@ def test_asynchronous_peers_reach_consensus(make_values, asynchronous):
     assert peers.evaluate() == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["qg-dsgdm", "gossip-learning", "noloco", "gradient-gossip"])
 def test_asynchronous_runs_are_deterministic(make_job, asynchronous, name):
     job = make_job(algorithm=name, training=ASYNC)
@@ -100,7 +97,6 @@ def test_asynchronous_runs_are_deterministic(make_job, asynchronous, name):
     assert peers.present == list(range(6))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["dpsgd", "ad-psgd", "qg-dsgdm"])
 def test_the_sum_of_all_models_is_preserved_with_a_slow_peer(make_job, asynchronous, name):
     job = make_job(algorithm=name, optimizer={"lr": 0.0}, training={"mode": "async"})
@@ -117,7 +113,6 @@ def test_the_sum_of_all_models_is_preserved_with_a_slow_peer(make_job, asynchron
     assert float((peers.x - peers.x.mean(0)).norm()) < 0.01 * float(start.norm())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["noloco", "gossip-learning", "gossip-nesterov"])
 def test_every_algorithm_learns(make_job, asynchronous, name):
     """What a round makes anew is averaged as it was sent: only models have lasting differences."""

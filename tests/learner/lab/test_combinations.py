@@ -30,7 +30,6 @@ def allowed():
                 yield name, feature
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("name", "feature"), [*allowed()])
 def test_an_allowed_combination_trains(make_job, name, feature):
     settings = IN_LOCKSTEP[feature]
@@ -44,7 +43,6 @@ def test_an_allowed_combination_trains(make_job, name, feature):
     assert last.distance < 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("feature", ["`int8`", "`topk`", "sparse", "fragments"])
 @pytest.mark.parametrize("name", ["consensus", "dpsgd", "gossip-nesterov"])
 def test_the_mean_of_all_models_stays_whatever_a_message_loses(make_job, data_of, name, feature):

@@ -151,7 +151,6 @@ def test_without_seeds_the_jobs_seed_is_used(make_experiment, make_table):
     assert [spec.job.seed for spec in found] == [3, 4]
 
 
-@pytest.mark.long
 def test_one_and_two_workers_give_the_same_results_and_errors(
     make_experiment,
 ):

@@ -43,7 +43,6 @@ def by_hand(job, dataset, parts, rounds):
     return model
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("stacked", [True, False])
 def test_federated_averaging_equals_fedavg(skewed, server, data_of, monkeypatch, stacked):
     if not stacked:

@@ -20,7 +20,6 @@ def model(learner):
     return learner._session._trainer.x.clone()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("mode", ["sync", "async"])
 def test_the_call_comes_once_and_its_result_is_measured(make_job, mode):
     training = {"mode": mode, "rounds": 3}

@@ -57,7 +57,6 @@ def played(job, liars, rounds, mixing):
     return x
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("topology", ["ring", "complete", "star"])
 @pytest.mark.parametrize("robust", [{}, {"liars": 2}])
 @pytest.mark.parametrize("who", [{"each": 2}, {"peers": (1, 4)}, {"each": 1, "peers": (3,)}])
@@ -81,7 +80,6 @@ def digits(**robust):
     return job_from_table({**DIGITS, "robust": robust}, source="test")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("who", [{"each": 3}, {"peers": (0, 4)}])
 def test_sign_flipping_breaks_the_plain_mean_and_not_a_robust_rule(who):
     liars = Liars("SignFlipping:scale=3", **who)
@@ -93,7 +91,6 @@ def test_sign_flipping_breaks_the_plain_mean_and_not_a_robust_rule(who):
     assert robust.accuracy > honest.accuracy - 0.1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("attack", ["ALittleIsEnough", "Dissensus", "Spectral", "Gaussian:sigma=9"])
 @pytest.mark.parametrize("rule", ["clipped-gossip", "clipped-sum", "ios", "median"])
 def test_robust_rules_train_under_other_attacks(attack, rule):
@@ -209,7 +206,6 @@ def test_forged_messages_with_infinity_only_lose_their_weight(make_values, attac
     assert bool(torch.isfinite(run(robust, liars=Liars(attack, peers=(3,))).models).all())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("attack", ["SignFlipping", "Gaussian:sigma=3", "Equivocation"])
 def test_the_same_seed_gives_the_same_results(make_job, attack):
     job = make_job(gossip={"topology": "complete"}, robust={"liars": 1, "rule": "clipped-gossip"})
@@ -221,7 +217,6 @@ def test_the_same_seed_gives_the_same_results(make_job, attack):
     assert not torch.equal(another.models, one.models)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("liars", [Liars(), Liars("SignFlipping"), Liars(each=3, peers=(1,))])
 def test_without_attackers_the_results_do_not_change(make_job, liars):
     job = make_job()
@@ -338,7 +333,6 @@ def test_explicit_weights_allow_attackers_in_the_graph(make_job):
     assert outcome.rounds[-1].peers == [0, 1, 3, 4, 5]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("algorithm", ["gt", "gtadam", "d2"])
 def test_gradient_tracking_can_be_run_with_attackers(make_job, algorithm):
     job = make_job(algorithm=algorithm, optimizer={"lr": 0.01})
@@ -367,7 +361,6 @@ def test_the_weight_of_added_attackers_is_part_of_the_own_weight(make_job, topol
             assert left == pytest.approx(1 / (1 + degrees[peer] + added))
 
 
-@pytest.mark.long
 def test_an_experiment_varies_attacks_and_rules(tmp_path):
     path = tmp_path / "experiment.toml"
     path.write_text(

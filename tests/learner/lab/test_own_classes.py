@@ -68,7 +68,6 @@ def job_with(**robust):
     return job_from_table(table | {"robust": robust}, source="test")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["Flip", "ForgedFlip", "flip"])
 def test_an_own_attack_acts_as_the_built_in_one(name):
     own, built_in = (
@@ -104,7 +103,6 @@ def test_each_peer_has_its_own_object():
     assert (run(job_with(rule="research:Counting")).models == 2).all()
 
 
-@pytest.mark.long
 def test_a_class_of_byzfl_is_a_rule():
     from learner import imports
 

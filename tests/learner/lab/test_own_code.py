@@ -19,7 +19,6 @@ def own(name, **options):
     return {"name": f"tests.own_code:{name}", **options}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "changes",
     [
@@ -43,7 +42,6 @@ def test_a_job_need_not_state_a_trait_that_the_base_class_gained_later(make_job)
     assert torch.equal(found, run(make_job(algorithm="dgd")).models)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("changes", "message"),
     [

@@ -39,7 +39,6 @@ def planned(make_job):
     return make
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("topology", GRAPHS)
 def test_an_exchange_keeps_the_mean_and_sends_about_its_bits(planned, topology):
     peers = build(planned(topology))
@@ -52,7 +51,6 @@ def test_an_exchange_keeps_the_mean_and_sends_about_its_bits(planned, topology):
     assert 8 * peers.bytes_sent[0] / (4 * receivers * WEIGHTS) == pytest.approx(2, rel=0.35)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("topology", GRAPHS)
 def test_the_corrections_add_up_to_zero(planned, topology):
     peers = build(planned(topology, algorithm={"name": "scaffold"}))
@@ -62,7 +60,6 @@ def test_the_corrections_add_up_to_zero(planned, topology):
     assert corrections.sum(0).norm() < 0.02 * corrections.norm()  # they are bfloat16
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("algorithm", ["dpsgd", "scaffold"])
 @pytest.mark.parametrize(
     "changes",
@@ -86,7 +83,6 @@ def test_all_have_the_same_joint_model_and_end_with_it(planned, algorithm, chang
     assert (peers.shared == peers.shared[0]).all()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("topology", GRAPHS)
 def test_a_return_costs_one_whole_message(planned, topology):
     conditions = Conditions(leaves=((2, 1),), joins=((4, 1),))
@@ -99,7 +95,6 @@ def test_a_return_costs_one_whole_message(planned, topology):
     assert [size > 4 * WEIGHTS for size in sizes[2:]] == [False, True, False, False, False]
 
 
-@pytest.mark.long
 def test_32_peers_gossip_compressed_and_learn(planned):
     data = {"source": "two-moons", "options": {"samples": 640}}
     model = {"name": "mlp", "options": {"hidden": [100]}}

@@ -13,7 +13,6 @@ from learner.protocol import messages
 from learner.schema import SchemaError
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "algorithm", "scaling", "factor"),
     [

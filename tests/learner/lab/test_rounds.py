@@ -81,7 +81,6 @@ def test_local_work_and_mixing_equal_a_direct_computation(make_job, lockstep, da
     torch.testing.assert_close(peers.x, mixed, rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", [name for name in ALGORITHMS if TRAITS[name].sync])
 def test_stacked_peers_equal_separate_peers(make_job, lockstep, monkeypatch, name):
     graph = "exponential" if name == "sgp" else "ring"
@@ -101,7 +100,6 @@ def test_stacked_peers_equal_separate_peers(make_job, lockstep, monkeypatch, nam
     assert together.vectors_sent == len(together.groups[0].exchanged)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["dpsgd", "qg-dsgdm", "gt", "gtadam", "sgp", "gossip-learning"])
 def test_an_absent_peer_does_not_change(make_job, lockstep, name):
     job = make_job(algorithm=name)
@@ -218,7 +216,6 @@ CHURN = Conditions(absent=(5,), leaves=((3, 0), (6, 2)), joins=((4, 5), (9, 0)))
 MESSY = Conditions(miss=0.2, loss=0.2)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["gt", "gt-atc", "gtadam"])
 @pytest.mark.parametrize("conditions", [CHURN, MESSY], ids=["churn", "losses"])
 def test_the_trackers_sum_to_the_gradients_of_the_present_peers(
@@ -236,7 +233,6 @@ def test_the_trackers_sum_to_the_gradients_of_the_present_peers(
         torch.testing.assert_close(*sums, rtol=1e-4, atol=1e-5)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("conditions", [CHURN, MESSY], ids=["churn", "losses"])
 def test_push_sum_preserves_the_mass(make_job, lockstep, conditions):
     job = make_job(algorithm="sgp", gossip={"topology": "exponential"})

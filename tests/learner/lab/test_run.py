@@ -81,7 +81,6 @@ def test_centralized_with_one_peer_is_ordinary_training(make_job, data_of):
     assert torch.equal(gossip.models, trainer.x)
 
 
-@pytest.mark.long
 def test_centralized_is_one_peer_with_all_data_and_larger_batches(make_job, data_of):
     job = make_job(partition={"parts": 3})
     peers = build(job, kind="centralized", conditions=Conditions(absent=(0,)))

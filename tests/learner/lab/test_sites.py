@@ -60,7 +60,6 @@ def test_equal_sizes_give_the_weights_of_the_graph(make_job, topology):
     torch.testing.assert_close(weights.at(1).matrix, equal)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("gossip", "conditions"),
     [
@@ -83,7 +82,6 @@ def test_the_models_approach_their_weighted_mean_which_stays(peers_of, gossip, c
     assert float((models - mean).norm()) < spread / 3
 
 
-@pytest.mark.long
 def test_async_peers_agree_on_the_weighted_mean(peers_of):
     peers = peers_of(optimizer=STILL, gossip={"topology": "complete"}, training={"mode": "async"})
     mean = scattered(peers.peers)
@@ -100,7 +98,6 @@ def test_the_merge_gives_all_the_weighted_mean(peers_of, gossip):
     torch.testing.assert_close(peers.x, mean.expand(6, -1))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "name",
     [

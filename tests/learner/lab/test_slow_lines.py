@@ -39,7 +39,6 @@ def test_a_completed_exchange_averages_both_models_before_the_next_local_work(ma
     torch.testing.assert_close(play(peers, 6).x, middle)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["dpsgd", "qg-dsgdm"])
 def test_exchanges_preserve_the_sum_and_reach_consensus(make_job, name):
     job = make_job(algorithm=name, gossip={"topology": "expander"}, optimizer=STILL)
@@ -105,7 +104,6 @@ def test_without_slow_peers_nothing_changes(make_job, name):
     assert torch.equal(play(plain, 5).x, play(other, 5).x)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "changes",
     [

@@ -57,7 +57,7 @@ def groups_of(job, **conditions):
         {"model": SMALL_MLP | {"personal": ["head"]}},
         {"model": SMALL_MLP | {"trained": "head", "freezing": 1}},
         {"model": {"name": f"{__name__}:with_batch_norm"}},
-        pytest.param({"privacy": {"mechanism": "records"}}, marks=pytest.mark.long),
+        {"privacy": {"mechanism": "records"}},
     ],
     ids=str,
 )
@@ -85,7 +85,6 @@ def test_a_peer_sends_a_share_and_a_slice_to_each_other_one(secure, wire, share)
     assert (outcome.models_sent, len(outcome.rounds)) == (4, 4)  # no merge follows
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("conditions", "groups"),
     [
@@ -102,7 +101,6 @@ def test_a_sum_has_those_who_are_there_if_they_are_enough(secure, conditions, gr
     assert groups_of(secure(), **conditions) == groups.split()
 
 
-@pytest.mark.long
 def test_late_peers_are_left_out_and_take_the_joint_model(secure):
     job, conditions = secure(training={"rounds": 8}), {"miss": 0.2}
     assert 4 <= min(map(len, groups_of(job, **conditions))) < 6
@@ -125,7 +123,6 @@ def test_an_absent_peer_adds_nothing_and_returns_to_the_joint_model(secure):
     assert torch.equal(peers.local[0], joint)
 
 
-@pytest.mark.long
 def test_whole_batches_wait_for_all_members(secure):
     away = {"leaves": ((2, 0),), "joins": ((4, 0),), "miss": 0.5}
     job = secure(training=WHOLE)
@@ -143,7 +140,6 @@ def test_a_slow_line_costs_time_only(secure):
     assert torch.equal(fast.x, slow.x)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("changes", "given", "words"),
     [

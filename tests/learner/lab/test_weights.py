@@ -50,7 +50,6 @@ def random_models(count, dimension=3):
     return torch.randn(count, dimension, generator=torch.Generator().manual_seed(4)).double()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("rule", RULES)
 @pytest.mark.parametrize("name", NAMED)
 def test_the_matrices_equal_those_of_networkx(make_job, name, rule):
@@ -103,7 +102,6 @@ def test_sparse_and_dense_matrices_give_equal_products(make_job, monkeypatch, na
     torch.testing.assert_close(sparse @ x, dense @ x, rtol=0, atol=1e-6)
 
 
-@pytest.mark.long
 def test_large_matrices_with_few_entries_are_sparse(make_job):
     assert Weights(make_job(), 300).at(1).matrix.layout == torch.sparse_csr
     assert Weights(make_job(), 200).at(1).matrix.layout == torch.strided

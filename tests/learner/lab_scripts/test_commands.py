@@ -39,7 +39,6 @@ while not peer.finished:
 """
 
 
-@pytest.mark.long
 def test_an_experiment_with_a_script_is_stored_and_has_landscapes(script_file, tmp_path, capsys):
     shutil.copy(script_file, tmp_path / "train.py")
     (tmp_path / "rates.toml").write_text(EXPERIMENT)
@@ -89,7 +88,6 @@ def test_a_script_changes_with_the_modules_that_it_imports(tmp_path):
     assert script.digest() != digest
 
 
-@pytest.mark.long
 def test_the_comparison_plans_for_a_slow_line(tmp_path, capsys):
     (tmp_path / "train.py").write_text(WIDE_SCRIPT)
     words = ["--peers", "2", "--compare", "--uplink", "0.1", "--json", str(tmp_path / "train.py")]
@@ -142,7 +140,6 @@ def test_only_the_first_installed_imports_are_shared(tmp_path):
     assert Script("train.py", directory=str(tmp_path)).leading_imports() == ("os.path", "math")
 
 
-@pytest.mark.long
 def test_a_flower_app_is_compared_without_pooling(capsys):
     pytest.importorskip("flwr")
     app = Path(__file__).parents[3] / "examples" / "flower_app"

@@ -15,8 +15,6 @@ from learner.errors import LearnerError
 from learner.lab import Conditions, Liars
 from tests.learner.lab_scripts import owner_script
 
-pytestmark = pytest.mark.long
-
 
 def plain_loop(first_weights, owners, count, steps):
     """Train one model on the joined batches of some owners."""
@@ -55,6 +53,8 @@ def test_a_round_of_fedavg_is_the_mean_by_samples(simulate):
     torch.testing.assert_close(outcome.models[0], samples @ models / samples.sum())
 
 
+@pytest.mark.gate
+@pytest.mark.alone  # `gossipd local` closes a link after two seconds of silence
 @pytest.mark.parametrize("plan", ["", "plan = {bits = 4.0, rounds = 2, overlap = 7}"])
 def test_gossip_equals_four_real_daemons(simulate, script_file, tmp_path, plan):
     (tmp_path / "job.toml").write_text(f'model.name = "script"\npartition.parts = 4\n{plan}')
@@ -64,8 +64,7 @@ def test_gossip_equals_four_real_daemons(simulate, script_file, tmp_path, plan):
     environment = os.environ | {"GOSSIPD_OVERLAY_MAP_PORT": "false"}
     done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
     assert done.returncode == 0, done.stderr
-    if any(peer["missing"] for peer in json.loads(done.stdout)["peers"]):
-        pytest.skip("this machine is so busy that a daemon has missed an exchange")
+    assert [peer["missing"] for peer in json.loads(done.stdout)["peers"]] == [0] * 4
     model = owner_script.network()
     model.load_state_dict(load_file(tmp_path / "peer0.safetensors"))
 

@@ -15,7 +15,7 @@ STEPS = 5
 TRAINING = {"rounds": 4, "local_steps": STEPS}
 
 
-@pytest.fixture(params=["one peer", "many peers", pytest.param("script", marks=pytest.mark.long)])
+@pytest.fixture(params=["one peer", "many peers", "script"])
 def trainer(request, script_file):
     name = "script" if request.param == "script" else "linear"
     table = {"model": {"name": name}, "partition": {"parts": 1 if name == "script" else 3}}

@@ -49,7 +49,6 @@ def test_what_was_exported_is_read_back(path, model):
     assert all(torch.equal(found[name], t) for name, t in model.state_dict().items())
 
 
-@pytest.mark.long
 def test_an_export_with_the_largest_header_of_safetensors_is_read_back(path, model):
     checkpoint.export(path, model, {"inputs": ["x" * 99_990_000]})
     assert read_metadata(path)["format"] == "pt"

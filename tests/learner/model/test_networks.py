@@ -70,7 +70,6 @@ def test_a_factory_gets_shape_classes_and_options():
     assert models.build(Model(reference, {"width": 6}), (4,), 3, 1)[1].out_features == 6
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("model", "shape", "message"),
     [
@@ -139,7 +138,6 @@ def test_only_values_depend_on_the_part():
     assert all(torch.equal(a, b) for a, b in zip(one.parameters(), other.parameters(), strict=True))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("option", ["weights", "pretrained", "weights_backbone"])
 @pytest.mark.parametrize("name", ["resnet18", "mobilenet_v3_small", "squeezenet1_1", "googlenet"])
 def test_no_option_of_a_job_makes_torchvision_download_weights(monkeypatch, name, option):

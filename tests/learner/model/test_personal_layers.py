@@ -120,7 +120,6 @@ def test_a_file_has_the_whole_model(learner, tmp_path):
     assert torch.equal(learner.ask(messages.Snapshot())[1], before)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("changes", "liars", "conditions"),
     [

@@ -77,7 +77,6 @@ def test_without_opacus_the_error_says_what_to_install(monkeypatch):
         epsilon([Steps(1.0, 0.1, 1)], 1e-5)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("noise", "rate", "count"), [(1.0, 0.01, 1000), (2.0, 0.08, 400), (0.8, 0.02, 100)]
 )
@@ -94,7 +93,6 @@ def test_epsilon_is_that_of_another_accountant(noise, rate, count):
     assert found == pytest.approx(reference.get_epsilon(1e-5), rel=0.02)
 
 
-@pytest.mark.long
 @pytest.mark.posix("Windows has no getrusage")
 def test_very_long_jobs_take_little_memory():
     """The exact composition of these would take tens of gigabytes."""

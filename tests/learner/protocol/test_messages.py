@@ -56,7 +56,6 @@ BY_TYPE[tuple[tuple[int, int], ...]] = st.lists(BY_TYPE[tuple[int, int]], max_si
 BY_TYPE[tuple[tuple[int, ...], ...]] = st.lists(BY_TYPE[tuple[int, ...]], max_size=3).map(tuple)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", CLASSES)
 @settings(max_examples=8)
 @given(data=st.data())

@@ -22,7 +22,6 @@ from learner.sandbox.confinement import (
 )
 
 pytestmark = [
-    pytest.mark.process,
     pytest.mark.skipif(bool(not_prevented()), reason="this system cannot confine processes"),
 ]
 # Confines itself as an earlier kernel would, and prints which statements work.
@@ -158,7 +157,6 @@ def test_the_attempts_work_without_confinement(tried):
     assert statements.keys() - tried(statements) <= {"read the memory of a process"}
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize("level", [1, 2, 3, 5, 6])
 def test_every_version_of_landlock_allows_only_ordinary_work(tried, level, monkeypatch):
@@ -168,7 +166,6 @@ def test_every_version_of_landlock_allows_only_ordinary_work(tried, level, monke
     assert not_prevented() == ()
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize(("level", "has_filters"), [(0, True), (1, False), (2, False), (3, False)])
 def test_what_a_system_cannot_prevent_is_named(tried, level, has_filters, monkeypatch):
@@ -248,7 +245,6 @@ def test_it_has_neither_the_variables_nor_the_capabilities_of_its_owner(code, mo
     assert permitted & ~confinement.KEPT_CAPABILITIES == 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("entry", "has_modules"), [("", False), (".", True), ("../work", True)])
 def test_the_working_directory_gives_modules_at_most(
     code, tmp_path, monkeypatch, entry, has_modules
@@ -335,7 +331,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.long
 def test_workers_read_the_data_also_with_threads_bound_to_cores(code, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "2")
     monkeypatch.setenv("OMP_PROC_BIND", "true")

@@ -18,7 +18,6 @@ def updates_of(members, values, bits=32):
     return updates, [update.term(str(at)) for at, update in enumerate(updates)]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("bits", [16, 32])
 @pytest.mark.parametrize(
     ("members", "values", "exact"),
@@ -38,7 +37,6 @@ def test_the_result_is_the_weighted_mean_within_the_rounding(members, values, ex
 
 @pytest.mark.parametrize("bits", [16, 32])
 @pytest.mark.parametrize("exponent", [sums.MIN_EXPONENT, 0, sums.MAX_EXPONENT])
-@pytest.mark.long
 def test_the_largest_values_of_all_members_do_not_overflow(bits, exponent):
     largest = np.nextafter(np.float32(2.0**exponent), np.float32(0))
     messages = np.tile(np.array([largest, -largest]), (16, 1))

@@ -36,7 +36,6 @@ def cosine(a, b):
 
 
 @pytest.mark.parametrize("name", ALGORITHMS)
-@pytest.mark.long
 def test_the_joint_model_is_that_of_unmasked_averaging(members, name):
     job = secure_job(algorithm={"name": name}, training=WHOLE, model=NORMED)
     secure, plain, weights = members(job), members(ordinary(job), run="plain"), [1, 2, 5]
@@ -52,7 +51,6 @@ def test_the_joint_model_is_that_of_unmasked_averaging(members, name):
 
 @pytest.mark.parametrize("wire", ["fp32", "bf16"])
 @pytest.mark.parametrize("name", [*ALGORITHMS, "scaffold"])
-@pytest.mark.long
 def test_a_member_that_joins_late_without_momentum_has_the_same_bits(members, name, wire):
     job = secure_job(algorithm={"name": name}, gossip={"wire": wire}, model=NORMED)
     *first, late = everybody = members(job, 4)
@@ -69,7 +67,6 @@ def test_a_member_that_joins_late_without_momentum_has_the_same_bits(members, na
 
 
 @pytest.mark.parametrize("trained", ["head", "adapters"])
-@pytest.mark.long
 def test_frozen_weights_stay_as_they_are(members, trained):
     group = members(secure_job(model={"name": f"{__name__}:pretrained", "trained": trained}))
     layout, before = group[0].trainer.layout, group[0].x
@@ -81,7 +78,6 @@ def test_frozen_weights_stay_as_they_are(members, trained):
     assert not torch.equal(group[0].x, before)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("trained", ["head", "adapters", "all"])
 @pytest.mark.parametrize("case", ["pictures"], indirect=True)
 def test_a_pretrained_base_gives_features_or_is_fine_tuned(members, case, trained):  # noqa: F811
@@ -106,7 +102,6 @@ def test_outer_momentum_has_no_members_own_updates(members):
     assert all(torch.equal(first, other) for other in others)
 
 
-@pytest.mark.long
 def test_private_steps_are_summed_and_never_repeat(members):
     privacy = {"mechanism": "records", "epsilon": 8.0}
     group = members(secure_job(privacy=privacy, training=WHOLE | {"rounds": 5}))
@@ -155,7 +150,6 @@ def test_an_update_is_masked_once(members):
     assert group[0].train(1).key != terms[0].key
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("way", ["discard", "next RunLocal", "restore"])
 @pytest.mark.parametrize("name", ALGORITHMS)
 def test_after_a_failed_sum_nothing_of_the_own_steps_is_repeated(members, name, way):
@@ -198,7 +192,6 @@ def test_a_round_that_draws_about_all_records_says_that_it_would_repeat(members,
     assert ("would give about the same update" in member.offer.repeats) == repeats
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("way", ["discard", "crash", "submitted again"])
 def test_a_repeated_update_is_masked_for_the_same_members_only(members, way):
     job = secure_job(training=WHOLE)
@@ -219,7 +212,6 @@ def test_a_repeated_update_is_masked_for_the_same_members_only(members, way):
 # What other members send.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("change", "problem"),
     [
@@ -242,7 +234,6 @@ def test_a_bad_term_fails_the_round_and_the_next_one_works(members, change, prob
     run_round(group, 1)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("other", ["run", "joint model", "size", "count"])
 def test_shares_of_another_sum_fail_the_round(members, other):
     group = members(secure_job())

@@ -29,7 +29,6 @@ def earlier(member, whole=False):
     return ((str(folder), member.trainer.layout.digest, whole),)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ALGORITHMS)
 def test_at_every_moment_of_a_round_all_ways_give_the_joint_model(
     members, name, monkeypatch, tmp_path
@@ -101,7 +100,6 @@ def test_merges_pairs_imports_and_influence_give_nothing(members):
 
 
 @pytest.mark.parametrize("name", ALGORITHMS)
-@pytest.mark.long
 def test_personal_layers_stay_at_home_and_in_the_owners_checkpoints(members, name):
     group = members(secure_job(model=PERSONAL, algorithm={"name": name}))
     run_round(group, 1)
@@ -118,7 +116,6 @@ def test_personal_layers_stay_at_home_and_in_the_owners_checkpoints(members, nam
 
 
 @pytest.mark.parametrize("whole", [False, True])
-@pytest.mark.long
 def test_a_run_continues_from_a_joint_model_only(members, whole):
     job = secure_job()
     (plain,), group = members(ordinary(job), 1, run="plain"), members(job, run="secure")
@@ -139,7 +136,6 @@ def test_a_run_continues_from_a_joint_model_only(members, whole):
         assert torch.equal(member.x, joint)
 
 
-@pytest.mark.long
 def test_personal_layers_of_an_earlier_run_do_not_become_joint_ones(members):
     group = members(secure_job(model=PERSONAL))
     run_round(group, 1)

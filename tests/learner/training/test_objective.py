@@ -121,7 +121,6 @@ def test_a_peer_learns_other_targets(small_job, configure, table, target):
     assert seen.accuracy is None if target == "value" else seen.accuracy > 0.8
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["gossip", "federated"])
 @pytest.mark.parametrize("target", ["value", "labels"])
 def test_the_laboratory_learns_other_targets(table, target, kind):

@@ -7,8 +7,6 @@ from learner.job.settings import Optimizer
 from learner.training.outliers import BatchGuard
 from tests.gossipd import odd_scripts as odd
 
-pytestmark = pytest.mark.long
-
 ROUNDS = 8
 STEPS = 10
 RATES = {"sgd": 0.03, "adam": 0.02}

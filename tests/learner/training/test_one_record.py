@@ -148,7 +148,6 @@ def test_tables_with_numbers_categories_gaps_and_texts(tmp_path, model):
     assert_one_record_moves_the_sum_by_the_clip(job, table, tmp_path)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("augment", [(), *zip(AUGMENTATIONS), AUGMENTATIONS], ids="+".join)
 @pytest.mark.parametrize("write", [arrays, pictures])
 def test_arrays_and_pictures_with_every_augmentation(tmp_path, write, augment):
@@ -156,7 +155,6 @@ def test_arrays_and_pictures_with_every_augmentation(tmp_path, write, augment):
     assert_one_record_moves_the_sum_by_the_clip(job, write, tmp_path)
 
 
-@pytest.mark.long
 def test_pictures_that_stay_on_disk(tmp_path, monkeypatch):
     monkeypatch.setattr(readers, "IN_MEMORY_BYTES", 0)
     job = private_job({"augment": ["shift"], "image_size": 16}, {"name": "convnet"})
@@ -186,7 +184,6 @@ def convbert(folder):
     return described(folder, width=tiny_bases.WIDTH)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("trained", ["head", "adapters", "all"])
 @pytest.mark.parametrize(("make", "write"), [(tiny_bases.of_timm, pictures), (convbert, table)])
 def test_bases_that_are_frozen_or_fine_tuned(tmp_path, make, write, trained):

@@ -28,7 +28,6 @@ def linear():
     return layer
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("value", [999999.0, math.nan])
 @pytest.mark.parametrize("row", [0, 40], ids=["first batch", "later"])
 @pytest.mark.parametrize("has_norm", [False, True])
@@ -56,7 +55,6 @@ def test_without_an_outlier_the_bits_are_the_same(make_trainer, scale):
     assert all(torch.equal(states[0][name], states[1][name]) for name in states[0])
 
 
-@pytest.mark.long
 def test_a_lasting_scale_is_accepted_and_divergence_still_fails(make_trainer):
     trainer = guarded(make_trainer(UNCLIPPED, model=linear()))
     trainer.run(2)

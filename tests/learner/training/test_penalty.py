@@ -66,7 +66,6 @@ def test_a_site_without_events_gets_a_finite_penalty():
     torch.testing.assert_close(penalty[:6], 8 / RECORDS * 2 * trainer.x[0, :6])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("rows", "count"), [(0, 3 * RECORDS), (500, 500)])
 def test_a_private_job_uses_neither_its_loss_nor_passes(rows, count):
     pytest.importorskip("opacus")

@@ -22,7 +22,6 @@ def test_a_layers_hooks_are_seen(register):
     assert not has_hooks(layer), CHANGED
 
 
-@pytest.mark.long
 def test_training_does_not_import_the_compiler_or_scikit_learn():
     code = (
         "import sys\n"

@@ -90,7 +90,6 @@ def trained_by_torch(model, x, y, settings, *, steps, total):
     return Layout.of(model).flatten(model)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "optimizer",
     [
@@ -167,7 +166,6 @@ def test_gradients_change_no_weights_and_apply_takes_a_step(make_trainer):
 # State.
 
 
-@pytest.mark.long
 @each_optimizer
 def test_a_restored_run_is_bit_identical_to_an_uninterrupted_one(make_trainer, optimizer):
     straight, resumed = make_trainer(optimizer), make_trainer(optimizer)
@@ -258,7 +256,6 @@ def test_parts_have_different_batches(make_trainer):
 # Training.
 
 
-@pytest.mark.long
 @each_optimizer
 def test_training_lowers_the_loss(make_trainer, optimizer):
     trainer = make_trainer(optimizer)

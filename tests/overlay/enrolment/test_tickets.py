@@ -43,7 +43,6 @@ def read_or_none(text):
         return None
 
 
-@pytest.mark.long
 def test_a_changed_character_is_detected():
     for place, other in itertools.product(range(len(TEXT)), "Aa0z-_ é+/="):
         changed = TEXT[:place] + other + TEXT[place + 1 :]

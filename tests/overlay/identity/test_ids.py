@@ -62,7 +62,6 @@ def test_a_whole_spelled_id_is_one_modulo_1271(identity):
     assert int(spelled(identity).replace("-", ""), 36) % 1271 == 1
 
 
-@pytest.mark.long
 @given(identity=ids)
 def test_every_wrong_character_is_found(identity):
     text = spelled(identity)

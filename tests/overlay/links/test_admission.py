@@ -48,7 +48,6 @@ def test_loopback_and_streams_without_an_address_may_use_all_slots(host):
     assert len(connections.admission) == 4
 
 
-@pytest.mark.long
 def test_one_address_starts_few_handshakes_a_second():
     """Each costs 3 ms of CPU time before it can fail."""
     settings = AdmissionSettings()

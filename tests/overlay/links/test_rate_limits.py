@@ -45,7 +45,6 @@ def test_a_bucket_gives_its_burst_and_then_its_rate(takes, expected):
     assert [bucket.take(amount, now) for now, amount in takes] == expected
 
 
-@pytest.mark.long
 @given(
     rate=st.integers(1, 1000),
     burst=st.integers(1, 1000),

@@ -136,7 +136,6 @@ def test_a_relay_that_dials_a_data_link_gets_none(in_world, monkeypatch):
     in_world(scenario)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_relay", [True, False])
 def test_a_ticket_works_through_a_member_that_never_sees_it(in_world, is_relay):
     async def scenario(world):
@@ -233,7 +232,6 @@ def test_callers_are_limited_in_number_and_idle_ones_lose_their_place(in_world, 
     in_world(scenario)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("limit", "value"),
     [

@@ -53,7 +53,6 @@ def grown(make_world):
 # Joining.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(1, 0), (2, 1), (7, 2), (8, 3), (20, 4), (32, 5)])
 def test_joiners_through_one_seed_all_know_each_other_and_have_the_wanted_links(
     make_world, count, seed
@@ -130,7 +129,6 @@ def test_trackers_are_linked_and_take_no_place_among_the_learners(make_world):
         assert peer.machine.links & ids == alone.peers[peer.number].machine.links
 
 
-@pytest.mark.long
 def test_after_convergence_a_quiet_minute_holds_nothing_but_heartbeats(grown):
     world = grown(12)
     world.run(60.0)
@@ -153,7 +151,6 @@ def test_a_change_of_topology_is_followed_by_the_links(grown):
 # Crashes.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(2, 0), (3, 1), (4, 2), (8, 3), (16, 4), (30, 5)])
 def test_a_kill_is_known_to_every_survivor_within_a_second(grown, count, seed):
     world = grown(count, seed=seed)
@@ -179,7 +176,6 @@ def test_half_of_all_killed_at_once_are_known_and_the_rest_is_linked(grown):
     assert world.run_until(world.converged, 15.0) is not None, world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(2, 0), (3, 1), (8, 2), (20, 3)])
 def test_silence_is_found_within_five_seconds(grown, count, seed):
     world = grown(count, seed=seed)
@@ -226,7 +222,6 @@ def test_a_resumed_peer_refutes_and_comes_back_by_itself(grown):
     assert [said.about for said in world.heard("member.dead") if said.by == 4] == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("pause_s", [0.5, 1.5, 3.0, 4.0])
 def test_a_short_pause_kills_nobody(grown, pause_s):
     world = grown(12, seed=3)
@@ -276,7 +271,6 @@ def test_a_peer_that_forgot_its_incarnation_outlives_its_older_life(grown):
 # Partitions.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(2, 0), (6, 1), (16, 2)])
 def test_halves_that_were_cut_for_a_minute_become_one_again(grown, count, seed):
     world = grown(count, seed=seed)
@@ -328,7 +322,6 @@ def test_one_repeated_hard_word_is_no_verdict_even_where_no_refutation_arrives(g
     assert listener.machine.table.state(subject.id) is State.ALIVE
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("refused", [True, False])
 def test_who_is_no_observer_is_not_heard(grown, refused):
     world = grown(20)
@@ -364,7 +357,6 @@ def test_a_false_word_of_a_death_is_refuted(grown):
         assert world.run_until(world.converged, 10.0) is not None, world
 
 
-@pytest.mark.long
 @given(data=st.data())
 def test_no_message_of_a_neighbour_makes_the_machine_fail(member, data):
     me, machine = member(0), make_machine(member)
@@ -430,7 +422,6 @@ def everybody(count):
     return {number: range(count) for number in range(count)}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(2, 0), (3, 1), (8, 2), (12, 3)])
 def test_peers_with_one_configuration_for_all_found_one_network(make_world, count, seed):
     world = make_world(seed=seed)
@@ -448,7 +439,6 @@ def test_peers_that_join_each_other_in_a_ring_found_one_network(make_world, coun
     assert len(world.heard("founded")) == 1, world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(3, 0), (8, 1), (12, 2), (20, 3)])
 def test_peers_that_join_each_other_in_a_chain_found_one_network(make_world, count, seed):
     world = make_world(seed=seed)
@@ -466,7 +456,6 @@ def test_the_lowest_id_brings_its_seeds_home_though_nobody_was_told_to_join_it(m
     assert len(world.heard("founded")) == 1, world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("how", ["refuses", "is silent"])
 @pytest.mark.parametrize("told", [range(5), [2]])
 def test_nobody_founds_while_an_address_does_not_answer_that_anybody_was_given(
@@ -515,10 +504,7 @@ def test_two_founders_that_meet_stay_two_networks(make_world):
 # A hundred at one seed.
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("seed", "learner"), [(1, True), pytest.param(2, False, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize(("seed", "learner"), [(1, True), (2, False)])
 def test_a_hundred_newcomers_at_one_seed_are_let_in_a_few_at_a_time(make_world, seed, learner):
     world = make_world(seed=seed)
     world.start(0, learner=learner)
@@ -545,7 +531,6 @@ def test_a_hundred_newcomers_at_one_seed_are_let_in_a_few_at_a_time(make_world, 
 # Doubts of one.
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(3, 0), (4, 1), (7, 2), (16, 3), (30, 4)])
 def test_a_cut_line_between_two_makes_nobody_suspect(make_world, count, seed):
     world = make_world(seed=seed).settled(count)
@@ -580,7 +565,6 @@ def test_an_answer_that_overtakes_the_question_is_an_answer(member):
 # Black holes.
 
 
-@pytest.mark.long
 def test_a_black_hole_is_found_blames_nobody_at_first_and_comes_back_as_itself(make_world):
     world = make_world(seed=1).settled(60)
     before = world.peers[7].machine.table.me
@@ -602,7 +586,6 @@ def test_a_black_hole_is_found_blames_nobody_at_first_and_comes_back_as_itself(m
     assert {s.about for s in world.heard("member.dead")} == {before.peer_id}, world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "cut", "seed"), [(6, 1, 0), (8, 1, 1), (20, 3, 2)])
 def test_who_was_isolated_convinces_nobody_that_others_died(make_world, count, cut, seed):
     world = make_world(seed=seed).settled(count)
@@ -616,7 +599,6 @@ def test_who_was_isolated_convinces_nobody_that_others_died(make_world, count, c
     assert {said.about for said in deaths} <= isolated, world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "seed"), [(4, 0), (7, 1), (16, 2)])
 def test_who_hears_nothing_but_is_heard_kills_nobody(make_world, count, seed):
     world = make_world(seed=seed).settled(count)
@@ -627,7 +609,6 @@ def test_who_hears_nothing_but_is_heard_kills_nobody(make_world, count, seed):
     assert [s for s in world.heard("member.dead") if s.by != 1] == [], world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_a_healed_cut_makes_nobody_report_a_death_on_its_own_side(make_world, seed):
     world = make_world(seed=seed).settled(16)
@@ -645,7 +626,6 @@ def test_a_healed_cut_makes_nobody_report_a_death_on_its_own_side(make_world, se
 # Going for good, and coming back.
 
 
-@pytest.mark.long
 def test_all_members_together_dial_one_that_left_as_often_as_a_single_one_would(make_world):
     world = make_world(seed=2).settled(12)
     world.leave(5)
@@ -656,7 +636,6 @@ def test_all_members_together_dial_one_that_left_as_often_as_a_single_one_would(
     assert world.believed(5, State.LEFT), world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("down_s", [0.005, 0.03, 0.1, 0.4, 1.5])
 def test_a_restarted_peer_is_not_taken_for_its_ghost(make_world, down_s):
     world = make_world(seed=3).settled(20)
@@ -672,7 +651,6 @@ def test_a_restarted_peer_is_not_taken_for_its_ghost(make_world, down_s):
     assert late == [], world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("count", [3, 4, 7, 8, 16])
 @pytest.mark.parametrize("refused", [True, False])
 def test_one_liar_about_everybody_kills_nobody(make_world, count, refused):
@@ -1073,7 +1051,6 @@ def test_patience_ends_after_as_many_calm_heartbeats_and_silence_is_found_as_bef
     assert silent_after_s(machine, member, others, now) <= usual + 0.5
 
 
-@pytest.mark.long
 def test_whoever_asks_to_be_woken_asks_for_the_future(make_world):
     """A machine that is run when it asked to be has something to do then, or asks for later."""
     world = make_world(seed=0).settled(16)

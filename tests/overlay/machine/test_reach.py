@@ -36,7 +36,6 @@ def relays(world, number):
     return {numbers[relay] for relay in world.peers[number].machine.table.me.relays}
 
 
-@pytest.mark.long
 def test_hidden_peers_announce_two_others_and_are_linked_through_them(homes):
     world = homes(3, 9)
     assert world.converged(), world
@@ -49,14 +48,12 @@ def test_hidden_peers_announce_two_others_and_are_linked_through_them(homes):
     assert world.heard("member.dead") == []
 
 
-@pytest.mark.long
 def test_hidden_peers_reach_each_other_without_a_common_neighbour(homes):
     """With 30 peers, most pairs of neighbours have no neighbour in common that others can dial."""
     world = homes(4, 26)
     assert world.converged(), world
 
 
-@pytest.mark.long
 def test_a_relay_that_dies_is_replaced(homes):
     world = homes(3, 9)
     world.kill(1)
@@ -90,7 +87,6 @@ def test_members_that_pass_on_nothing_are_no_relays(make_world):
     assert all(relays(world, number) == {0, 2} for number in range(3, 6))
 
 
-@pytest.mark.long
 def test_direct_ways_are_tried_less_and_less_often(homes):
     world = homes(1, 2)
     hidden = {world.peers[1].id, world.peers[2].id}

@@ -95,7 +95,6 @@ def fully_seen(id_of, number):
     return Accusation(id_of(number), LAST, id_of(0), True, SIGNATURE)
 
 
-@pytest.mark.long
 @given(
     sizes=st.lists(st.integers(0, MAX_ADDRESSES), max_size=40),
     fates=st.integers(0, 300),
@@ -132,7 +131,6 @@ sizes = st.integers(0, 9)
 sized = st.lists(st.tuples(sizes, st.sampled_from([0, 1, 255, 256, 2048])), max_size=40)
 
 
-@pytest.mark.long
 @given(records=sized, votes=st.lists(st.integers(0, MAX_VOTES), max_size=300), seen=st.just(300))
 def test_pages_of_signed_items_fit_a_control_message(member, id_of, records, votes, seen):
     signed = [
@@ -187,7 +185,6 @@ def test_without_news_there_is_no_page():
     assert pages([]) == []
 
 
-@pytest.mark.long
 @given(
     name=st.text(st.characters(codec="utf-8"), max_size=MAX_NAME).filter(str.isprintable),
     addresses=st.lists(

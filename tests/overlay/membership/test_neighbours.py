@@ -106,7 +106,6 @@ def test_trackers_are_never_in_the_mixing_graph(member, described, choice):
     assert set(neighbourhood.learners()) <= set(neighbourhood.members())
 
 
-@pytest.mark.long
 @given(described=kinds, choice=choices, data=st.data())
 def test_incremental_updates_equal_a_full_computation(member, described, choice, data):
     """Compared after every change, to find outdated cached values."""
@@ -132,7 +131,6 @@ def test_links_are_updated_when_one_of_few_learners_dies(member, learners):
         assert setup.neighbourhood.wanted == setup.recomputed().wanted
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("number", range(1, 30))
 def test_links_are_updated_when_one_of_thirty_members_dies(member, number):
     setup = Setup(member, 30)
@@ -163,7 +161,6 @@ def test_a_graph_with_numbered_members_is_recomputed_after_every_death(member, n
         assert setup.neighbourhood.wanted == setup.recomputed().wanted
 
 
-@pytest.mark.long
 @given(data=st.data())
 def test_links_are_updated_after_many_simultaneous_changes(member, data):
     setup = Setup(member, 24, learner=lambda number: number % 4 > 0)

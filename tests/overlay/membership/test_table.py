@@ -100,7 +100,6 @@ def test_hearing_everything_twice_is_no_news(member, said):
     assert once.members() == rows
 
 
-@pytest.mark.long
 @given(one=words(1, 2), two=words(2, 3), three=words(1, 3))
 def test_it_does_not_matter_which_tables_were_joined_first(member, one, two, three):
     left, right, both = told(member, one), told(member, one), told(member, two)
@@ -503,7 +502,6 @@ def test_the_holder_of_an_address_is_a_live_member_that_says_so(table, member, f
 # Forks.
 
 
-@pytest.mark.long
 @given(before=words(1, 2), mine=words(1, 2, 3, 5), theirs=words(0, 1, 2, 4, 5))
 def test_a_fork_starts_equal_and_goes_its_own_way(member, before, mine, theirs):
     one, same_as_one = told(member, before), told(member, before)

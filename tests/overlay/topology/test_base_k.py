@@ -34,20 +34,17 @@ def check(n, k):
     assert schedule.period <= (2 * math.log(n, base) + 2 + 1e-9 if n > 1 else 1)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("k", range(1, 7))
 def test_a_period_averages_exactly_for_small_n(k):
     for n in range(1, 65):
         check(n, k)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("n", "k"), [(499, 1), (255, 3), (777, 5), (500, 300)])
 def test_a_period_averages_exactly_for_large_n(n, k):
     check(n, k)
 
 
-@pytest.mark.long
 @given(n=st.integers(65, 150), k=st.integers(1, 60))
 def test_a_period_averages_exactly_for_random_n_and_k(n, k):
     check(n, k)

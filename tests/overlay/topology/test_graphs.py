@@ -59,7 +59,6 @@ def test_links_are_symmetric(schedule):
         assert all(position in schedule.links(other) for other in links)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("n", range(2, 31))
 def test_graphs_that_do_not_change_are_connected(n):
     for schedule in (

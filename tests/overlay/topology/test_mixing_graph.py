@@ -75,7 +75,6 @@ def letters(count):
     return [first + second for first in ["", *"abcdef"] for second in "abcdef"][:count]
 
 
-@pytest.mark.long
 @EVERY_CHOICE
 @given(members=member_sets)
 def test_links_are_symmetric_without_loops(choice, members):
@@ -86,7 +85,6 @@ def test_links_are_symmetric_without_loops(choice, members):
         assert all(peer in links[other] for other in around)
 
 
-@pytest.mark.long
 @EVERY_CHOICE
 @given(members=member_sets)
 def test_links_are_exactly_the_partners_of_all_rounds(choice, members):
@@ -100,7 +98,6 @@ def test_links_are_exactly_the_partners_of_all_rounds(choice, members):
     assert group.links() == used
 
 
-@pytest.mark.long
 @EVERY_CHOICE
 @given(members=member_sets, before=member_sets, data=st.data())
 def test_the_graph_depends_only_on_the_current_members(choice, members, before, data):

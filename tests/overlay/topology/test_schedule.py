@@ -46,7 +46,6 @@ def test_both_ends_of_a_one_way_mixing_need_the_link():
     assert [TWO_ROUNDS.links(position) for position in range(3)] == [{1, 2}, {0}, {0}]
 
 
-@pytest.mark.long
 @given(rounds=random_rounds.map(without_loops))
 def test_links_are_all_partners_of_all_rounds_in_both_directions(rounds):
     schedule = Schedule(rounds)
@@ -114,7 +113,6 @@ def test_a_graph_needs_a_name_for_each_position():
         graph(TWO_ROUNDS, 0, ["a", "b"])
 
 
-@pytest.mark.process
 def test_computing_links_loads_no_scientific_library():
     program = (
         "import sys; from overlay.topology import base_k, graphs, mixing_matrix, schedule;"

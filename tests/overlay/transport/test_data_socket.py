@@ -127,7 +127,6 @@ def test_messages_of_all_sizes_arrive(run, authority, kind):
     run(main, jump=False, limit_s=20)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("buffer_bytes", [None, 8192])
 @pytest.mark.parametrize("is_secured", [True, False])
 def test_both_ends_fetch_large_blobs_at_once(run, authority, buffer_bytes, is_secured):
@@ -292,7 +291,6 @@ def test_records_without_data_do_not_keep_the_thread(run, attacked):
     run(main, jump=False)
 
 
-@pytest.mark.long
 def test_endless_changes_of_the_key_end_the_connection(run, attacked):
     async def main():
         end, raw, writer = await attacked()

@@ -50,7 +50,6 @@ def record_greetings(member):
     return names
 
 
-@pytest.mark.long
 def test_every_dial_has_the_name_and_a_connection_through_a_relay_has_none(
     tmp_path, run, monkeypatch
 ):

@@ -33,7 +33,6 @@ def connected(tmp_path):
     return connect
 
 
-@pytest.mark.long
 def test_records_without_data_leave_time_for_other_tasks(run, connected):
     async def main():
         stream, raw, writer = await connected()

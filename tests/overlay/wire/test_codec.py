@@ -79,7 +79,6 @@ def changed(index, value):
     return packed(*GOOD[:index], value, *GOOD[index + 1 :])
 
 
-@pytest.mark.long
 @given(everything)
 def test_decoding_an_encoded_message_gives_the_same_message(message):
     assert CODEC.decode(CODEC.encode(message)) == message

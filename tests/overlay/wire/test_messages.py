@@ -97,7 +97,6 @@ def decodes_or_wire_error(codec, data):
     assert codec.decode(codec.encode(message)) == message
 
 
-@pytest.mark.long
 @given(CONTROL_MESSAGES)
 def test_every_control_message_survives_the_wire(message):
     assert wire.CONTROL.decode(wire.CONTROL.encode(message)) == message
@@ -180,7 +179,6 @@ tags = st.sampled_from(
 )  # fmt: skip
 
 
-@pytest.mark.long
 @CODECS
 @given(tag=tags, fields=st.lists(values, max_size=7))
 def test_well_formed_msgpack_of_any_shape_gives_a_wire_error_and_nothing_else(codec, tag, fields):

@@ -12,7 +12,6 @@ from gossipd_study.api.steps import next_version
 from tests.study.api.page_sites import SETTLE_S, open_study_fixture, ward  # noqa: F401
 
 
-@pytest.mark.long
 async def test_a_discarded_amendment_changes_nothing(open_study):
     async with open_study() as study:
         north = await study.found("North", "South")
@@ -25,7 +24,6 @@ async def test_a_discarded_amendment_changes_nothing(open_study):
         assert (await north.call("steps.amend"))["form"]["outcome"] == "disease"
 
 
-@pytest.mark.long
 async def test_misspelt_sites_are_renamed_and_lose_their_invitations(open_study):
     async with open_study() as study:
         north = await study.found("Nroth", "Suoth", "West")
@@ -39,7 +37,6 @@ async def test_misspelt_sites_are_renamed_and_lose_their_invitations(open_study)
         assert len(await north.peer.node.registrar.tickets()) == 1
 
 
-@pytest.mark.long
 async def test_the_page_does_not_lift_an_operators_requirement(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", "West", secure_aggregation=True)
@@ -51,7 +48,6 @@ async def test_the_page_does_not_lift_an_operators_requirement(open_study):
         assert north.peer.job.posted.version == 1
 
 
-@pytest.mark.long
 async def test_a_partner_reads_the_difference_and_keeps_matching_and_answer(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", kinds={"weight": "left out"})
@@ -87,7 +83,6 @@ async def test_a_partner_reads_the_difference_and_keeps_matching_and_answer(open
         assert (await south.runs())[1]["answer"] == first["answer"]
 
 
-@pytest.mark.long
 async def test_columns_that_a_partner_has_matched_or_lacks_can_be_dropped(open_study):
     async with open_study() as study:
         north = await study.found("North", "South")
@@ -101,7 +96,6 @@ async def test_columns_that_a_partner_has_matched_or_lacks_can_be_dropped(open_s
         await study.finish()
 
 
-@pytest.mark.long
 async def test_another_outcome_that_one_patient_lacks_is_a_change_of_records(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", statistics=True)
@@ -111,7 +105,6 @@ async def test_another_outcome_that_one_patient_lacks_is_a_change_of_records(ope
         assert "differ by 1 record" in (await south.call("steps.approval"))["warnings"][0]
 
 
-@pytest.mark.long
 async def test_budgets_add_up_and_dropping_the_noise_is_asked(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", epsilon=3)
@@ -128,7 +121,6 @@ async def test_budgets_add_up_and_dropping_the_noise_is_asked(open_study):
         assert "privacy is turned off" in (await south.call("steps.approval"))["changes"][0]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_masked_study_goes_on_after_losing_one_of_three_sites(open_study, is_replaced):
     async with open_study() as study:
@@ -156,7 +148,6 @@ async def test_a_masked_study_goes_on_after_losing_one_of_three_sites(open_study
         assert (await south.runs())[0]["sites"] == sites
 
 
-@pytest.mark.long
 async def test_a_partner_without_links_does_not_call_a_running_site_away(open_study):
     async with open_study() as study:
         await study.found("North", "West", "South")
@@ -192,7 +183,6 @@ async def use_factor(site, factor):
     await site.call("steps.use")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("stage", ["matched", "approved", "withdrawn", "matching"])
 async def test_a_factor_does_not_outlive_the_studys_unit(open_study, stage):
     async with open_study() as study:
@@ -226,7 +216,6 @@ async def test_a_factor_does_not_outlive_the_studys_unit(open_study, stage):
         assert south.peer.node.config.data.matchings["hearts"]["factors"]["weight"] == 1
 
 
-@pytest.mark.long
 async def test_a_standing_approval_does_not_cover_a_return_to_the_earlier_unit(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", "West", units={"weight": "kg"})
@@ -240,7 +229,6 @@ async def test_a_standing_approval_does_not_cover_a_return_to_the_earlier_unit(o
         assert (status["step"], status["unmatched"]) == ("approve", ["weight"])
 
 
-@pytest.mark.long
 async def test_a_founder_is_warned_of_their_own_factor(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", units={"weight": "kg"})
@@ -250,7 +238,6 @@ async def test_a_founder_is_warned_of_their_own_factor(open_study):
         assert "“weight” is still converted" in str(await north.call("steps.review"))
 
 
-@pytest.mark.long
 async def test_swapped_labels_are_quoted_and_matched_again(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", labels={"smoker": {"yes": "now", "no": "ex"}})
@@ -265,7 +252,6 @@ async def test_swapped_labels_are_quoted_and_matched_again(open_study):
         assert words == {"yes": "yes", "no": "no"}
 
 
-@pytest.mark.long
 async def test_a_further_study_with_fewer_sites_warns_of_subtraction(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", "West")
@@ -283,7 +269,6 @@ class PowerCut(BaseException):
     """Ends a step without its handling of errors."""
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("cause", ["operator", "summing", "refusal", "crash"])
 async def test_an_amendment_that_is_not_posted_leaves_the_data(open_study, monkeypatch, cause):
     async def fail(job, amended):
@@ -316,7 +301,6 @@ async def test_an_amendment_that_is_not_posted_leaves_the_data(open_study, monke
         assert north.peer.job.board.limits.only_masked
 
 
-@pytest.mark.long
 async def test_a_masked_study_of_release_0_3_goes_on_with_two_sites(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", "West", secure_aggregation=True)
@@ -329,7 +313,6 @@ async def test_a_masked_study_of_release_0_3_goes_on_with_two_sites(open_study):
         assert not north.peer.job.posted.job.privacy.secure_aggregation
 
 
-@pytest.mark.long
 async def test_a_partner_reads_which_settings_of_the_training_have_changed(open_study):
     async with open_study() as study:
         north = await study.found("North", "South", "West")

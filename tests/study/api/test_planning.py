@@ -5,8 +5,6 @@ import pytest
 from daemon.control.errors import RpcError
 from tests.study.api.page_sites import PLAN, open_study_fixture, ward  # noqa: F401
 
-pytestmark = pytest.mark.long
-
 STAGES = ["low", "middle", "high"]
 
 

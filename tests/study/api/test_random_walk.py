@@ -22,8 +22,6 @@ from tests.daemon.worlds import seeds
 from tests.study.api.page_sites import PLAN, SETTLE_S, open_study_fixture, ward  # noqa: F401
 from tests.study.api.test_steps import COMMAND
 
-pytestmark = pytest.mark.long
-
 SITES = ["North", "South", "West"]
 JARGON = re.compile(rf"{COMMAND}|\b(peers?|rosters?|neighbours?)\b|wss?://")
 FOUNDERS_STEPS = ["outcome", "columns", "study"]

@@ -119,7 +119,6 @@ async def test_a_founder_corrects_and_describes_the_columns_of_a_study(peers):
             await a.call("steps.submit")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "form",
     [
@@ -153,7 +152,6 @@ async def test_a_file_that_does_not_tell_its_notation_asks_for_it(peers):
         assert found["rows"][0] == ["7.499", "yes"]
 
 
-@pytest.mark.long
 async def test_a_study_of_pictures_reads_no_settings_in_their_folder(peers):
     async with peers(certified=True) as start:
         a = await start("a")
@@ -205,7 +203,6 @@ async def test_a_pasted_mail_shows_the_study_and_keeps_its_ticket(peers, monkeyp
         assert not [*steps_of(b.node).uploads.folder.glob("*/*")]
 
 
-@pytest.mark.long
 async def test_a_file_in_the_studys_unit_gets_no_factor_of_an_earlier_file(peers):
     async with peers(certified=True) as start:
         await founder(start)
@@ -217,7 +214,6 @@ async def test_a_file_in_the_studys_unit_gets_no_factor_of_an_earlier_file(peers
         assert (await choose(b, ward()))["match"]["rows"][0][1] == "232"
 
 
-@pytest.mark.long
 async def test_a_partner_matches_names_values_and_units_once(peers):
     async with peers(certified=True) as start:
         await founder(start)
@@ -323,7 +319,6 @@ async def test_a_founders_no_is_a_setting_and_an_answer_can_be_undone(peers):
         assert (values["age"], values["sex"]) == ({"300": "300"}, {"F": "F"})
 
 
-@pytest.mark.long
 async def test_a_partner_answers_all_doubts_once(peers):
     async with peers(certified=True) as start:
         await founder(start)
@@ -344,7 +339,6 @@ async def test_a_partner_answers_all_doubts_once(peers):
         assert [doubt["cell"] for doubt in state["doubts"]] == ["-9"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_marked", [True, False])
 async def test_a_site_without_a_column_is_told_that_the_regression_leaves_it_out(peers, is_marked):
     async with peers(certified=True) as start:
@@ -364,7 +358,6 @@ async def test_a_site_without_a_column_is_told_that_the_regression_leaves_it_out
         study_run(b.job).answer = {}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("form", "risk"),
     [
@@ -384,7 +377,6 @@ async def test_a_founder_reads_the_risks_before_the_study_exists(peers, form, ri
         assert "East" in a.job.posted.job.study.sites
 
 
-@pytest.mark.long
 async def test_a_comparison_needs_its_control_group(peers):
     async with peers(certified=True) as start:
         a = await start("a")

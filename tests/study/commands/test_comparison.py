@@ -102,7 +102,6 @@ def daemon(monkeypatch):
     return answers
 
 
-@pytest.mark.long
 def test_a_script_that_gives_outputs_gets_intervals_and_a_verdict(daemon, ctl, tmp_path):
     (tmp_path / "train.py").write_text(SCRIPT)
     code, out, _ = ctl("compare", tmp_path / "train.py")
@@ -118,7 +117,6 @@ def test_a_script_that_gives_outputs_gets_intervals_and_a_verdict(daemon, ctl, t
     assert "give its split a fixed seed" in err
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("figures", "said"),
     [

@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("environment")]
+pytestmark = pytest.mark.usefixtures("environment")
 
 
 def gossipd(*words):

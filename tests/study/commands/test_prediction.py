@@ -76,7 +76,6 @@ def test_a_file_of_an_earlier_version_says_what_it_knows():
     assert about(old).split("\n") == ["model    mlp", "classes  a, b", "input    3"]
 
 
-@pytest.mark.long
 def test_predict_needs_neither_a_daemon_nor_python(ctl, tmp_path):
     facts = '{"model":{"name":"linear","options":{}},"target":"class","shape":[2],"outputs":2}'
     weights = {"1.weight": torch.tensor([[1.0, 0], [0, 1]]), "1.bias": torch.zeros(2)}
@@ -89,7 +88,6 @@ def test_predict_needs_neither_a_daemon_nor_python(ctl, tmp_path):
     assert len(output.read_text().split()) > 3
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["none.safetensors", "text.safetensors"])
 def test_a_file_that_is_no_model_is_an_error_in_words(ctl, tmp_path, name):
     (tmp_path / "text.safetensors").write_text("hello")
@@ -193,7 +191,6 @@ def test_a_file_of_the_owner_needs_no_approval_and_only_a_copy_is_confined(with_
         network("--network", "other.py:build")
 
 
-@pytest.mark.long
 @pytest.mark.skipif(bool(not_prevented()), reason="this system cannot confine processes")
 def test_approved_code_answers_but_does_not_reach_other_files(ctl, with_code, tmp_path):
     given = ("predict", "a.safetensors", "x.npz", "--output", "answers.csv")

@@ -36,7 +36,6 @@ def drafted(source, **options):
     return job_from_toml(text, source="the draft"), " ".join([text, *notes])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("note", ACCEPTED)
 def test_the_draft_has_a_note_and_its_table_loads_for_training(tmp_path, note):
     source = write_table(tmp_path / "a.csv", ACCEPTED[note])

@@ -81,7 +81,6 @@ def site(tmp_path):
     return Site(tmp_path / "ward.csv")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "values",
     [
@@ -140,7 +139,6 @@ def test_a_frequent_mark_in_the_outcome_is_asked_about(site, values):
     assert "[data.missing]" in str(site.fit().problems[0].message)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("word", ["UNK", "not done", "[Not Available]", "haemolysed"])
 def test_words_in_a_measurement_are_missing_values_everywhere(site, word):
     assert site.write(x=every(3, word, AMOUNTS)).draft()["x"].kind == "number"
@@ -271,7 +269,6 @@ POOLS = (
 )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", range(24))
 def test_what_goes_in_is_used_or_is_in_the_account(site, seed):
     chance = random.Random(seed)
@@ -359,7 +356,6 @@ def test_a_code_for_no_death_is_no_follow_up(site):
     assert "--missing last=9999" in str(site.drafts["last"].remarks)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("never", ["9999-12-31", "1900-01-01"])
 def test_a_placeholder_is_no_date(site, never):
     ends = [*map(date, DAYS)]

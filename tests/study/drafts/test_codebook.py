@@ -69,7 +69,6 @@ def test_labels_are_read_as_their_values(draft, tmp_path):
     assert without_labels(columns, {"Sex": "male", "doc": 2}) == {"Sex": "yes", "doc": 2}
 
 
-@pytest.mark.long
 def test_spss_gives_descriptions_and_its_labels_count_more_than_its_codes(draft, tmp_path):
     library, pandas = pytest.importorskip("pyreadstat"), pytest.importorskip("pandas")
     library.write_sav(

@@ -129,7 +129,6 @@ def test_the_job_does_not_quote_a_heap_of_few_patients(table):
     assert "312" not in as_toml(drafts)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("day", ["1900-01-01", "1970-01-01"])
 def test_a_heap_of_dates_is_a_question(table, day):
     coded = table(seen=[*[day] * 12, *DATES[12:]], age=AGES, died=DIED)
@@ -141,7 +140,6 @@ def test_a_heap_of_dates_is_a_question(table, day):
     assert f"{day} (12 rows)" in str(fit(coded, job_columns(answered)).notes[0])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("source", ["seen", "left"])
 def test_a_real_day_ends_the_question_also_in_a_time(table, source):
     days = {"seen": DATES, "left": (DATES.astype("datetime64[D]") + 1000 + AGES).astype(str)}
@@ -190,7 +188,6 @@ def visits(sizes, *, patients=80):
     return patient, columns
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("sizes", [[2], [1, 1, 2, 5], range(2, 31)], ids=str)
 @pytest.mark.parametrize("form", ["{}", "14{:04}", "{}-x"])
 def test_an_id_is_recognised_under_any_heading(table, sizes, form):
@@ -286,7 +283,6 @@ def test_the_founder_is_asked_about_second_spellings(table):
     assert not drafted(mixed, OwnTable(values={"x": {"pos": "pos", "P": "P"}}))["x"].is_warning
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("space", [" ", "\u00a0", "\u2009", "\u202f"], ids=ascii)
 @pytest.mark.parametrize(("mark", "delimiter"), [("", ","), (".", ","), (",", ";"), (",", "\t")])
 def test_a_space_between_thousands_is_read(table, space, mark, delimiter):
@@ -297,7 +293,6 @@ def test_a_space_between_thousands_is_read(table, space, mark, delimiter):
     assert fit(spaced, job_columns(drafted(spaced))).values["x"].tolist() == amounts.tolist()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("other", ["1", "1.5", "1,5"])
 @pytest.mark.parametrize(
     "bands",
@@ -322,7 +317,6 @@ def test_an_earlier_job_reads_as_it_did_whatever_it_could_train_on(table):
     assert "preparation = 5" in preparation_line()
 
 
-@pytest.mark.long
 def test_the_flags_of_the_questions_answer_them(table, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     table(age=CODED_AGES, sex=cycled("Male", "Female", "M", "Man"), died=DIED)
@@ -348,7 +342,6 @@ def test_the_flags_of_the_questions_answer_them(table, tmp_path, monkeypatch):
     assert "may stand for" not in accepted
 
 
-@pytest.mark.long
 def test_a_draft_ends_quietly_and_whole_when_its_reader_has_gone(table, tmp_path):
     table(age=AGES, died=DIED)
     reader, writer = os.pipe()

@@ -192,7 +192,6 @@ def test_init_passes_on_classes_from_a_file_and_a_base_s_whole_path(tmp_path, mo
     assert seen["base"] == str(tmp_path / "weights")
 
 
-@pytest.mark.long
 def test_the_small_network_learns_and_is_small(tmp_path):
     job, _ = drafted(source := stripes(tmp_path, 60), "none")
     job = replace(
@@ -205,7 +204,6 @@ def test_the_small_network_learns_and_is_small(tmp_path):
     assert 4 * count_weights(job.model.name, (3, 64, 64), 6, {}) < 300_000
 
 
-@pytest.mark.long
 def test_a_real_base_understands_words_that_training_has_not_seen(tmp_path, hub):
     said = {
         "animals": ("dog cat horse sheep cow goat pig rabbit mouse fox", "wolf donkey squirrel"),

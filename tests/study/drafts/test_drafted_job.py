@@ -43,12 +43,10 @@ def drafted(source, predict=("died",), **wishes):
     )
 
 
-@pytest.mark.long
 def test_a_small_noisy_table_is_not_learnt_by_heart(tmp_path):
     assert run(drafted(ward(tmp_path, 600))).test_loss < 0.58  # the true risks give about 0.5
 
 
-@pytest.mark.long
 def test_the_same_job_finds_a_clear_rule_that_is_not_linear(tmp_path):
     source = ward(tmp_path, 600, lambda x, _: x[0] * x[1] > 0, numbers=3)
     assert run(drafted(source)).accuracy > 0.9

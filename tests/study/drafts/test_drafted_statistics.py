@@ -20,7 +20,6 @@ def drafted(folder, outcome="ill", **flags):
     return draft_job(f"csv:{path}", [outcome], "", OwnTable(), 2, **flags)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("outcome", "time", "kind"),
     [
@@ -39,7 +38,6 @@ def test_the_regression_suits_the_outcome(tmp_path, outcome, time, kind):
     assert ("time of every event" in " ".join(revealed_by_statistics(job))) == bool(time)
 
 
-@pytest.mark.long
 def test_a_private_draft_leaves_the_totals_out_and_says_so(tmp_path):
     pytest.importorskip("dp_accounting")
     said = []
@@ -54,7 +52,6 @@ def test_a_job_without_a_model_says_nothing_of_training(tmp_path):
     assert not job_from_toml(text, source="job").trains
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("section", "settings", "said"),
     [

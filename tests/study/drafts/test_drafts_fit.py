@@ -1,6 +1,6 @@
 """What `init` drafts is accepted and fits the table that it came from, or `init` says why not.
 
-More tables: DRAFT_SEEDS=5000 python -m pytest -m long tests/study/drafts/test_drafts_fit.py
+More tables: DRAFT_SEEDS=5000 python -m pytest tests/study/drafts/test_drafts_fit.py
 """
 
 import os
@@ -87,7 +87,6 @@ def exported(job, source, folder):
     return gossipd.load(folder / "model.safetensors")
 
 
-@pytest.mark.long
 def test_a_drafted_job_fits_its_table_and_gives_the_same_inputs_in_training_and_use(tmp_path):
     outcomes = Counter()
     for seed in range(SEEDS):

@@ -49,7 +49,6 @@ def test_size_and_owners_decide_and_the_steps_in_all_stay(
     assert (exchange.rounds, exchange.rounds * exchange.local_steps) == (rounds, 1000)
 
 
-@pytest.mark.long
 def test_the_draft_knows_its_models_size_and_can_be_made_private_or_robust(wide):
     text = draft_job(wide, ["ill"], "", OwnTable(), 8)
     job = job_from_toml(text, source="job.toml")
@@ -63,7 +62,6 @@ def test_the_draft_knows_its_models_size_and_can_be_made_private_or_robust(wide)
     assert job_from_toml(robust, source="job.toml").robust.active
 
 
-@pytest.mark.long
 def test_rows_are_spread_over_the_short_rounds(wide):
     text = draft_job(wide, ["ill"], "", OwnTable(), 8, rows=1_000_000)
     training = job_from_toml(text, source="job.toml").training

@@ -77,7 +77,6 @@ def test_what_the_rows_of_a_patient_share_gives_nothing_away(warnings):
     assert warnings({**many, "patient_id": patient + 1000}) == {}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["days", "time", "futime", "OS_MONTHS", "days to last followup"])
 def test_a_time_of_follow_up_proposes_the_other_task(warnings, name):
     assert "--time " in warnings({name: DAYS})[name]

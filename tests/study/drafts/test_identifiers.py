@@ -39,7 +39,6 @@ def draft(tmp_path):
     return draft
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("heading", "cells"),
     [
@@ -73,7 +72,6 @@ def test_an_identifier_is_left_out_with_all_its_values(draft, heading, cells):
     assert cells[0] not in text
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("heading", "cells"),
     [
@@ -125,7 +123,6 @@ def test_what_the_dictionary_marks_is_used_only_if_named_and_is_never_listed(dra
     assert "Example" not in text
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("others", "options", "is_input"),
     [

@@ -112,7 +112,6 @@ def test_only_a_category_takes_the_flag(tmp_path):
         main(["init", str(tmp_path), *flags])
 
 
-@pytest.mark.long
 def test_init_lists_values_and_estimates_what_is_withheld(tmp_path, capfd):
     source = write_table(tmp_path / "a.csv", {"age": AGES, "ill": ILL, "stage": STAGES})
     flags = [f"--data={source}", "--predict=ill", "--sites=A,B", "--statistics"]

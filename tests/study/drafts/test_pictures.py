@@ -81,7 +81,6 @@ def exported(job, source):
     return data, module.eval()(torch.cat([data.x_train, data.x_test]))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "cells", [PATHS, [one.replace("/", "\\") for one in PATHS], [f"{n}.png" for n in ROWS], ROWS]
 )
@@ -93,7 +92,6 @@ def test_a_table_gives_the_records_and_the_split_of_class_folders(cells):
     assert sorted(flat.x_train.tolist()) == sorted(nested.x_train.tolist())
 
 
-@pytest.mark.long
 def test_an_export_reads_pictures_beside_other_columns_as_training_did(tmp_path):
     columns = {
         "file": ["", *PATHS[1:]],
@@ -121,7 +119,6 @@ def test_an_export_reads_pictures_beside_other_columns_as_training_did(tmp_path)
     assert f"NOT READABLE: {PATHS[3]}" in checked(source, job)[1]
 
 
-@pytest.mark.long
 def test_labels_in_one_cell():
     lists = ["Effusion|Mass", "Mass", "", "effusion"] * 6
     job = drafted(source := table(file=PATHS, findings=lists), "findings", classes=["Hernia"])
@@ -148,7 +145,6 @@ def test_pictures_that_are_not_found_are_counted():
         assert f"{lost} of 24 pictures are not found" in said
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("ending", "why"),
     [
@@ -196,7 +192,6 @@ def test_photos_of_masks_are_a_class(tmp_path):
     assert "mask" in drafted(noise(tmp_path / "scans", 0, 255, name="mask/{n}.png")).data.classes
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("values", "why"),
     [((0, 1024, "u2"), "10 bits"), ((0, 65535, "u2"), "all white"), ((200, 255), "brighter")],
@@ -213,7 +208,6 @@ def test_unlike_pictures_need_their_owners_word(tmp_path, values, why):
     assert len(load_job(job.prepared_by(3), other).y_train)
 
 
-@pytest.mark.long
 def test_all_sites_get_the_founders_ct_window(tmp_path):
     from tests import dicom_files
 
@@ -263,7 +257,6 @@ def test_a_table_does_without_its_pictures_if_the_default_base_is_not_available(
         drafted(table(file=PATHS, label=CLASSES), "label", base="")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("least", [10, 100])
 def test_a_founder_trains_on_dark_colour_pictures_with_a_note(tmp_path, monkeypatch, least):
     monkeypatch.setattr("learner.data.disk.brightness.has_deep_colour", lambda image: True)

@@ -81,7 +81,6 @@ def test_the_event_of_two_codes_is_asked_for(draft, notes):
     assert draft({"ill": [0, 1]}, events=["0"], statistics=False).data.event == "no"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("heading", ["person_years", "Expected", "months", "catheter days"])
 def test_a_count_beside_its_exposure_needs_an_answer(draft, heading):
     cells = {"infections": range(7), heading: DAYS}
@@ -143,7 +142,6 @@ def test_bands_days_and_codes_are_told_apart(draft, heading, cells, kind):
     assert draft({heading: cells}).data.columns[heading]["kind"] == kind
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("tick", ["Y", "yes", "1", "x"])
 def test_a_checkbox_is_asked_about_and_the_answer_holds_at_partners(draft, notes, tmp_path, tick):
     draft({"copd": [tick, "", ""]})

@@ -27,7 +27,6 @@ def terminal_words(shown, name):
     return TERMINAL_WORDS.findall(json.dumps(shown).replace(name, ""))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("founders", "partners"),
     [
@@ -56,7 +55,6 @@ def test_a_finding_stands_beside_its_column(tmp_path, name, founders, partners):
     assert not terminal_words(match, name)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("cells", "options", "field"),
     [

@@ -51,7 +51,6 @@ def gaussian_budget(monkeypatch):
     monkeypatch.setattr("learner.training.assembly._noise", noise)
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("gaussian_budget")
 @pytest.mark.parametrize("column", ["died", "grade", "days"])
 def test_the_model_beats_the_constant_answer(tmp_path, column):
@@ -79,7 +78,6 @@ def test_a_study_with_masked_sums_is_accepted(tmp_path):
     assert job.optimizer == drafted(ward(tmp_path), owners=4, rows=1000)[0].optimizer
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("rows", "owners"), [(1, 1), (10**12, 2), (10**6, 10_000)])
 @pytest.mark.parametrize("epsilon", [0.1, 100.0])
 def test_extreme_studies_get_a_valid_job(tmp_path, rows, owners, epsilon):
@@ -88,7 +86,6 @@ def test_extreme_studies_get_a_valid_job(tmp_path, rows, owners, epsilon):
     assert job.privacy.delta < 1 / min(job.training.rows, 10**8)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("epsilon", [0.1, 1.0])
 def test_a_site_of_30_records_affords_all_rounds(tmp_path, epsilon):
     pytest.importorskip("opacus")

@@ -34,7 +34,6 @@ def drafted(table, own=None, **kinds):
     return drafted_columns(table, ["died"], "", own or OwnTable(), least=10, choices=Choices(kinds))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "cell", ["90+", "90 or older", "über 89", "90歳以上", "90-99", "≥90 ans", "<LOD", "1e+300"]
 )
@@ -57,7 +56,6 @@ def test_a_cell_that_may_mean_an_amount_is_a_question(table, cell):
         assert not drafted(table(cell), own)["age"].unread_amounts
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("cell", [">89", "≥90", "<5", "unknown", "haemolysed", "NA", "7..5"])
 def test_limits_and_missing_values_are_no_question(table, cell):
     assert not drafted(table(cell))["age"].unread_amounts

@@ -55,7 +55,6 @@ def match(tmp_path):
     return propose_for
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("pair", SAME.split() + JOINED.split())
 def test_both_spellings_of_a_word_are_proposed(match, pair):
     british, american = pair.split("/")
@@ -66,7 +65,6 @@ def test_both_spellings_of_a_word_are_proposed(match, pair):
         assert match("finding", category, "finding", [heading, "other"]).values[name] == heading
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("pair", DIFFERENT.split())
 def test_different_words_are_not_proposed(match, pair):
     name, heading = pair.split("/")

@@ -118,7 +118,6 @@ def test_erasing_takes_the_upload_in_use_and_names_what_is_behind_a_link(tmp_pat
     assert (tmp_path / "disk" / RUN / "secret").exists()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("damage", ["database", "settings"])
 def test_a_damaged_directory_names_its_models_and_goes_once_confirmed(tmp_path, damage):
     folder = used(directories.new_directory(), f"checkpoints/{RUN}/best.safetensors")
@@ -138,7 +137,6 @@ def test_a_damaged_directory_names_its_models_and_goes_once_confirmed(tmp_path, 
     assert not folder.exists()
 
 
-@pytest.mark.long
 def test_the_plan_warns_of_the_spent_budget_and_the_approved_records(tmp_path):
     with closing(open_store(tmp_path)) as store:
         store.put({DECLARED: '{"": 10}'})
@@ -162,7 +160,6 @@ def test_a_stopped_directory_is_read_again_after_its_settings_are_edited(tmp_pat
     assert stopped.stopped_studies([tmp_path]) == {tmp_path: "after"}
 
 
-@pytest.mark.long
 def test_one_process_reads_the_stopped_directories_and_only_those_that_changed(
     tmp_path, monkeypatch
 ):
@@ -191,7 +188,6 @@ def test_one_process_reads_the_stopped_directories_and_only_those_that_changed(
     assert not folders[2].exists()
 
 
-@pytest.mark.long
 def test_invitations_that_are_not_read_yet_keep_their_directories(monkeypatch):
     expires_at = int(time.time()) + 3600
     tickets = [

@@ -423,7 +423,6 @@ def test_results_and_report_have_the_same_statistics(answers, report, ctl, data_
         assert "joint model" not in text
 
 
-@pytest.mark.long
 def test_a_study_is_reported_like_a_paper(answers, report, ctl, data_dir, tmp_path):
     asked = {"table_one": True, "curves": True, "curves_by": "ward"}
     found = asdict(site_tables.answer(tmp_path, site_tables.cohort(), "cox", **asked))

@@ -47,7 +47,6 @@ def load(job):
     return data.load(job.data, "", "", job.seed)
 
 
-@pytest.mark.long
 def test_an_owner_of_half_of_the_classes_sees_what_joining_has_brought(tmp_path):
     found = compared(gathered(tmp_path, JOB, joint_model(JOB)), limit_s=60)
     assert found["all"]["alone"]["mean"] < 0.55
@@ -68,7 +67,6 @@ def test_what_there_was_no_time_for_is_said(tmp_path):
     assert "there was time for 0 of 20 rounds; see --limit" in comparison(found)
 
 
-@pytest.mark.long
 def test_values_are_compared_by_their_loss(tmp_path):
     x = torch.randn(100, 3, generator=torch.Generator().manual_seed(1))
     numpy.savez(tmp_path / "line.npz", x=x.numpy(), y=(x @ torch.tensor([1.0, 2, 3])).numpy())
@@ -88,7 +86,6 @@ def test_a_scripts_model_is_not_compared(tmp_path):
         compared(gathered(tmp_path, job, torch.zeros(1)), limit_s=60)
 
 
-@pytest.mark.long
 def test_before_the_first_joint_round_it_is_a_first_trial(tmp_path):
     found = compared(gathered(tmp_path, JOB, joint_model(JOB), round=0), limit_s=60)
     assert found["all"].keys() == {"alone"}
@@ -143,7 +140,6 @@ def test_records_that_end_the_training_do_not_report_it(tmp_path):
     assert found["records"] == int((~load(job).choosing).sum()) < 200
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("held_out", "joint", "about", "verdict", "words"),
     [
@@ -163,7 +159,6 @@ def test_verdicts(held_out, joint, about, verdict, words, tmp_path):
     assert verdict != "not_paid" or "Do not read the joint model's prob" in comparison(found)
 
 
-@pytest.mark.long
 def test_a_constant_model_has_not_paid_however_bad_the_other_is(tmp_path):
     job, arrays = table(tmp_path, held_out=80)
     numpy.savez(tmp_path / "table.npz", **arrays | {"y": 1 - arrays["y"]})
@@ -173,7 +168,6 @@ def test_a_constant_model_has_not_paid_however_bad_the_other_is(tmp_path):
     assert "is not clearly better than the constant answer" in comparison(found)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "settings",
     [
@@ -191,7 +185,6 @@ def test_alone_is_as_good_as_a_tuned_logistic_regression(settings, tmp_path):
     assert "5-fold cross-validation on your training records" in comparison(found)
 
 
-@pytest.mark.long
 def test_held_out_records_have_no_say_in_the_models_which_can_be_exported(tmp_path):
     job, arrays = table(tmp_path, held_out=40)
     folder = gathered(tmp_path, job, TRUE / 4, run="1-0123456789abcdef")
@@ -210,7 +203,6 @@ def test_held_out_records_have_no_say_in_the_models_which_can_be_exported(tmp_pa
         assert torch.equal(load_file(folder / f"{name}.safetensors")["1.weight"], before)
 
 
-@pytest.mark.long
 def test_exported_models_have_no_figures_of_too_few_records(tmp_path):
     job, _ = table(tmp_path, training=20, held_out=30)
     # There are enough held-out records, but too few of the rarer class.

@@ -345,7 +345,6 @@ def assert_same_rows(found, expected):
         assert one == other | {"values": pytest.approx(other["values"], abs=1e-6)}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "lines",
     [
@@ -367,7 +366,6 @@ def test_a_table_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_par
     assert found["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("row_group", [7, 130, 1000])
 def test_parquet_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_parts, row_group):
     rows = [
@@ -429,7 +427,6 @@ def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_parts):
         ask(ward, tmp_path / "new.csv", text)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("end", "step"), [("first", 1), ("last", -1)])
 @pytest.mark.parametrize("order", [list, sorted])
 def test_a_unit_that_changes_within_a_table_is_named(ward, tmp_path, end, step, order):
@@ -489,7 +486,6 @@ def test_a_long_table_has_its_dates_in_one_order(tmp_path, in_parts):
     assert table.columns["day"].counts == {"2024-02-01": 100, "2024-02-13": 100}
 
 
-@pytest.mark.long
 def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_parts, monkeypatch):
     whole = ask(ward, tmp_path / "new.csv", long_table())
     in_parts()
@@ -504,7 +500,6 @@ def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_par
     assert found["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"], abs=0.05)
 
 
-@pytest.mark.long
 def test_the_file_has_all_answers_or_stays_as_it_was(ward, tmp_path, in_parts):
     in_parts()
     unknown = {f"line_{n}": f"{n},50,no," for n in range(2, 200)}
@@ -524,7 +519,6 @@ def test_the_file_has_all_answers_or_stays_as_it_was(ward, tmp_path, in_parts):
     assert output.read_bytes() == (tmp_path / "expected.csv").read_bytes()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("rare", "usual"), [("50.5", "41.125"), ("#DIV/0!", "41")])
 def test_one_rare_cell_means_the_same_in_a_long_table(ward, tmp_path, monkeypatch, rare, usual):
     rows = [f"{rare if n == 17 else usual};no;{n},5" for n in range(500)]
@@ -551,7 +545,6 @@ def test_the_page_gets_only_remedies_that_its_form_for_predictions_has(ward, tmp
     )
 
 
-@pytest.mark.long
 def test_a_mistyped_sheet_is_named_with_its_input(ward, tmp_path):
     (tmp_path / "new.xlsx").write_bytes(workbook([["age", "smoker"], [33, "yes"]]))
     with pytest.raises(LearnerError, match="has no sheet 'Mar'; name one of: ") as refused:

@@ -78,7 +78,6 @@ def predicted(model, table):
     return pandas.DataFrame(gossipd.load(model.file).predict(table))
 
 
-@pytest.mark.long
 def test_two_classes_under_other_headings_and_codes(tmp_path):
     model = model_of(tmp_path, STATUS)
     table = ward(1)
@@ -108,7 +107,6 @@ def test_two_classes_under_other_headings_and_codes(tmp_path):
     assert lowest["observed"]["value"] == pytest.approx(is_dead[rows].mean())
 
 
-@pytest.mark.long
 def test_three_classes(tmp_path):
     stage = {"kind": "category", "values": ["early", "late", "middle"], "predict": True}
     model = model_of(tmp_path, {"stage": stage})
@@ -119,7 +117,6 @@ def test_three_classes(tmp_path):
     assert numpy.mean(areas) == pytest.approx(expected)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("never_negative", [False, True])
 def test_numbers(tmp_path, never_negative):
     model = model_of(tmp_path, {"days": DAYS | {"never_negative": never_negative}})
@@ -133,7 +130,6 @@ def test_numbers(tmp_path, never_negative):
     assert sentence.endswith(" days.")
 
 
-@pytest.mark.long
 def test_times_to_an_event(tmp_path):
     lifelines = pytest.importorskip("lifelines")
     model = model_of(tmp_path, SURVIVAL)
@@ -163,7 +159,6 @@ def test_times_to_an_event(tmp_path):
     assert "to judge death within three years" in " ".join(brief["notes"])
 
 
-@pytest.mark.long
 def test_the_interval_of_an_observed_risk_covers_the_true_one():
     draw = numpy.random.default_rng(0)
     covered = 0
@@ -185,7 +180,6 @@ def test_a_long_roc_curve_keeps_its_area():
     assert metrics.auc(*numpy.transpose(curve)) == pytest.approx(expected, abs=1e-3)
 
 
-@pytest.mark.long
 def test_overlap_groups_and_few_records(tmp_path):
     columns = INPUTS | STATUS | {"patient": {"kind": "group"}}
     model = model_of(tmp_path, columns)

@@ -53,7 +53,6 @@ async def names(peer):
     return [site["name"] for site in (await peer.call("model.sites"))["sites"]]
 
 
-@pytest.mark.long
 async def test_others_see_figures_from_when_they_are_shown_until_they_are_taken_back(
     peers, small_job
 ):
@@ -78,7 +77,6 @@ async def test_others_see_figures_from_when_they_are_shown_until_they_are_taken_
         assert await names(a) == []
 
 
-@pytest.mark.long
 async def test_made_up_figures_are_refused_here_and_ignored_from_others(peers, small_job):
     async with peers() as start:
         a, bob = await start("a", job=small_job), await start("bob")
@@ -127,7 +125,6 @@ async def test_a_notice_has_little_of_the_result_and_earlier_releases_read_it(pe
             assert private not in told(a)
 
 
-@pytest.mark.long
 async def test_figures_of_too_few_records_stay_at_home(peers, small_job):
     cases = [
         (RESULT | {"records": 9}, None, "rests on 9 records or groups, and"),
@@ -187,7 +184,6 @@ async def test_changed_data_end_figures_and_allow_no_subtraction(peers, small_jo
         assert (await a.call("model.show"))["shown"]
 
 
-@pytest.mark.long
 async def test_the_total_is_of_shown_figures_that_no_choice_has_biased(peers, small_job):
     async with peers() as start:
         a = await start("a", job=dataclasses.replace(small_job, partition=Partition("iid", 4)))

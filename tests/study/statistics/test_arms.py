@@ -20,7 +20,6 @@ def trial(folder, further, **settings):
     return data, answer(folder, data, "cox", columns=ARM, table_one=True, curves=True, **settings)
 
 
-@pytest.mark.long
 def test_unlisted_arms_that_are_small_at_every_site_stay_apart(tmp_path):
     position = np.arange(240) % 80
     data, result = trial(tmp_path, {"A": position < 9, "B": position > 70}, compare="arm")
@@ -31,7 +30,6 @@ def test_unlisted_arms_that_are_small_at_every_site_stay_apart(tmp_path):
     assert means == pytest.approx([data["age"][data["arm"] == arm].mean() for arm in arms])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("value", "count", "note"),
     [("A", 6, "arm A of arm is withheld"), ("secret", 1, "form no arm"), ("", 1, "missing")],
@@ -53,7 +51,6 @@ def test_a_single_shown_arm_divides_nothing(tmp_path):
     assert "fewer than two arms" in " ".join(result.notes)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("further", "warns"),
     [({"A": [0, 1]}, False), ({"A": 0, "B": 1}, True), ({"A": 0, "B": -1}, True)],

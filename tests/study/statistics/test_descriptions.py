@@ -49,7 +49,6 @@ def test_table_one_is_that_of_the_pooled_rows(tmp_path):
     assert found["ward"].p == pytest.approx(stats.chi2_contingency(np.array(counts)[:, 1:]).pvalue)
 
 
-@pytest.mark.long
 def test_three_outcomes_get_welchs_anova(tmp_path):
     oneway, data = pytest.importorskip("statsmodels.stats.oneway"), cohort()
     outcome = {"ill": {"kind": "category", "values": ["0", "1", "2"], "predict": True}}
@@ -101,7 +100,6 @@ def test_a_rare_outcome_does_not_divide_the_table(tmp_path):
     assert len(described(tmp_path, data)["age"].summaries) == 1
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 def test_curves_and_log_rank_agree_with_the_libraries(tmp_path):
     lifelines, sm = pytest.importorskip("lifelines"), pytest.importorskip("statsmodels.api")

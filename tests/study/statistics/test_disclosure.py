@@ -58,7 +58,6 @@ def test_the_rows_of_one_patient_count_once(tmp_path):
     assert answer(tmp_path, data, table_one=True, columns=GROUP).table_one.groups == ["all"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("sizes", [(200, 200), (200, 200, 200)])
 def test_a_rare_value_shares_a_term_and_a_rare_flag_has_none(tmp_path, sizes):
     data = cohort(sizes)
@@ -80,7 +79,6 @@ def test_a_value_that_three_sites_have_keeps_its_term_if_it_is_not_rare(tmp_path
     assert_agrees(answer(tmp_path, data), names, *logistic(x, data["ill"]))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("sizes", "kind"), [((200, 200), "logistic"), ((200, 200), "cox"), ((99, 99, 202), "linear")]
 )
@@ -93,7 +91,6 @@ def test_table_one_and_the_regression_do_not_differ_by_one_row(tmp_path, sizes, 
     assert result.regression
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["logistic", "cox"])
 def test_the_words_are_the_same_whatever_a_small_sites_outcomes(tmp_path, kind):
     words = []
@@ -113,7 +110,6 @@ def test_beside_an_old_site_the_effect_of_few_events_is_withheld_too(tmp_path):
     assert "withheld" in result.regression_fit.not_estimated["site=B"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("version", [1, 2, 3])
 def test_the_report_rounds_long_quartiles_and_says_so(tmp_path, version):
     data = cohort((91, 70, 80))

@@ -68,7 +68,6 @@ def planned(job, weights=10, sites=3, records=20):
     return run_together(each)[0]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("task", ["class", "labels", "value", "amount", "survival"])
 @pytest.mark.parametrize(("method", "records"), [("cross-validation", 102), ("held-out", 51)])
 def test_all_sites_get_the_same_answer(task, method, records):
@@ -79,7 +78,6 @@ def test_all_sites_get_the_same_answer(task, method, records):
     assert [*first.joint_minus] == ["constant", "alone", *["new_site"] * (records == 102)]
 
 
-@pytest.mark.long
 def test_a_replay_gives_the_same_outputs_and_groups_stay_in_one_fold():
     groups = torch.arange(60) // 3
     sites = [
@@ -92,7 +90,6 @@ def test_a_replay_gives_the_same_outputs_and_groups_stay_in_one_fold():
     assert first.folds.bincount().tolist() == [12] * 5
 
 
-@pytest.mark.long
 def test_no_model_has_seen_the_outcome_that_it_predicts():
     sites = sites_of()
     before = run(answers_of, job_with(), sites)[0]
@@ -196,7 +193,6 @@ def with_dropout(input_shape, classes):
     return nn.Sequential(nn.BatchNorm1d(3), nn.Dropout(0.1), nn.Linear(3, classes))
 
 
-@pytest.mark.long
 def test_a_model_that_cannot_be_stacked_is_cross_validated_too():
     job = job_with(model={"name": f"{__name__}:with_dropout", "site_intercepts": ()})
     found = run(evaluate, job, [site(own, 30) for own in range(3)])[0]

@@ -77,7 +77,6 @@ def test_every_metric_is_that_of_the_pooled_predictions(task, outputs, more):
     assert "is better than each site alone" in " ".join(sentences(found))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("change", [torch.clone, torch.round, lambda x: 1e-5 * x, torch.zeros_like])
 @pytest.mark.parametrize("base", [0.0, -6.0])
 def test_ranks_agree_with_scikit_learn_for_rare_outcomes_ties_and_narrow_scores(change, base):
@@ -106,7 +105,6 @@ def test_the_interval_is_delongs_and_follows_groups_and_the_dependence_of_folds(
     assert width(unstable.figures["auroc"]) == pytest.approx(2**0.5 * usual, rel=0.02)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("name", "factor"), [("loss", 2), ("log_loss", 2), ("auroc", 1)])
 def test_a_cross_validated_loss_has_twice_the_variance_also_if_models_seem_stable(name, factor):
     usual = width(evaluated(*yes_no()).figures[name])

@@ -40,7 +40,6 @@ def first_term(rows, analysis, site):
     return terms[0]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["linear", "logistic", "cox"])
 def test_about_one_null_trial_in_twenty_is_significant(kind):
     table = {

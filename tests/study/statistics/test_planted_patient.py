@@ -11,7 +11,7 @@ from gossipd_study.statistics.rows import read_rows
 from learner.job.columns import OwnTable
 from tests.study.statistics.planted import LIMIT, SIZES, leaks_in, planted_among, world_of
 
-SEEDS = [*range(36), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(36, 108))]
+SEEDS = range(108)
 
 
 def watched(computation, numbers):
@@ -48,13 +48,11 @@ def leaks_of(seed, folder, limit):
     return leaks
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_site_can_work_out_the_planted_patient(tmp_path, seed):
     assert not leaks_of(seed, tmp_path, LIMIT), world_of(seed).kind
 
 
-@pytest.mark.long
 def test_the_search_finds_the_patient_if_the_owners_have_no_limit(tmp_path):
     assert {"weight follows from Table 1", "weight is in a total"} <= leaks_of(0, tmp_path, 0)
     assert "weight follows from Table 1" in leaks_of(1, tmp_path, 0)

@@ -44,7 +44,6 @@ def test_table_one_has_all_digits_and_all_values(tmp_path):
     assert ["lab, mean (SD)", "-1.25 (–)", "–", "-1.25 (–)"] in [row[:4] for row in table.rows]
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("settings", [{}, {"time_step": 0.01}])
 def test_curves_have_each_exact_time(tmp_path, settings):
@@ -77,7 +76,6 @@ def test_a_long_step_holds_with_the_threshold_one(tmp_path):
     assert curves.follow_up.median % 5 == 0
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("seed", range(16))
 def test_the_median_follow_up_is_that_of_lifelines(tmp_path, seed):

@@ -109,7 +109,6 @@ def check_curves(frame, result):
     yield check(log_rank, 1, test.test_statistic, test.p_value)
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("seed", range(24))
 def test_printed_digits_are_those_of_the_libraries(tmp_path, seed):
@@ -118,7 +117,6 @@ def test_printed_digits_are_those_of_the_libraries(tmp_path, seed):
     assert sum(check_curves(frame, result)) >= 6
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("version", [1, 2, 3])
 def test_one_missing_cell_marks_the_rounded_mean_everywhere(tmp_path, version):
     data = cohort()

@@ -39,7 +39,6 @@ def logistic(x, y, *, firth=False):
     return b, covariance(b)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["logistic", "linear", "poisson"])
 @pytest.mark.parametrize("errors", ["nonrobust", "HC0", "cluster"])
 @pytest.mark.parametrize("sites", ["BC", ""])
@@ -57,7 +56,6 @@ def test_regressions_agree_with_statsmodels(tmp_path, kind, errors, sites):
     assert age.p == pytest.approx(pooled.pvalues[0], rel=1e-4)
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("is_grouped", [False, True])
 def test_cox_agrees_with_lifelines(tmp_path, is_grouped):
@@ -90,7 +88,6 @@ def test_a_site_without_a_column_is_left_out_and_named(tmp_path):
     assert "learns nothing from A" in found.notes[0]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", OUTCOMES)
 def test_terms_that_cannot_be_estimated_do_not_change_the_others(tmp_path, kind):
     data = cohort()
@@ -103,7 +100,6 @@ def test_terms_that_cannot_be_estimated_do_not_change_the_others(tmp_path, kind)
     assert [one.estimate for one in found.regression] == pytest.approx(expected)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("ward", ["east", "south"])
 @pytest.mark.parametrize("sites", ["BC", ""])
 def test_separation_gets_firths_correction(tmp_path, ward, sites):
@@ -115,7 +111,6 @@ def test_separation_gets_firths_correction(tmp_path, ward, sites):
     assert_agrees(found, names, *logistic(x, data["ill"], firth=True), rel=1e-5)
 
 
-@pytest.mark.long
 def test_complete_separation_has_finite_estimates(tmp_path):
     data = cohort()
     found = answer(tmp_path, data | {"ill": (data["age"] > 60) * 1})
@@ -123,7 +118,6 @@ def test_complete_separation_has_finite_estimates(tmp_path):
     assert 0 < found.regression[0].low < found.regression[0].high < 10
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("kind", "outcome"), [("cox", "ill"), ("poisson", "visits")])
 def test_beside_an_infinite_estimate_the_others_are_at_their_limits(tmp_path, kind, outcome):
     data = cohort()
@@ -167,7 +161,6 @@ def test_a_huge_number_costs_only_its_column(tmp_path):
     assert found.table_one.columns[0].summaries == [None] * 3
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("ward", ["east", "south"])
 def test_robust_errors_do_not_collapse_under_separation(tmp_path, ward):
     data = cohort()
@@ -177,7 +170,6 @@ def test_robust_errors_do_not_collapse_under_separation(tmp_path, ward):
     assert all(r.standard_error >= u.standard_error for r, u in zip(robust, usual, strict=True))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["logistic", "cox"])
 def test_a_regression_needs_enough_events(tmp_path, kind):
     few, enough = (cohort() | {"ill": (np.arange(240) % every == 0) * 1} for every in (24, 15))
@@ -185,7 +177,6 @@ def test_a_regression_needs_enough_events(tmp_path, kind):
     assert answer(tmp_path, enough, kind).regression_fit.events == 16
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("rows", "secure", "rule"),
     [(4, False, "share.least_records"), (50, True, "secure aggregation")],

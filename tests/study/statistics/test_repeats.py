@@ -14,8 +14,6 @@ from gossipd_study.statistics.site_table import SiteTable
 from learner.job.columns import OwnTable
 from learner.job.reading import job_from_table
 
-pytestmark = pytest.mark.long
-
 LIMIT = 10
 NUMBERS = ("age", "weight", "weight_2")
 

@@ -121,7 +121,6 @@ def check_seed(seed):
     return needed
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("first", range(0, 120, 30))
 def test_each_withheld_count_would_break_the_rule_and_no_printed_one_does(first):
     assert sum(map(check_seed, range(first, first + 30))) > 60

@@ -49,7 +49,6 @@ def assert_first_agrees(terms, pooled):
     assert [term.estimate, term.low, term.high, term.p] == pytest.approx(expected, rel=1e-5)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["logistic", "linear", "poisson"])
 @pytest.mark.parametrize("has_few_clusters", [False, True])
 def test_crude_and_adjusted_agree_with_statsmodels(tmp_path, kind, has_few_clusters):
@@ -82,7 +81,6 @@ def test_crude_and_adjusted_agree_with_statsmodels(tmp_path, kind, has_few_clust
         assert astuple(drug.risk_ratio)[1:] == pytest.approx(ratio)
 
 
-@pytest.mark.long
 def test_risks_agree_with_statsmodels(tmp_path):
     proportion = pytest.importorskip("statsmodels.stats.proportion")
     data = trial()
@@ -98,7 +96,6 @@ def test_risks_agree_with_statsmodels(tmp_path):
     assert astuple(drug.risk_difference)[1:] == pytest.approx(difference)
 
 
-@pytest.mark.long
 def test_late_entry_agrees_with_statsmodels_and_counts_rows_without_time_at_risk(tmp_path):
     sm = pytest.importorskip("statsmodels.api")
     data = trial()
@@ -114,7 +111,6 @@ def test_late_entry_agrees_with_statsmodels_and_counts_rows_without_time_at_risk
         assert_first_agrees(terms, sm.PHReg(data["days"], x, data["ill"], **options).fit())
 
 
-@pytest.mark.long
 def test_splitting_rows_changes_no_estimate_and_no_robust_error(tmp_path):
     data = trial() | {"patient": np.arange(240), "start": np.zeros(240)}
     whole = compared(tmp_path, data, "cox", robust_errors=True).regression[0]
@@ -151,7 +147,6 @@ def test_only_an_exposure_gives_a_rate_ratio(tmp_path):
     assert "statistics.exposure" in str(cautions(stored)[0])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("value", ["rare", "typo"])
 @pytest.mark.parametrize("sizes", [(200, 200), (130, 130, 140)])
 def test_a_small_arm_is_left_out_and_never_merged(tmp_path, value, sizes):
@@ -219,7 +214,6 @@ def test_few_events_in_an_arm_are_withheld_with_the_crude_estimate(tmp_path):
     assert "statistics.least_records" in text_of(result)
 
 
-@pytest.mark.long
 def test_numbers_can_be_arms_and_either_value_the_event(tmp_path):
     data = trial()
     usual = compared(tmp_path, data).regression[0]
@@ -233,7 +227,6 @@ def test_numbers_can_be_arms_and_either_value_the_event(tmp_path):
     assert list(unlisted.regression_fit.comparison.terms) == ["1", "3"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["logistic", "poisson", "cox"])
 def test_a_small_site_without_events_stops_no_secure_regression(tmp_path, kind):
     data = trial((90, 70, 80, 4))
@@ -256,7 +249,6 @@ def test_beside_only_two_others_it_shares_their_intercept(tmp_path):
     assert compared(tmp_path, data, "cox", secure=True).regression_fit.failure
 
 
-@pytest.mark.long
 def test_many_small_sites_share_the_first_large_ones_intercept(tmp_path):
     data = trial((8, 8, 8, 8, 1, 60, 60, 60, 60))
     data["ill"][:8] = 0

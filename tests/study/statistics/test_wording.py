@@ -1,7 +1,6 @@
 """The printed results say what each figure rests on, and name each thing in one way."""
 
 import numpy as np
-import pytest
 
 from gossipd_study.answer.in_short import of_study
 from gossipd_study.report.number_formats import format_count, format_interval, format_number
@@ -32,7 +31,6 @@ def test_a_column_outside_the_regression_is_named():
     assert "Table 1" not in inputs(settings, has_table_one=False)[0].text
 
 
-@pytest.mark.long
 def test_the_regression_and_the_curves_each_state_their_records(tmp_path):
     data = trial()
     data["age"][::8] = np.nan
@@ -55,7 +53,6 @@ def test_the_regression_and_the_curves_each_state_their_records(tmp_path):
     assert of_study(stored).sentences[1].startswith("Without adjustment, the survival curves")
 
 
-@pytest.mark.long
 def test_records_without_time_at_risk_are_not_called_missing(tmp_path):
     data = trial()
     data["years"] = np.where(np.arange(240) % 8, 2.0, 0.0)
@@ -64,7 +61,6 @@ def test_records_without_time_at_risk_are_not_called_missing(tmp_path):
     assert "are left out for missing values or having no time at risk." in text_of(result)
 
 
-@pytest.mark.long
 def test_table_one_names_the_event_and_its_csv_keeps_the_heading(tmp_path):
     stored = as_json(answer(tmp_path, cohort(), "cox", table_one=True))
     stored["regression_fit"]["event"] = "ill=dead"

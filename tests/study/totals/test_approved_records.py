@@ -21,7 +21,7 @@ from gossipd_study.totals import record_states
 from gossipd_study.totals.record_states import FOLDER, RecordStates
 from learner.job.reading import job_from_table
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 COLUMNS = {
     "age": {"kind": "number", "typical": 60, "spread": 10},
@@ -247,7 +247,6 @@ async def test_a_standing_approval_warns(peers, tmp_path, closed, added):
         assert "standing approval" in (await south.call("node.status"))["headline"]["advice"]
 
 
-@pytest.mark.long
 async def test_a_closed_study_asks_about_a_small_difference_to_any_earlier_run(peers, tmp_path):
     async with peers() as start:
         north, south = await first_run(start, tmp_path, study_job(), later=True)
@@ -343,7 +342,6 @@ async def test_a_scripts_second_totals_warn_or_wait(peers, closed):
         assert not south.job.obstacle
 
 
-@pytest.mark.long
 async def test_an_evaluation_of_arrays_asks_before_it_trains(peers, tmp_path):
     def write(name, count):
         x = np.random.default_rng(ord(name[0])).normal(size=(count, 4))
@@ -408,7 +406,6 @@ async def test_a_new_missing_code_is_a_change_and_an_earlier_total_is_none(peers
         assert await question(south) is None, "the first run has summed these ages"
 
 
-@pytest.mark.long
 async def test_a_change_that_was_taken_back_is_not_approved_for_later(peers, tmp_path):
     async with peers() as start:
         north, south = await first_run(start, tmp_path, study_job(), later=True)
@@ -423,7 +420,6 @@ async def test_a_change_that_was_taken_back_is_not_approved_for_later(peers, tmp
 
 @pytest.mark.parametrize("is_added", [False, True], ids=["withdraws", "is added"])
 @pytest.mark.parametrize("survivors", [4, 40])
-@pytest.mark.long
 async def test_a_sites_only_death_is_not_the_difference_of_two_tables(
     peers, tmp_path, is_added, survivors
 ):

@@ -22,7 +22,7 @@ from tests.study.totals.test_approved_records import (
 )
 from tests.study.totals.traces import traces_in_backup, traces_in_folder, traces_of
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 
 async def test_nothing_is_left_of_a_study_that_has_trained_on_changing_data(peers, tmp_path):

@@ -49,7 +49,6 @@ def write(path, rows):
 FIRST = rows_from(0, 60, doses=[1] * 20)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("rows", "regression", "is_growth"),
     [
@@ -81,7 +80,6 @@ def test_growth_has_small_counts_but_no_small_sums(tmp_path, rows, regression, i
         assert "single patients' values" not in change.text
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_only_a_new_standing_approval_covers_growth(peers, tmp_path):
     def grow(times):
@@ -114,7 +112,6 @@ async def test_only_a_new_standing_approval_covers_growth(peers, tmp_path):
         assert "in the count of" in south.saw("totals.data_changed")[-1]["reason"]
 
 
-@pytest.mark.long
 async def test_an_amendment_asks_the_founder_once_and_partners_about_new_columns(open_study):
     async with open_study() as study:
         north = await study.add("North")

@@ -15,7 +15,7 @@ from tests.daemon.test_snapshots import restarted, take_snapshot
 from tests.study.statistics import planted
 from tests.study.totals.traces import traces_in_backup, traces_in_folder, traces_of
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 
 async def answer_of(sites):

@@ -59,7 +59,6 @@ def test_a_changed_file_is_not_verified(results, before, after):
         verify_answer(json.dumps(results).replace(before, after).encode())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 def test_errors_in_the_last_digits_of_many_figures_make_no_difference(seed):
     rng = random.Random(seed)

@@ -20,7 +20,6 @@ from tests.study.totals.test_approved_records import (
 pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("count", [3, 30])
 async def test_cells_are_quoted_only_if_enough_patients_have_them(peers, tmp_path, count):
     draw = random.Random(0)
@@ -51,7 +50,6 @@ async def test_cells_are_quoted_only_if_enough_patients_have_them(peers, tmp_pat
     assert {note["site"] for note in results["site_notes"]} == {"South"}
 
 
-@pytest.mark.long
 async def test_the_report_lists_earlier_runs_and_what_has_changed(peers, tmp_path):
     async with peers() as start:
         north, _ = await first_run(start, tmp_path, study_job(), later=True)

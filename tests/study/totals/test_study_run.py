@@ -79,7 +79,6 @@ async def crashed(start, job, monkeypatch, step, owner=Totals, method="_swap"):
     return others
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("count", "expected"), [(2, 33), (5, 166_665)])
 async def test_all_sites_get_the_answer_whatever_the_topology(peers, job, terms, count, expected):
     job = replace(job, study=replace(job.study, sites=(*terms,)[:count]), gossip=Gossip("ring"))
@@ -96,7 +95,6 @@ async def test_all_sites_get_the_answer_whatever_the_topology(peers, job, terms,
         assert (await north.call("job.results", run=run))["records"] == expected
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("where", "all_restart"),
     [((1,), True), ((2,), False), ((4,), True), ((1, StudyRun, "end"), False)],
@@ -119,7 +117,6 @@ async def test_a_killed_site_returns_to_the_same_answer(
         assert [one["records"] for one in await results(sites)] == [666] * 3
 
 
-@pytest.mark.long
 async def test_changed_terms_are_not_sent_and_all_sites_say_so(peers, job, monkeypatch, terms):
     async with peers() as start:
         north, south = await crashed(start, job, monkeypatch, 1)
@@ -135,7 +132,6 @@ async def test_changed_terms_are_not_sent_and_all_sites_say_so(peers, job, monke
         assert [one["records"] for one in await results([north, south, lake])] == [666] * 3
 
 
-@pytest.mark.long
 async def test_a_new_member_cannot_go_on_with_a_sites_totals(peers, job, monkeypatch, tmp_path):
     async with peers() as start:
         others = await crashed(start, job, monkeypatch, 3)
@@ -145,7 +141,6 @@ async def test_a_new_member_cannot_go_on_with_a_sites_totals(peers, job, monkeyp
         assert study_run(new.job).totals.count == 0
 
 
-@pytest.mark.long
 async def test_the_page_and_the_results_each_get_their_wording(peers, job):
     async with peers() as start:
         north, *_ = await started(start, job)
@@ -158,7 +153,6 @@ async def test_the_page_and_the_results_each_get_their_wording(peers, job):
         assert on_page["warnings"] == on_page["sentences"] == ["Click."]
 
 
-@pytest.mark.long
 async def test_terms_of_another_length_fail(peers, job, terms):
     terms["Lake"].append(0)
     async with peers() as start:
@@ -184,7 +178,6 @@ def test_owners_are_asked_again_if_totals_reveal_more(job, without, last_group, 
     assert not board.is_approved(board.proposal(more))
 
 
-@pytest.mark.long
 async def test_a_good_answer_ends_the_advice_from_one_sites_records(peers, job):
     async with peers() as start:
         north, *_ = sites = await started(start, job)

@@ -32,7 +32,6 @@ async def threshold(peer):
     return await threshold_for_totals(peer.job.local, JOB, peer.job.run)
 
 
-@pytest.mark.long
 async def test_an_express_approval_is_logged_and_holds_for_one_run(peers, tmp_path):
     async with peers() as start:
         north, south = await begin(start, tmp_path)
@@ -56,7 +55,6 @@ async def test_an_express_approval_is_logged_and_holds_for_one_run(peers, tmp_pa
         assert (await question(south))["needs_owner"], "one new record is still a small change"
 
 
-@pytest.mark.long
 async def test_an_ordinary_or_standing_approval_keeps_the_owners_threshold(peers, tmp_path):
     async with peers() as start:
         north, south = await begin(start, tmp_path)
@@ -71,7 +69,6 @@ async def test_an_ordinary_or_standing_approval_keeps_the_owners_threshold(peers
         assert not board.approval_by_submission(board.proposal(JOB)).lowered_for
 
 
-@pytest.mark.long
 async def test_an_owner_who_is_never_asked_keeps_its_threshold(peers, tmp_path):
     async with peers() as start:
         north, south = await begin(start, tmp_path, learner={"approve": "never"})

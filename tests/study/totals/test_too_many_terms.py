@@ -64,14 +64,12 @@ def records(tmp_path):
     return file
 
 
-@pytest.mark.long
 def test_a_check_warns_and_goes_on(job_file, records, tmp_path, capsys):
     flags = ["--job", str(job_file), "--data-dir", str(tmp_path / "data")]
     assert gossipd.main(["data", "check", str(records), *flags]) == 0
     assert REASON in capsys.readouterr().err
 
 
-@pytest.mark.long
 def test_a_start_warns_and_posts_the_job(job_file, tmp_path_factory):
     flags = ["--no-learner", "--job", str(job_file)]
     with local_peer("north", tmp_path_factory.mktemp("t"), flags) as north:
@@ -88,7 +86,6 @@ async def test_every_way_to_post_the_job_warns(peers):
         assert REASON in (await north.call("job.add", job=table | {"name": "other"}))["warning"]
 
 
-@pytest.mark.long
 async def test_a_partner_is_warned_and_the_answer_has_all_but_the_regression(peers, records):
     job = job_from_table(table_with(MAX_TERMS + 1), source="job")
     data = {"source": f"csv:{records}"}
@@ -109,7 +106,6 @@ async def test_a_partner_is_warned_and_the_answer_has_all_but_the_regression(pee
         assert str(await south.call("node.status")).count("There is no regression") == 1
 
 
-@pytest.mark.long
 async def test_the_status_of_a_finished_model_says_that_there_is_no_regression(peers, records):
     table = table_with(MAX_TERMS + 1, only=False) | {"training": {"rounds": 1}}
     table["study"]["evaluation"] = "held-out"
@@ -121,7 +117,6 @@ async def test_the_status_of_a_finished_model_says_that_there_is_no_regression(p
         assert "There is no regression" in (await north.call("node.status"))["headline"]["advice"]
 
 
-@pytest.mark.long
 def test_a_draft_says_how_many_columns_were_named(tmp_path, monkeypatch, capsys):
     names = [f"g{number}" for number in range(MAX_TERMS + 10)]
     draw = random.Random(0)

@@ -47,7 +47,6 @@ def test_the_choices_follow_the_owners_own_threshold(own, asked, expected):
     assert all("Each owner must" in offer["reveals"] for offer in offers[1:])
 
 
-@pytest.mark.long
 def test_a_rare_value_is_withheld_unless_the_threshold_is_one(estimate):
     result = estimate()
     assert result == estimate()
@@ -58,14 +57,12 @@ def test_a_rare_value_is_withheld_unless_the_threshold_is_one(estimate):
     assert (exact["withheld_cells"], exact["columns"], exact["regression"]) == (0, [], "complete")
 
 
-@pytest.mark.long
 def test_a_value_that_loses_its_line_is_called_merged(estimate):
     wards = ["east"] * 20 + ["north"] * 20 + ["west"] * 19 + ["attic"]
     default, *_ = estimate({"age": AGES, "ill": CELLS["ill"], "ward": wards})["thresholds"]
     assert "Values are merged, and lose their own lines, in ward." in default["sentences"]
 
 
-@pytest.mark.long
 def test_the_expected_sizes_decide(estimate):
     sites = ["A", "B", "C"]
     assert not estimate(rows=10**9, sites=sites)["thresholds"][0]["columns"]
@@ -73,7 +70,6 @@ def test_the_expected_sizes_decide(estimate):
     assert "more than your 120 records" in estimate(rows=ROWS)["basis"]
 
 
-@pytest.mark.long
 def test_curves_are_coarser_and_a_wide_table_is_sampled(estimate, monkeypatch):
     monkeypatch.setattr(withholding, "MAX_OTHER_COLUMNS", 0)
     cells = CELLS | {"days": [10 + row * 37 % 900 for row in range(ROWS)], "dose": [1, 5, 9, ""]}

@@ -57,14 +57,12 @@ def served(tmp_path, monkeypatch, base):
         server.shutdown()
 
 
-@pytest.mark.long
 async def test_the_hub_gives_a_base(served, on_hub, tmp_path):
     await from_hub.from_hub(tmp_path / "bases", on_hub, lambda size: None)
     assert not storage.wrong_files(storage.folder_of(tmp_path / "bases", on_hub), on_hub)
     assert not (tmp_path / "hf" / "hub").exists()
 
 
-@pytest.mark.long
 async def test_a_model_that_is_larger_than_its_pin_is_not_kept(served, on_hub, tmp_path):
     (served / "model.safetensors").write_bytes(bytes(5 * on_hub.size))
     with pytest.raises(BaseError, match=r"larger than the job says|not the pinned file"):
@@ -72,7 +70,6 @@ async def test_a_model_that_is_larger_than_its_pin_is_not_kept(served, on_hub, t
     assert list((tmp_path / "bases").iterdir()) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("may_ask", [True, False])
 async def test_the_hub_is_asked_last_and_only_if_the_owner_allows_it(
     peers, owner, on_hub, job_on, monkeypatch, may_ask

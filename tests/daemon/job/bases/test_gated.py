@@ -80,7 +80,6 @@ async def test_each_owner_downloads_it(peers, owner, gated, job_on, monkeypatch,
         assert b.saw("base.ready")[0]["source"] == hub.address()
 
 
-@pytest.mark.long
 async def test_a_member_that_asks_gets_nothing_also_by_a_job_without_the_mark(
     peers, owner, gated, job_on
 ):

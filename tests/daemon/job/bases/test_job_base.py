@@ -122,7 +122,6 @@ async def test_a_download_shows_its_progress_and_survives_a_restart(peers, owner
         assert (await sent(a))[b.id] <= base.size + 4 * pieces.MIN_BYTES  # one piece
 
 
-@pytest.mark.long
 async def test_other_bytes_are_refused_and_their_sender_is_named(peers, owner, base, job_on):
     async with peers() as start:
         a = await owner(start, "a", job=job_on(base))
@@ -225,7 +224,6 @@ async def test_a_missing_library_is_said_before_the_download(
         await b.until(lambda: b.learners)
 
 
-@pytest.mark.long
 async def test_a_copy_that_is_damaged_or_deleted_is_fetched_again(peers, owner, base, job_on):
     async with peers() as start:
         await owner(start, "a", job=job_on(base))

@@ -76,7 +76,6 @@ def steps_for(peer):
     )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["dpsgd", "qg-dsgdm", "ad-psgd"])
 async def test_the_models_converge_and_their_sum_does_not_change(peers, job, name):
     starts, job = {}, dataclasses.replace(job, algorithm=Algorithm(name))
@@ -97,7 +96,6 @@ async def test_the_models_converge_and_their_sum_does_not_change(peers, job, nam
         assert running[1].progress.position.round > 3 * running[0].progress.position.round
 
 
-@pytest.mark.long
 async def test_quick_peers_are_not_alone_beside_a_slow_one_which_learns_from_their_last_models(
     peers, job
 ):
@@ -131,7 +129,6 @@ async def test_a_peer_without_partners_trains_alone(peers, job):
 # Neighbours that speak version 12 or 13, in jobs with ad-psgd.
 
 
-@pytest.mark.long
 async def test_a_model_is_given_once_between_two_mixings(peers, job):
     async with peers() as start:
         running = await all_of(start, dataclasses.replace(job, algorithm=Algorithm("ad-psgd")))
@@ -145,7 +142,6 @@ async def test_a_model_is_given_once_between_two_mixings(peers, job):
             await exchange.provide("peer", want)
 
 
-@pytest.mark.long
 async def test_opposite_steps_are_fetched_and_their_number_is_limited(peers, job, monkeypatch):
     async with peers() as start:
         running = await all_of(start, dataclasses.replace(job, algorithm=Algorithm("ad-psgd")))

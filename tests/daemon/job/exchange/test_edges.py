@@ -69,7 +69,6 @@ class Network:
             self.peers[me].begin(slow)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("others", [OTHERS[:1], OTHERS])
 @pytest.mark.parametrize("seed", range(3))
 async def test_the_slow_peer_exchanges_with_all_in_turn_and_requests_are_limited(

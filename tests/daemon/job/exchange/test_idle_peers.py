@@ -88,28 +88,24 @@ def progress(peer, first=FIRST, last=LAST):
     return (peer.models[last] - peer.models[first]) / (last - first)
 
 
-def long(*values):
-    return pytest.param(*values, marks=pytest.mark.long)
-
-
 @pytest.mark.parametrize(
     ("pattern", "topology", "options", "share"),
     [
         ("AI", "complete", {}, 1),
         ("AI", "complete", {"mode": "async"}, 1),
         ("AIAI", "ring", {}, 1),
-        long("AAII", "complete", {}, 1),
-        long("AIII", "ring", {}, 1),
-        long("AIIAII", "ring", {}, 1),
-        long("AAII", "complete", {"mode": "async"}, 1),
-        long("AIAI", "ring", {"mode": "async"}, 1),
-        long("AIII", "ring", {"mode": "async"}, 1 / 2),
-        long("AIIAII", "ring", {"mode": "async"}, 2 / 3),
-        long("AI", "complete", {"gossip": {"wire": "topk"}}, 1),
-        long("AIAI", "ring", {"gossip": {"wire": "topk"}}, 0.6),
-        long("AIAI", "ring", {"gossip": {"wire": "int8"}}, 1),
-        long("AIAI", "ring", {"gossip": {"fragments": 2}}, 1),
-        long("AIAI", "ring", {"algorithm": "qg-dsgdm"}, 1),
+        ("AAII", "complete", {}, 1),
+        ("AIII", "ring", {}, 1),
+        ("AIIAII", "ring", {}, 1),
+        ("AAII", "complete", {"mode": "async"}, 1),
+        ("AIAI", "ring", {"mode": "async"}, 1),
+        ("AIII", "ring", {"mode": "async"}, 1 / 2),
+        ("AIIAII", "ring", {"mode": "async"}, 2 / 3),
+        ("AI", "complete", {"gossip": {"wire": "topk"}}, 1),
+        ("AIAI", "ring", {"gossip": {"wire": "topk"}}, 0.6),
+        ("AIAI", "ring", {"gossip": {"wire": "int8"}}, 1),
+        ("AIAI", "ring", {"gossip": {"fragments": 2}}, 1),
+        ("AIAI", "ring", {"algorithm": "qg-dsgdm"}, 1),
     ],
 )
 async def test_active_peers_keep_their_steps_and_get_each_others(
@@ -126,7 +122,6 @@ async def test_active_peers_keep_their_steps_and_get_each_others(
             assert "alone" not in {warning["kind"] for warning in peer.saw("train.warning")}
 
 
-@pytest.mark.long
 async def test_active_peers_count_by_their_records(peers):
     algorithm = {"name": "dpsgd", "weighting": "samples"}
     partition = {"kind": "dirichlet", "alpha": 0.1, "parts": 3}
@@ -139,7 +134,6 @@ async def test_active_peers_count_by_their_records(peers):
             assert torch.allclose(progress(peer)[:2], records / records.sum(), atol=1e-4)
 
 
-@pytest.mark.long
 async def test_idle_peers_do_not_run_ahead_on_a_changing_graph(peers):
     async with peers() as start:
         running = await trained(start, "AIIAII", job_of("AIIAII", "random-matching"))

@@ -165,7 +165,6 @@ async def test_one_more_late_partner_extends_a_round(opened):
             assert (waited_s, mixed) == (pytest.approx(LONG_S + 1), "abcd")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("lasts_s", [LONG_S, 45.0, 900.0])
 async def test_equally_slow_connections_are_waited_for(opened, lasts_s):
     async with opened(0) as rounds:

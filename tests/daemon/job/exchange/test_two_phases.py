@@ -3,7 +3,6 @@
 import dataclasses
 from collections import defaultdict
 
-import pytest
 import torch
 import trio
 
@@ -92,7 +91,6 @@ async def trained(peers, job, names):
         return torch.stack([peer.model() for peer in running]), running[0].saw("train.round")
 
 
-@pytest.mark.long
 async def test_an_all_reduce_trains_like_gossip_over_the_complete_graph(
     peers, small_job, monkeypatch
 ):

@@ -98,7 +98,6 @@ async def test_with_few_records_nothing_is_chosen_and_patience_ends_nothing(
     assert "fewer records than share.least_records: AUROC" in answer["note"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("how", ["pause", "stop", "import"])
 async def test_the_last_models_figures_are_those_of_its_export_between_evaluations(
     peers, small_job, tmp_path, how

@@ -96,7 +96,6 @@ def reads_of_collapse(peer):
     return top.tone == "attention" and "collapsed" in top.sentence
 
 
-@pytest.mark.long
 async def test_the_healthy_owner_reads_it_in_every_state(peers, small_job):
     training = dataclasses.replace(small_job.training, rounds=40, min_peers=2)
     async with peers() as start:

@@ -128,7 +128,6 @@ def dead(tmp_path):
     return job_on(tmp_path, x, y, optimizer={"lr": 3.0})
 
 
-@pytest.mark.long
 async def test_a_dead_network_is_a_problem_everywhere_also_after_a_restart(peers, dead):
     async with peers() as start:
         peer = await start("a", job=dead)
@@ -161,7 +160,6 @@ async def test_a_good_model_of_a_rare_event_finishes_well_and_names_the_threshol
         assert not peer.local.events.since(0, prefix="train.warning")
 
 
-@pytest.mark.long
 def test_the_laboratory_warns_and_keeps_the_metrics(dead, tmp_path):
     healthy = replace(dead, model=replace(dead.model, name="linear", options={}))
     healthy = replace(healthy, optimizer=replace(dead.optimizer, lr=0.02))

@@ -41,7 +41,6 @@ def test_a_model_that_falls_for_long_is_worse_once_with_its_best_round():
     assert course.warning == ""
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("samples", [40, 400, 4000])
 def test_chance_is_no_fall(samples):
     rng = random.Random(samples)

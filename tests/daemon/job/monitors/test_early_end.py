@@ -21,7 +21,6 @@ def job(small_job):
     return dataclasses.replace(small_job, training=training, optimizer=optimizer)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("mode", ["sync", "async"])
 async def test_all_peers_end_in_the_same_round_when_nobody_gets_better(peers, job, mode):
     merge = "end" if mode == "sync" else ""

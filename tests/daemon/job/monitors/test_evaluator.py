@@ -2,14 +2,11 @@
 
 import dataclasses
 
-import pytest
-
 from daemon.advice.headline import headline
 from daemon.job.monitors.evaluator import harmful
 from learner.protocol.messages import HARMS, HELPS, Judged
 
 
-@pytest.mark.long
 async def test_a_neighbour_with_wrong_labels_is_named_to_each_owner_and_to_nobody_else(
     peers, small_job
 ):

@@ -29,7 +29,6 @@ def script_of(peer, start, *, gives_outputs, **options):
     return Script(peer.config.data_dir, model, evaluate=evaluate, **options)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("gives_outputs", "chosen_on"), [(True, OTHER), (False, SAME)])
 async def test_a_scripts_best_model_says_on_which_records_it_was_chosen(
     peers, tmp_path, gives_outputs, chosen_on
@@ -52,7 +51,6 @@ async def test_a_scripts_best_model_says_on_which_records_it_was_chosen(
         assert gossipd.load(tmp_path / which).facts["figures"]["loss"] == shown["figures"]["loss"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("gives_outputs", [True, False])
 async def test_a_script_finds_the_neighbour_that_pulls_the_wrong_way(
     peers, monkeypatch, gives_outputs

@@ -15,7 +15,6 @@ from gossipd_study.report.facts import Facts
 from gossipd_study.report.results import charts, results
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("larger_is_better", "by"), [(True, "confidence"), (False, "confidence"), (True, "-confidence")]
 )

@@ -79,7 +79,6 @@ async def test_the_last_lines_say_what_helps_this_job(peers, sections, plan, adv
     assert advice in limit
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_the_status_and_the_bar_name_slow_transfers(peers, small_job):
     async with peers() as start:
@@ -97,7 +96,6 @@ async def test_the_status_and_the_bar_name_slow_transfers(peers, small_job):
     assert "more training.local_steps" in rows["limited by"]
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_an_owner_that_is_not_mixed_is_named_and_took_part_in_few_rounds(peers, small_job):
     async with peers() as start:

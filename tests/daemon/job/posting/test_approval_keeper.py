@@ -49,7 +49,6 @@ async def submitted(author, job, *others):
     return run
 
 
-@pytest.mark.long
 async def test_a_member_that_joins_after_it_was_shown_counts_only_after_another_approval(peers):
     async with peers() as start:
         a, b = await members(start, "ab", **ASKED)
@@ -86,7 +85,6 @@ async def test_without_an_approval_the_members_count_that_are_there_at_the_first
         assert "You were not asked" in (await b.call("node.status"))["sums"]["whom"]
 
 
-@pytest.mark.long
 async def test_later_versions_keep_the_members_and_ask_before_they_hide_less(peers):
     async with peers() as start:
         a, b, *others = await members(start, "abcdef", **ASKED)
@@ -143,7 +141,6 @@ async def test_an_added_job_names_the_members_that_join_it_afterwards(peers):
         assert not added.approval_keeper.uncounted()
 
 
-@pytest.mark.long
 async def test_the_owner_can_refuse_all_other_jobs_also_running_and_added_ones(peers, small_job):
     def require(peer, is_required):
         privacy = dataclasses.replace(peer.config.privacy, secure_aggregation=is_required)

@@ -55,7 +55,6 @@ def test_at_equal_versions_the_higher_digest_wins():
     assert hear(board, 1, low) is None
 
 
-@pytest.mark.long
 @settings(max_examples=30)  # a job is read in a millisecond
 @given(
     st.lists(st.tuples(st.integers(1, 3), st.sampled_from(JOBS)), min_size=1, max_size=6),

@@ -3,7 +3,6 @@
 import dataclasses
 from pathlib import Path
 
-import pytest
 import trio
 
 from gossipd.messages import NO_MESSAGE
@@ -18,7 +17,6 @@ async def waits_for(peer, run):
     await peer.until(lambda: peer.progress.state == "stopped")
 
 
-@pytest.mark.long
 async def test_later_versions_are_approved_as_long_as_model_data_and_privacy_stay(peers, small_job):
     async with peers() as start:
         founder = await start("founder")
@@ -61,7 +59,6 @@ async def test_allowed_code_is_used_at_once_and_after_a_restart(peers, small_job
         assert "gossipctl allow" in str(owner.job.board.posted.refused)
 
 
-@pytest.mark.long
 async def test_the_reason_of_a_failure_stays_while_it_is_tried_again(peers, small_job):
     """Also for the other members, who read it from the first failure on."""
     async with peers() as start:

@@ -44,7 +44,6 @@ CASES = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("code", CASES)
 async def test_a_reason_is_read_at_the_peer_and_at_another_one(peers, tmp_path, code):
     settings, change, own, act = CASES[code]
@@ -96,7 +95,6 @@ async def test_reasons_of_shared_data(peers, small_job, changes, code):
         assert training(other.job).state == "problem"
 
 
-@pytest.mark.long
 async def test_only_the_author_of_a_job_is_told_who_is_slow(peers, small_job):
     async with peers() as start:
         # Long rounds, because the end of a round replaces the reason that is set here.

@@ -66,7 +66,7 @@ def paged(peer):
     return [notice for page in heard(peer, NoticePage) for notice in page.notices if notice]
 
 
-@pytest.mark.parametrize("version", [pytest.param(19, marks=pytest.mark.long), 20])
+@pytest.mark.parametrize("version", [19, 20])
 async def test_a_link_to_a_node_with_ten_thousand_notices_stays_up(peers, version):
     async with peers() as start:
         a = await start("a")
@@ -79,7 +79,6 @@ async def test_a_link_to_a_node_with_ten_thousand_notices_stays_up(peers, versio
         assert bool(heard(b, NoticeOffer)) == (version == 20)
 
 
-@pytest.mark.long
 async def test_a_notice_arrives_once_from_several_neighbours_and_over_new_links(peers):
     async with peers() as start:
         start.network.one_way_s = 0.05

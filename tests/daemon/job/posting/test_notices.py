@@ -48,7 +48,6 @@ async def test_a_notice_waits_for_the_last_one_on_its_topic_and_for_no_other(pee
         assert texts(b, FIGURES.name, "") == {a.id: "second"}
 
 
-@pytest.mark.long
 async def test_an_order_reaches_all_peers_and_survives_a_restart(peers, small_job):
     async with peers() as start:
         a, b, c = await a_line(start, "abc", small_job)
@@ -65,7 +64,6 @@ async def test_an_order_reaches_all_peers_and_survives_a_restart(peers, small_jo
             await peer.until_state("training")
 
 
-@pytest.mark.long
 async def test_stopping_for_all_saves_and_ends_the_learners_until_it_goes_on(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
@@ -80,7 +78,6 @@ async def test_stopping_for_all_saves_and_ends_the_learners_until_it_goes_on(pee
             await peer.until_state("training")
 
 
-@pytest.mark.long
 async def test_an_owners_own_pause_holds_beside_an_order(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
@@ -95,7 +92,6 @@ async def test_an_owners_own_pause_holds_beside_an_order(peers, small_job):
         await a.until(lambda: a.job.left_out.members() == {})
 
 
-@pytest.mark.long
 async def test_a_reason_reaches_later_members_too_and_is_withdrawn(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)
@@ -109,7 +105,6 @@ async def test_a_reason_reaches_later_members_too_and_is_withdrawn(peers, small_
             await peer.until(lambda peer=peer: peer.job.left_out.members() == {})
 
 
-@pytest.mark.long
 async def test_another_job_forgets_what_was_said_of_the_last_one(peers, small_job):
     async with peers() as start:
         a, b = await a_line(start, "ab", small_job)

@@ -23,7 +23,6 @@ from learner.protocol.messages import (
 )
 from learner.protocol.shared_memory import Pool
 
-pytestmark = pytest.mark.process
 KILLED = "exit code 1" if sys.platform == "win32" else "killed by SIGKILL"
 
 
@@ -35,7 +34,6 @@ def configure(small_job, tmp_path):
     )  # fmt: skip
 
 
-@pytest.mark.long
 @pytest.mark.posix("nice values and SIGKILL")
 async def test_a_learner_process_works_and_reports_failures_and_its_death(
     configure, tmp_path, monkeypatch
@@ -93,7 +91,6 @@ async def test_cancelling_a_command_kills_the_learner(configure, tmp_path):
         assert str(await learner.died()) == KILLED
 
 
-@pytest.mark.long
 async def test_leaving_the_block_ends_the_process(tmp_path):
     log = tmp_path / "learner.log"
     log.write_bytes(b"x" * (MAX_LOG_BYTES + 1))
@@ -110,7 +107,6 @@ def flags_of(pid, descriptor):
     return int(text.split("flags:")[1].split()[0], 8)
 
 
-@pytest.mark.long
 @pytest.mark.posix("needs /proc")
 async def test_the_log_size_is_limited_while_several_processes_write(tmp_path, monkeypatch):
     monkeypatch.setattr(process_log, "MAX_LOG_BYTES", 1000)

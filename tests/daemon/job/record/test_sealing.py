@@ -78,7 +78,6 @@ def test_a_sealed_file_is_safetensors_with_all_that_it_had(file, record, signers
         assert json.loads(opened.metadata()["gossipd.inputs"]) == {"classes": ["é", "b"]}
 
 
-@pytest.mark.long
 def test_every_changed_byte_fails(file, record, signers):
     seal(file, record, signers[0])
     whole = file.read_bytes()

@@ -10,7 +10,6 @@ IDS = [letter * 52 for letter in "abcd"]
 
 
 # Of a ring of four with weights of 1/3 the eigenvalues are 1, 1/3, 1/3 and −1/3.
-@pytest.mark.long
 @pytest.mark.parametrize(("topology", "gap"), [("ring", 2 / 3), ("complete", 1.0)])
 async def test_training_reports_the_spectral_gap_of_its_graph(peers, small_job, topology, gap):
     job = dataclasses.replace(

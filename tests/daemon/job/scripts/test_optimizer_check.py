@@ -73,7 +73,6 @@ def test_the_settings_of_other_members_stay_short_text():
     assert len(text) < 1500
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("rate", "privacy", "at_founder"),
     [

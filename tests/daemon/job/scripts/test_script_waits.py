@@ -46,7 +46,6 @@ async def test_a_founder_reads_who_is_missing_and_what_that_owner_types(peers):
         script.ended()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("method", "remedy"),
     [

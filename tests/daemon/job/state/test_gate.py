@@ -105,7 +105,6 @@ def test_only_own_notices_need_a_declared_topic():
     assert not gate.passes_note(Notice("me", "new", "", "text", Proof()), me="me")
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_a_member_gets_nothing_of_gossip_from_a_secure_run(peers, small_job, monkeypatch):
     async def gives_anything(self, peer, want):
@@ -133,7 +132,6 @@ async def test_a_member_gets_nothing_of_gossip_from_a_secure_run(peers, small_jo
         assert [*b.job.notices.newest(topics.FIGURES.name)]
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_the_last_notes_of_an_ending_run_are_no_warning(peers, caplog):
     async with peers() as start:

@@ -58,7 +58,6 @@ EVERY_NOTE = st.one_of(
 )
 
 
-@pytest.mark.long
 @given(EVERY_NOTE)
 def test_every_note_survives_encoding(note):
     assert NOTES.decode(NOTES.encode(note)) == note

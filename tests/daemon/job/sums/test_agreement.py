@@ -72,7 +72,6 @@ def test_an_undisturbed_round_takes_three_legs_and_two_notes():
     assert not any(peer.given_up for peer in world.running())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("step", ["trains", "ready", "masked", "sliced"])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_failure_costs_the_others_at_most_one_round_and_the_member_returns(fault, step):
@@ -253,7 +252,6 @@ def test_a_member_whose_update_repeats_sums_only_with_all_approved_members():
     assert len(world.models()) == 1
 
 
-@pytest.mark.long
 def test_of_more_than_16_members_those_that_all_approved_sum_and_the_others_follow():
     world = World(18, rounds=1)
     for peer in world.peers.values():

@@ -73,7 +73,6 @@ def sums_of(peer):
     return [command for command in peer.learner.commands if isinstance(command, Mask)]
 
 
-@pytest.mark.long
 async def test_all_members_have_the_same_bits_after_each_round_and_true_metrics(peers, job):
     async with peers() as start:
         three = await begin(start, "abc", job)
@@ -97,7 +96,6 @@ async def test_all_members_have_the_same_bits_after_each_round_and_true_metrics(
         assert {SHARE, SLICE} <= sent <= {SHARE, SLICE, "job", "statement"}
 
 
-@pytest.mark.long
 async def test_an_undisturbed_round_waits_for_key_share_and_slice(peers, job):
     async with peers() as start:
         start.network.one_way_s = 0.1
@@ -107,7 +105,6 @@ async def test_an_undisturbed_round_waits_for_key_share_and_slice(peers, job):
         assert sum(waits_s) / len(waits_s) == pytest.approx(0.3, abs=0.01)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("weighting", ["equal", "samples"])
 async def test_whole_batches_give_the_result_of_unmasked_averaging(peers, job, weighting):
     job = dataclasses.replace(
@@ -131,7 +128,6 @@ async def test_whole_batches_give_the_result_of_unmasked_averaging(peers, job, w
     assert (max(weights) > min(weights) + 0.05) == (weighting == "samples")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("step", [RunLocal, OfferSum, Mask, AddShares, OpenSum, Mix, DescribeJoint])
 async def test_a_learner_that_dies_costs_the_others_one_round_at_most(peers, job, step):
     async with peers() as start:
@@ -155,7 +151,6 @@ async def test_a_learner_that_dies_costs_the_others_one_round_at_most(peers, job
             assert any(d.id in one["peers"] for peer in others for one in peer.saw("sum.failed"))
 
 
-@pytest.mark.long
 async def test_below_the_smallest_group_members_wait_and_say_for_whom(peers, job):
     async with peers() as start:
         a, b, c = three = await begin(start, "abc", job)
@@ -180,7 +175,6 @@ async def test_below_the_smallest_group_members_wait_and_say_for_whom(peers, job
         assert rows_of(a)[2]["round_s"] < 5
 
 
-@pytest.mark.long
 async def test_a_pause_in_the_middle_of_a_sum_takes_effect_after_it(peers, job):
     async with peers() as start:
         *others, d = four = await begin(start, "abcd", job)
@@ -199,7 +193,6 @@ async def test_a_pause_in_the_middle_of_a_sum_takes_effect_after_it(peers, job):
         assert not any(peer.progress.sums.discarded for peer in others)
 
 
-@pytest.mark.long
 async def test_a_slow_line_is_waited_for_and_named(peers, job):
     async with peers() as start:
         *fast, d = four = await begin(start, "abcd", job)
@@ -219,7 +212,6 @@ async def test_a_slow_line_is_waited_for_and_named(peers, job):
         assert (a.progress.sums.awaited, str(a.progress.reason)) == ({}, "")
 
 
-@pytest.mark.long
 async def test_a_sum_goes_on_after_a_lost_link(peers, job):
     async with peers() as start:
         *_, c = three = await begin(start, "abc", job)
@@ -236,7 +228,6 @@ async def test_a_sum_goes_on_after_a_lost_link(peers, job):
         assert not any(peer.progress.sums.discarded for peer in three)
 
 
-@pytest.mark.long
 async def test_only_its_members_get_a_part_of_a_sum_also_after_the_run(peers, job):
     async with peers() as start:
         a, b, c = three = await begin(start, "abc", training(job, rounds=1), work_s=0.01)
@@ -259,7 +250,6 @@ async def test_only_its_members_get_a_part_of_a_sum_also_after_the_run(peers, jo
                 await fetch(peer, stream)
 
 
-@pytest.mark.long
 async def test_figures_that_would_fail_every_sum_are_refused(peers, job):
     async with peers() as start:
         a, b = await begin(start, "ab", job)
@@ -274,7 +264,6 @@ async def test_figures_that_would_fail_every_sum_are_refused(peers, job):
         assert refused == [b.id] * 3
 
 
-@pytest.mark.long
 async def test_a_blocked_member_is_in_no_sum_with_the_peer_that_blocks_it(peers, job):
     async with peers() as start:
         a, *_, d = four = await begin(start, "abcd", job)
@@ -286,7 +275,6 @@ async def test_a_blocked_member_is_in_no_sum_with_the_peer_that_blocks_it(peers,
             assert not any({a.id, d.id} <= group for group in later)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("damage", ["size", "values", "never"])
 async def test_a_bad_share_fails_one_sum_with_its_cause(peers, job, damage):
     async with peers() as start:
@@ -319,7 +307,6 @@ async def test_a_bad_share_fails_one_sum_with_its_cause(peers, job, damage):
         assert sum(row["bytes_received"] for row in rows_of(a)) == a.local.bytes_received
 
 
-@pytest.mark.long
 async def test_an_added_job_sums_beside_the_first_one(peers, job, small_job):
     async with peers() as start:
         three = [await start(name, learner={"jobs_at_once": 2}) for name in "abc"]
@@ -342,7 +329,6 @@ async def test_an_added_job_sums_beside_the_first_one(peers, job, small_job):
         assert models[0] == models[1] == models[2]
 
 
-@pytest.mark.long
 async def test_no_update_is_masked_for_a_group_that_has_just_become_too_small(peers, job):
     """A member stops counting after the group is agreed, and before the learner masks."""
     async with peers() as start:

@@ -1,6 +1,6 @@
 """A whole member is lost in each step of a secure round: peers in memory, in virtual time.
 
-ALL_STEPS=1 python -m pytest -m long tests/daemon/job/sums/test_failures.py  # not only the worst
+ALL_STEPS=1 python -m pytest tests/daemon/job/sums/test_failures.py  # not only the worst
 """
 
 import os
@@ -24,7 +24,7 @@ from tests.daemon.job.sums.test_exchange import (
 )
 from tests.daemon.test_slow_lines import rows_of
 
-pytestmark = [pytest.mark.long, pytest.mark.usefixtures("seldom_heartbeats")]
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
 WORK_S = 5.0
 job = test_exchange.job
 

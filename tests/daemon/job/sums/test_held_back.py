@@ -32,7 +32,6 @@ def hold_back(peer, number):
     learner.call = answer
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("names", "repeats"), [("abc", 1), ("abcd", 0)])
 async def test_it_trains_again_if_the_group_is_too_small_without_it(peers, job, names, repeats):
     async with peers() as start:

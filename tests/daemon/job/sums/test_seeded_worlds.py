@@ -1,7 +1,7 @@
 """Seeded worlds of 3 to 16 members, which crash, stall, pause, join late, are cut off and are
 restored from old backups, in any step of a round.
 
-SUM_WORLDS=1000 python -m pytest -m long -s tests/daemon/job/sums/test_seeded_worlds.py  # more
+SUM_WORLDS=1000 python -m pytest -s tests/daemon/job/sums/test_seeded_worlds.py  # more
 """
 
 import os
@@ -85,7 +85,6 @@ def check(world):
     assert not world.exposed()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_a_world_ends_with_one_model_and_exposes_no_update(seed):
     world, faults = live(seed)
@@ -93,7 +92,6 @@ def test_a_world_ends_with_one_model_and_exposes_no_update(seed):
     check(world)
 
 
-@pytest.mark.long
 def test_100_worlds_end_with_one_model_and_expose_no_update():
     seen, sizes = Counter(), set()
     for seed in range(int(os.environ.get("SUM_WORLDS", "100"))):
@@ -111,7 +109,6 @@ def test_100_worlds_end_with_one_model_and_expose_no_update():
     assert seen["discarded"] > 200
 
 
-@pytest.mark.long
 def test_the_check_finds_updates_if_a_failed_sum_is_repeated():
     seeds = range(11)
     exposing = [seed for seed in seeds if live(seed, sums_again=True)[0].exposed()]

@@ -54,7 +54,6 @@ def test_only_a_joint_model_is_continued_and_personal_layers_stay_at_home(small_
         assert not why_exposed(personal(later, "head"), personal(summed, "head"), "1-a")
 
 
-@pytest.mark.long
 async def test_a_members_own_earlier_model_is_never_the_start(peers, small_job):
     async with peers() as start:
         a, *_ = running = await members(start, "abc")
@@ -80,7 +79,6 @@ async def one_model_of(running):
     return await one_model(running)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("change", [{}, {"batch_size": 16}], ids=["whole", "weights"])
 async def test_of_different_joint_models_all_continue_the_latest(peers, small_job, change):
     async with peers() as start:
@@ -98,7 +96,6 @@ async def test_of_different_joint_models_all_continue_the_latest(peers, small_jo
         assert {peer.progress.position.earlier for peer in (a, d, new)} == {3 if change else 0}
 
 
-@pytest.mark.long
 async def test_a_later_job_without_masks_gets_the_last_sum_and_no_update(peers, small_job):
     async with peers() as start:
         a, b, c = running = await members(start, "abc")
@@ -112,7 +109,6 @@ async def test_a_later_job_without_masks_gets_the_last_sum_and_no_update(peers, 
         assert await fetch_model(b, a) == (0, joint)
 
 
-@pytest.mark.long
 async def test_personal_layers_of_a_secure_run_do_not_leave(peers, small_job):
     async with peers() as start:
         a, b, _ = running = await members(start, "abc")

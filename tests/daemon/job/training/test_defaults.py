@@ -9,8 +9,6 @@ import trio
 from daemon.control.errors import RpcError
 from tests.gossipd.conftest import Script
 
-pytestmark = pytest.mark.long
-
 SCRIPT = {"model": {"name": "script"}}
 
 

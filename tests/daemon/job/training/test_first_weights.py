@@ -41,7 +41,6 @@ async def final_value(peer, script):
     return script.ended().model["w"][0].item()
 
 
-@pytest.mark.long
 async def test_a_founder_that_attaches_later_gives_its_weights(peers, network, capsys):
     async with peers() as start:
         founder, other = await network(start)
@@ -56,7 +55,6 @@ async def test_a_founder_that_attaches_later_gives_its_weights(peers, network, c
         assert capsys.readouterr().err.count(f"this script's weights are replaced by {whose}") == 1
 
 
-@pytest.mark.long
 async def test_below_min_peers_the_founder_is_awaited_without_a_limit(peers, network, monkeypatch):
     monkeypatch.setattr(first_weights, "FOUNDER_S", 0.0)
     async with peers() as start:
@@ -69,7 +67,6 @@ async def test_below_min_peers_the_founder_is_awaited_without_a_limit(peers, net
             assert await final_value(peer, script) == pytest.approx(100 - STEPS)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("founder_is", ["without a script", "stopped", "gone"])
 async def test_without_the_founders_script_the_lowest_id_counts(
     peers, network, monkeypatch, founder_is
@@ -89,7 +86,6 @@ async def test_without_the_founders_script_the_lowest_id_counts(
         assert other.progress.start.first_weights == f"those of {lowest.config.node.name}"
 
 
-@pytest.mark.long
 async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, monkeypatch, capsys):
     monkeypatch.setattr(first_weights, "FOUNDER_S", 0.0)
     async with peers() as start:
@@ -104,7 +100,6 @@ async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, mo
         assert f"replaced by {whose}" in capsys.readouterr().err
 
 
-@pytest.mark.long
 async def test_of_two_different_models_the_founders_stays(peers, network):
     async with peers() as start:
         founder, other = await network(start)
@@ -117,7 +112,6 @@ async def test_of_two_different_models_the_founders_stays(peers, network):
         right.steps = 0
 
 
-@pytest.mark.long
 async def test_the_first_round_waits_for_a_neighbour_that_fetches_the_weights(peers, network):
     async with peers() as start:
         founder, other = await network(start, late_s=0.0)
@@ -151,7 +145,6 @@ def slow_down(peer, seconds):
     peer.overlay.fetch = slowly
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("seldom_heartbeats")
 @pytest.mark.parametrize(
     ("min_rate", "is_too_slow"), [(0.1, False), (100.0, True)], ids=["progress", "min_peers"]
@@ -181,7 +174,6 @@ async def test_a_long_fetch_of_the_first_weights_is_waited_for(
             assert peer.saw("train.round")[0]["mixed"] == 1
 
 
-@pytest.mark.long
 async def test_a_peer_that_has_the_first_weights_does_not_fetch_them(peers, network, capsys):
     async with peers() as start:
         founder, other = await network(start, late_s=5.0)
@@ -212,7 +204,6 @@ async def test_a_job_with_privacy_hashes_no_first_weights(peers, privacy):
         assert await first._hash() == ""
 
 
-@pytest.mark.long
 async def test_an_older_founder_is_not_awaited(peers, network, monkeypatch):
     """It would itself wait for the lowest id."""
     monkeypatch.setattr(first_weights, "FOUNDER_SINCE", 1000)

@@ -103,7 +103,6 @@ async def fetch_model(peer, donor, stream="model"):
 # Joining and returning.
 
 
-@pytest.mark.long
 async def test_the_model_that_a_member_gets_within_a_round_is_the_last_sum(peers, small_job):
     async with peers() as start:
         a, b, c = await members(start, "abc")
@@ -115,7 +114,6 @@ async def test_the_model_that_a_member_gets_within_a_round_is_the_last_sum(peers
         assert await fetch_model(b, a) == (1, bits(c))
 
 
-@pytest.mark.long
 async def test_a_joiner_takes_one_donors_model_before_it_trains_and_is_summed(peers, small_job):
     async with peers() as start:
         running = await members(start, "abc")
@@ -130,7 +128,6 @@ async def test_a_joiner_takes_one_donors_model_before_it_trains_and_is_summed(pe
         assert running[0].saw("train.round")[-1]["mixed"] == 3
 
 
-@pytest.mark.long
 async def test_a_peer_that_joins_after_the_end_gets_the_last_model(peers, small_job):
     async with peers() as start:
         running = await members(start, "abc")
@@ -141,7 +138,6 @@ async def test_a_peer_that_joins_after_the_end_gets_the_last_model(peers, small_
         assert not sent(late, RunLocal)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("away", ["cut off", "stopped"])
 async def test_a_returning_peer_does_not_keep_its_model(peers, small_job, away):
     async with peers() as start:
@@ -161,7 +157,6 @@ async def test_a_returning_peer_does_not_keep_its_model(peers, small_job, away):
         assert not d.saw("train.rejoined")
 
 
-@pytest.mark.long
 async def test_a_donor_that_gives_nothing_is_passed_over(peers, small_job, monkeypatch):
     async with peers() as start:
         running = await members(start, "abc")
@@ -183,7 +178,6 @@ async def test_a_donor_that_gives_nothing_is_passed_over(peers, small_job, monke
 # The first model.
 
 
-@pytest.mark.long
 async def test_initial_models_that_differ_between_machines_become_one(
     peers, small_job, monkeypatch
 ):
@@ -203,7 +197,6 @@ async def test_initial_models_that_differ_between_machines_become_one(
             assert [row["mixed"] for row in peer.saw("train.round")] == [3, 3]
 
 
-@pytest.mark.long
 async def test_of_all_scripts_only_one_gives_its_weights_and_only_to_enough(peers, monkeypatch):
     monkeypatch.setattr(first_weights, "LOWEST_ID_S", 1.0)
     async with peers() as start:
@@ -223,7 +216,6 @@ async def test_of_all_scripts_only_one_gives_its_weights_and_only_to_enough(peer
 # The end.
 
 
-@pytest.mark.long
 async def test_a_member_that_misses_the_last_sum_gets_it_from_finished_peers(peers, small_job):
     async with peers() as start:
         a, b, c = await members(start, "abc")
@@ -240,7 +232,6 @@ async def test_a_member_that_misses_the_last_sum_gets_it_from_finished_peers(pee
         assert again.progress.results.last["round"] == again.progress.results.best["round"] == 3
 
 
-@pytest.mark.long
 async def test_two_groups_that_have_finished_apart_end_with_one_model(peers, small_job):
     async with peers() as start:
         running = await members(start, "abcdef")
@@ -258,7 +249,6 @@ async def test_two_groups_that_have_finished_apart_end_with_one_model(peers, sma
         assert await one_model(running, 4) in apart
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("training", "lr"),
     [
@@ -278,7 +268,6 @@ async def test_all_end_early_with_the_same_bits(peers, small_job, training, lr):
         assert len({str(peer.progress.reason) for peer in running}) == 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("steps", "rounds", "reason"),
     [
@@ -303,7 +292,6 @@ async def test_a_run_ends_when_too_few_scripts_go_on(peers, steps, rounds, reaso
             assert re.search(reason, str(peer.progress.reason))
 
 
-@pytest.mark.long
 async def test_a_private_run_ends_when_a_discarded_round_has_used_up_the_budget(
     peers, small_job, monkeypatch
 ):
@@ -324,7 +312,6 @@ async def test_a_private_run_ends_when_a_discarded_round_has_used_up_the_budget(
 # What the owner does with the model.
 
 
-@pytest.mark.long
 async def test_exports_are_the_joint_model_and_an_import_is_refused(peers, small_job, tmp_path):
     async with peers() as start:
         a, b, _ = running = await members(start, "abc")

@@ -78,7 +78,6 @@ def test_a_run_keeps_its_state_while_a_job_can_continue_it(
     assert supersedes(saved(latest, layout), saved(finished, "same")) is expected
 
 
-@pytest.mark.long
 async def test_superseded_runs_are_reduced_once_there_is_space(peers, small_job, monkeypatch):
     def are_reduced():
         runs = saved_runs(one.config.data_dir)

@@ -123,7 +123,6 @@ async def test_a_run_that_has_not_begun_takes_each_new_plan(peers, capsys):
         assert await planned(ann, 0) == (100, 10)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("run", ["", "fold0"])
 async def test_each_fresh_start_is_a_new_version_with_its_own_plan(peers, run):
     async with peers() as start:
@@ -135,7 +134,6 @@ async def test_each_fresh_start_is_a_new_version_with_its_own_plan(peers, run):
             assert ann.job.posted.version == before + 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("run", "rounds"), [("", 50), ("fold0", 50), ("", 3)])
 async def test_steps_beside_written_rounds_are_named(peers, capsys, run, rounds):
     async with peers() as start:
@@ -168,7 +166,6 @@ async def test_written_local_steps_that_a_plan_lowers_are_named(peers, capsys):
         assert await planned(ann, 100) == (2, 50)
 
 
-@pytest.mark.long
 async def test_a_trained_run_keeps_its_plan_until_a_new_version_goes_on_with_it(peers, capsys):
     async with peers() as start:
         ann = await start("ann")
@@ -188,7 +185,6 @@ async def test_a_trained_run_keeps_its_plan_until_a_new_version_goes_on_with_it(
         assert await planned(ann, 8) == (4, 2)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("run", ["", "fold0"])
 @pytest.mark.parametrize("how", ["own repeat", "repeat", "revocation"])
 async def test_a_copy_of_the_job_keeps_what_its_owner_has_left_open(peers, capsys, run, how):

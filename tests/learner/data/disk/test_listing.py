@@ -157,8 +157,6 @@ def test_a_missing_extra_is_named_also_if_a_class_has_nothing_else(scans, monkey
     assert [note.split()[5] for note in found(scans, 2)[1]] == ["DICOM", "HEIC"]
 
 
-@pytest.mark.long
-@pytest.mark.process
 @pytest.mark.skipif(confinement.FILES in confinement.not_prevented(), reason="needs Landlock")
 def test_links_out_of_the_confinement_are_counted(scans, tmp_path):
     (scans / "a" / "2024").symlink_to("../../archive/deep")

@@ -19,7 +19,6 @@ class Failing(torch.utils.data.Dataset):
         return torch.full((300_000,), 1 / (1 - index)), 0
 
 
-@pytest.mark.long
 def test_a_bad_sample_and_a_dead_process_are_errors_in_words():
     reader = InProcesses(f"{__name__}:Failing", {}, 0, seed=1, workers=1, shape=(4, 300_000))
     with pytest.raises(LearnerError, match="sample 1 raised ZeroDivisionError"):

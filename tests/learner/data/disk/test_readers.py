@@ -133,7 +133,6 @@ def test_random_transforms_depend_on_seed_epoch_and_sample_only():
     assert not (FromDataset(Noisy(), "a", 2).read(chosen, 1)[:, 1:] == first[:, 1:]).any()
 
 
-@pytest.mark.process
 def test_processes_read_the_same_samples():
     here, there = (
         data.load(Data(options={"workers": workers}), f"{__name__}:noisy", "", 1).x_train

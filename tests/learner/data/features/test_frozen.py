@@ -168,7 +168,6 @@ def test_a_full_disk_is_told_and_loses_nothing_that_was_kept(site, monkeypatch):
     assert site.encoder.since() == 4
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("damage", ["value", "header", "page", "cut", "stamps"])
 def test_damage_is_noticed_and_mended(site, damage):
     site.load()
@@ -282,7 +281,6 @@ def test_a_table_has_the_inputs_that_single_rows_get(site):
     assert f"note, title: {job.base.name} makes 16" in shown
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "more",
     [

@@ -10,7 +10,6 @@ from learner.data.held_out import history
 from learner.job.settings import Data
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("preparation", [0, 3])
 def test_a_growing_table_keeps_its_sides_and_the_change_is_told(ward, preparation):
     rows = ward.rows(300)
@@ -64,7 +63,6 @@ def test_a_smaller_holdout_gives_records_to_training(ward):
     assert len(second.y_test) == round(len(first.y_test) / 2)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_no_sequence_of_small_changes_holds_out_a_trained_record(ward, seed):
     random, rows = numpy.random.default_rng(seed), ward.rows(40, events=0.1)

@@ -45,7 +45,6 @@ def test_the_digests_never_change():
     ]
 
 
-@pytest.mark.long
 def test_a_record_keeps_its_side_whatever_else_changes(ward):
     rows = ward.rows(600)
     first = ward.load(rows[50:550])
@@ -95,7 +94,6 @@ def test_rows_that_are_equal_by_chance_are_records_of_their_own(tmp_path, inputs
     assert found.fingerprint == turned.fingerprint
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("count", [12, 30, 80])
 def test_a_rare_outcome_is_on_both_sides_of_a_small_table(ward, count):
     for _ in range(10):
@@ -191,7 +189,6 @@ def test_a_large_dataset_is_split_by_its_ids_or_groups_or_its_owner_is_told(monk
     assert "known by their positions" in notes[0]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("path", "pattern"),
     [("P{}/{}.png", "{group}/*"), ("P{}_{}.png", "{group}_*"), ("xray-{}-{}.png", "*-{group}-*")],
@@ -230,7 +227,6 @@ def test_half_of_the_groups_choose_unless_they_are_too_few():
     assert not len(choosing(y[:0]))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_private", [False, True])
 def test_in_a_private_job_one_record_moves_no_other(tmp_path, is_private):
     """Otherwise chance is corrected for small classes, which ε does not allow."""

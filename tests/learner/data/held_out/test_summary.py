@@ -3,13 +3,11 @@
 import json
 
 import numpy
-import pytest
 
 from learner.data.held_out import history
 from learner.data.held_out.split import LOST
 
 
-@pytest.mark.long
 def test_the_same_records_get_their_sides_back(ward):
     rows = ward.rows(300)
     ward.train(rows)

@@ -34,7 +34,6 @@ def drafted(path, name="died", events=(), more=""):
     return job_from_toml(text + more, source="the draft")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "words", "events"),
     [

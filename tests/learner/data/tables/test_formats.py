@@ -161,7 +161,6 @@ def test_a_typed_number_is_not_read_like_the_texts_beside_it(table):
         table(as_json({"a": 0.669, "b": 1}, {"a": "1,234", "b": 2}))
 
 
-@pytest.mark.long
 def test_the_numbers_of_a_workbook_keep_their_type_also_in_an_archive(table):
     raw = zipped({"a.xlsx": workbook([["value", "weight"], *MIXED]), "b.csv": PLAIN})
     assert cells(table(raw, "a.zip#a.xlsx"))["value"] == ["0.669", "1.234", "<0.1"]
@@ -220,7 +219,6 @@ def saved(tmp_path):
     return made
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("form", "more"),
     [
@@ -249,7 +247,6 @@ def test_labels_missing_values_and_dates_of_spss_and_stata(table, saved, form, m
     assert "pain (0 = none)" in found.notes[0]
 
 
-@pytest.mark.long
 def test_sas_counts_its_days_and_seconds_from_1960(table, saved):
     columns = {"day": [23326.0, numpy.nan], "time": [23326 * 86400.0 + 80_000, -1], "id": [71, 72]}
     raw = saved("xport", columns, variable_format={"day": "MMDDYY8", "time": "E8601DT", "id": "Z6"})
@@ -261,7 +258,6 @@ def test_sas_counts_its_days_and_seconds_from_1960(table, saved):
         table(raw + raw[240:], "a.xpt")
 
 
-@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Landlock")
 def test_a_confined_process_reads_a_packed_file_of_stata(saved, tmp_path):
     (path := tmp_path / "a.zip").write_bytes(zipped({"a.dta": saved("dta", RIGHT)}))
@@ -270,7 +266,6 @@ def test_a_confined_process_reads_a_packed_file_of_stata(saved, tmp_path):
     assert "2 rows" in "\n".join(ask(CheckData(f"csv:{path}"), reach=reach).lines)
 
 
-@pytest.mark.long
 def test_a_file_of_spss_that_is_damaged_or_claims_too_much_is_refused(table, saved):
     raw = saved("sav", {"a": range(100), "b": range(100)})
     with pytest.raises(Unclear, match="is no readable file of SPSS"):

@@ -46,7 +46,6 @@ def patients(x):
     return set((x[:, 0] * 64).floor().tolist())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "form", "alike", "is_group"),
     [

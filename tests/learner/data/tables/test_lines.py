@@ -60,7 +60,6 @@ def test_stray_quotes_in_any_form_of_file(table, encoding, end, pack):
     assert "(lines 21-22)" in found.notes[-1]
 
 
-@pytest.mark.long
 def test_a_stray_quote_far_from_the_beginning_and_the_end(table):
     found = table(ward({30_000: '"better'}, 250_000))
     assert len(found) == 250_000

@@ -110,7 +110,6 @@ def test_a_column_that_a_site_never_measured_is_noted(fitted):
     assert list(map(str, found.notes)) == ["smoker: has no values here; the model does without it"]
 
 
-@pytest.mark.long
 def test_a_wrong_table_of_thousands_of_columns_is_refused_at_once(tmp_path):
     def table(letter):
         names = [f"{letter}{number:05}" for number in range(3000)]

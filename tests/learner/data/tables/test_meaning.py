@@ -63,7 +63,6 @@ def chol(n):
     return 150 + n * 37 % 160
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("founder", "partner", "said", "answer"),
     [
@@ -138,7 +137,6 @@ def test_other_codes_are_refused_and_the_owners_answer_gives_the_founders_inputs
     assert np.array_equal(samples(found).x, samples(fit(table({"x": founder}), wanted)).x)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("founder", "partner"),
     [
@@ -156,7 +154,6 @@ def test_other_spellings_give_the_same_inputs(table, job, founder, partner):
     assert np.array_equal(samples(found).x, samples(fit(table({"x": founder}), wanted)).x)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("founder", "partner"),
     [

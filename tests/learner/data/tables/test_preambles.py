@@ -28,7 +28,6 @@ def written(tmp_path, lines, separator):
     return read(str(tmp_path / "export"))
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize("separator", [",", ";", "\t", "xlsx"])
 @pytest.mark.parametrize("preamble", PREAMBLES)
@@ -54,7 +53,6 @@ def test_a_record_without_numbers_is_no_header(tmp_path):
     assert (list(table.columns), len(table)) == (NAMES, 31)
 
 
-@pytest.mark.long
 @pytest.mark.cold
 @pytest.mark.parametrize("separator", [",", "xlsx"])
 @pytest.mark.parametrize(

@@ -127,7 +127,6 @@ def test_rows_are_named_by_their_lines(table):
     assert found.places(errors) == "lines 6, 9"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("processors", [1, 2])
 def test_a_cell_far_below_the_beginning_changes_what_a_column_is(table, request, processors):
     """With one processor, pyarrow reports it in other words."""
@@ -143,7 +142,6 @@ def test_wide_digits_are_digits(table):
     assert cells(table("age,b\n１２,x\n3.5,y\n"))["age"] == ["12", "3.5"]
 
 
-@pytest.mark.long
 def test_a_table_with_thousands_of_columns(table):
     names = [f"ENSG{number:011}" for number in range(20_000)]
     rows = [",".join(str(number % 7 + row / 4) for number in range(20_000)) for row in range(3)]
@@ -152,14 +150,12 @@ def test_a_table_with_thousands_of_columns(table):
     assert list(found.columns["ENSG00000000008"]) == ["1", "1.25", "1.5"]
 
 
-@pytest.mark.long
 def test_many_columns_that_change_far_below_are_read_too(table):
     rows = "".join(f"{n},{n},{n},{n},{n},{n}\n" for n in range(20_000))
     found = table(f"a,b,c,d,e,f\n{rows}x,x,x,x,x,x\n")
     assert all(column.counts["x"] == 1 for column in found.columns.values())
 
 
-@pytest.mark.long
 def test_reading_a_text_file_imports_no_pandas(tmp_path):
     """pyarrow would, for most of a second of each start."""
     (tmp_path / "small.csv").write_text("age,sick\n61,yes\n,no\n47,yes\n")

@@ -46,7 +46,6 @@ def test_all_mistakes_are_reported_at_once():
     assert len(check_info(info, PRE_AGGREGATORS, "here")) == 3
 
 
-@pytest.mark.process
 def test_the_module_does_not_import_torch():
     import subprocess
     import sys

@@ -1,0 +1,1 @@
+"""Plugins of pytest that decide which cases run when. CONTRIBUTING.md describes the tiers."""
