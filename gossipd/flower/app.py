@@ -13,6 +13,7 @@ the job does not give, `Protections` refuses to train, unless the peer's owner h
 
 Rules kept here:
 - every peer runs the ServerApp up to its rounds, because the strategy writes the client's config;
+- all code of the server runs with random generators of its own (`gossipd.flower.generators`);
 - the server's evaluation, and the server's code after the rounds, run only at a peer with the first
   part. So they run at every real peer, but only once in a trial, whose peers would otherwise write
   the same files. The laboratory shows no output, and skips the evaluation;
@@ -28,12 +29,14 @@ from __future__ import annotations
 import contextlib
 import traceback
 from collections.abc import Collection
+from typing import Any
 
 from gossipd.client import laboratory_folder
 from gossipd.flower.calls import Calls
 from gossipd.flower.clients import App, Config, Result
 from gossipd.flower.correction import FitCorrection
 from gossipd.flower.folder import AppFolder, shared_run_config
+from gossipd.flower.generators import Generators, seed_simulated_client
 from gossipd.flower.node_config import partition_config
 from gossipd.flower.parameters import Named
 from gossipd.flower.protections import Protections
@@ -75,24 +78,43 @@ def run_app(
     run_config = shared_run_config(folder.run_config)
     protections = Protections(waived)
     with protections.replacing_secure_mods():
-        client_app = folder.load(folder.client_app)
-        server_app = folder.load(folder.server_app)
+        client_app, generators = _load_client(folder)
+        with generators.swapped():
+            server_app = folder.load(folder.server_app)
     app = App(client_app, {**partition_config(), **node_config}, run_config)
 
     # The ServerApp runs as usual. When it starts its strategy's rounds, `ServerRun` calls this
     # function instead, and gives the outcome back to the ServerApp.
     def train(strategy: Strategy) -> Outcome:
-        outcome = _train(app, strategy, protections, corrects=corrects)
+        with generators.swapped():  # back to the client's
+            outcome = _train(app, strategy, protections, generators, corrects=corrects)
         if not _is_first_part():
             say("the ServerApp's code after its rounds runs only at the owner of the first part")
             raise _SkipRestOfServerApp
         return outcome
 
-    with contextlib.suppress(_SkipRestOfServerApp):
+    with contextlib.suppress(_SkipRestOfServerApp), generators.swapped():
         ServerRun(train, protections.note_secure_aggregation).run(server_app, run_config)
 
 
-def _train(app: App, strategy: Strategy, protections: Protections, *, corrects: bool) -> Outcome:
+def _load_client(folder: AppFolder) -> tuple[Any, Generators]:
+    """Import the ClientApp, and set the server's random generators apart."""
+    if laboratory_folder() is None:
+        client_app = folder.load(folder.client_app)
+        return client_app, Generators()
+    generators = Generators()  # the same at all owners, so that their first weights are equal
+    seed_simulated_client(part()[0])
+    return folder.load(folder.client_app), generators
+
+
+def _train(
+    app: App,
+    strategy: Strategy,
+    protections: Protections,
+    generators: Generators,
+    *,
+    corrects: bool,
+) -> Outcome:
     """Attach to the daemon, and train the client for the strategy's rounds."""
     if strategy.rounds < 1:
         raise Refused(f"the ServerApp asks for {strategy.rounds} rounds; set at least 1")
@@ -111,11 +133,13 @@ def _train(app: App, strategy: Strategy, protections: Protections, *, corrects: 
         return for_flower(job, rounds=strategy.rounds, weighted=True)
 
     # Set up the client. The initial parameters are the strategy's, or else the client's own.
-    client = _ServedClient(app, strategy)
+    client = _ServedClient(app, strategy, generators)
     calls = Calls(client, {}, {}, key_remedy=KEY_REMEDY)
+    with generators.swapped():
+        first = strategy.first()
     training = Training(
         calls,
-        strategy.first() or calls.first(),
+        first or calls.first(),
         correction=None if is_alone() else FitCorrection(why_off="" if corrects else NOT_ASKED),
         on_dropped_fit=app.clear_state,
     )
@@ -147,10 +171,11 @@ def _train(app: App, strategy: Strategy, protections: Protections, *, corrects: 
 class _ServedClient:
     """A `Client` whose messages come from a strategy. It keeps the metrics for the ServerApp."""
 
-    def __init__(self, app: App, strategy: Strategy) -> None:
+    def __init__(self, app: App, strategy: Strategy, generators: Generators) -> None:
         self.outcome = Outcome()
         self._app = app
         self._strategy = strategy
+        self._as_server = generators.swapped
         self._evaluates_at_server = _is_first_part() and laboratory_folder() is None
 
     def first(self) -> Named:
@@ -161,7 +186,8 @@ class _ServedClient:
         """Let the strategy write the round's training message, and the ClientApp answer it.
         `config` is not used, because the strategy writes the config. Raises Refused.
         """
-        request = self._strategy.train_request(self._app, arrays, round)
+        with self._as_server():
+            request = self._strategy.train_request(self._app, arrays, round)
         if request is None:
             raise Refused(
                 f"the app's strategy lets no client train in round {round}; raise its fraction of"
@@ -175,7 +201,8 @@ class _ServedClient:
         """Like `fit`, for the client's evaluation. The result is empty if the strategy asks for no
         evaluation in this round.
         """
-        request = self._strategy.evaluate_request(self._app, arrays, round)
+        with self._as_server():
+            request = self._strategy.evaluate_request(self._app, arrays, round)
         if request is None:
             return Result({}, 0, {})
         result = self._app.answer_evaluate(request, round, count_key=self._strategy.count_key)
@@ -190,7 +217,8 @@ class _ServedClient:
         if not self._evaluates_at_server:
             return
         try:
-            metrics = self._strategy.evaluate(arrays, round)
+            with self._as_server():
+                metrics = self._strategy.evaluate(arrays, round)
         except Exception:
             traceback.print_exc()
             say("the ServerApp's evaluation has failed (see above); training goes on without it")
