@@ -48,7 +48,11 @@ if TYPE_CHECKING:
 Lines = list[tuple[str, str | None]]
 
 SHORT = 8  # an id is shortened to this many characters
-GRADIENTS = "with it, the mean gradient of your records in that round, which tells at least as much"
+GRADIENTS = (
+    "to the partners of a round, the mean gradient of your records in it, which tells at least as"
+    " much. Any member that may train can become a partner"
+)
+TIMES = "the times of your steps and transfers, to linked members that may train"
 OPTIMIZER = "the settings in which your optimizer differs from the leader's, if there are any"
 ASKS_JOB = "Train this job on your data?"
 ASKS_MEMBERS = "Let these members count?"
@@ -231,6 +235,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
         "What leaves this machine": [
             ("sends", _what_is_sent(answer, neighbours)),
             ("and", GRADIENTS if sends_gradients(job) else None),
+            ("reports", TIMES if answer.get("has_plan") else None),
             ("tells", None if has_no_model else _what_counts_reveal(job)),
             ("names", OPTIMIZER if job["model"]["name"] == "script" and not has_no_model else None),
             ("shows", BASE_RATE if job["model"].get("site_intercepts") else None),
@@ -284,7 +289,7 @@ def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
     # A *plan* is the way of exchanging models that gossipd chooses for slow connections.
     if answer.get("has_plan"):
         text += ", or on slow lines to all members"
-    return text
+    return f"{text}; any member can fetch it"
 
 
 def _privacy_guarantee(answer: ShownJob, *, on_page: bool) -> str:

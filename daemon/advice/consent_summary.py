@@ -126,6 +126,9 @@ def summary(answer: ShownJob) -> list[str]:
         _totals(answer),
         _figures_of_site(answer["job"]),
         _optimizer(answer["job"]),
+        "Members that may train get the times of your steps and transfers."
+        if answer.get("has_plan")
+        else "",
         _budget(answer),
         _experiment(answer["job"]),
         *_changes(answer),

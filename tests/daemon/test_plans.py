@@ -10,9 +10,11 @@ import trio
 
 import gossipd
 from daemon.job.exchange import planned
+from daemon.job.state.messages import Announce, Conditions
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Encoded, LocalDone, Mixed, RunLocal, Working
 from tests.daemon import unreliable_peers
+from tests.daemon.job.posting.test_notice_transfer import heard, listen
 from tests.daemon.test_slow_lines import Lines
 from tests.daemon.unreliable_peers import begin, finish
 from tests.daemon.worlds import World, have_one_model, seeds
@@ -367,3 +369,20 @@ async def test_a_world_ends_with_one_model_and_applies_no_update_twice(peers, se
         # A cut-off peer repeats rounds, and a returning one lacks some.
         most = max(len(owner.script.seen) for owner in owners)
         assert 0.9 * 90 * STEPS < float(first.peer.model()[0]) < most + 0.01
+
+
+async def test_only_members_that_may_train_get_the_times(peers):
+    network = Network(lines_of("ab"), rounds=4)
+    async with peers() as start:
+        await begin(start, network.owners)
+        a, b = (owner.peer for owner in network.owners)
+        onlooker = await start("onlooker", learner={"enabled": False})
+        onlooker.overlay.describe_me(learner=False)
+        await trio.sleep(1)
+        listen(b)
+        listen(onlooker)
+        await finish(network.owners, 3000)
+        assert onlooker.id in a.overlay.links
+        assert heard(b, Conditions)
+        assert heard(onlooker, Announce)
+        assert not heard(onlooker, Conditions)

@@ -398,12 +398,15 @@ class PlannedExchange(RoundExchange):
         self._send_conditions(self._local.overlay.links)
 
     def _send_conditions(self, peers: Collection[str]) -> None:
+        """Send the conditions to those of `peers` that may train with this peer."""
+        local = self._local
+        if self._own_conditions is None:
+            return
+        learners = set(local.overlay.graph.learners())
         for peer in peers:
-            if (
-                self._own_conditions is not None
-                and self._local.overlay.version_of(peer) >= PLANS_SINCE
-            ):
-                self._local.send(peer, self._own_conditions)
+            may_train = peer in learners and not local.ignores(peer)
+            if may_train and local.overlay.version_of(peer) >= PLANS_SINCE:
+                local.send(peer, self._own_conditions)
 
     async def _await_conditions(self) -> dict[str, Conditions] | None:
         """Wait for the partners' conditions for this exchange, and return them by partner. Returns

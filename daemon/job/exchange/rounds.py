@@ -74,9 +74,10 @@ from daemon.job.state.messages import (
 )
 from daemon.job.state.neighbours import tolerated_lead
 from daemon.job.state.topics import MERGE
+from learner.job.algorithms import SCAFFOLD
 from learner.job.sizes import weighs_records
 from overlay.topology.mixing_graph import Row
-from overlay.transfer.data_link import Blob
+from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Offer, Want
 
 # Messages up to this size are requested a round earlier, so that the request has arrived even if
@@ -238,11 +239,14 @@ class RoundExchange:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
         # These two streams belong to background exchanges.
         if want.stream in (ASK, ANSWER):
+            self._check_partner(peer, self._local.overlay.graph.learners())
             return await self._background.provide(peer, want.stream)
         # The request was sent before the message existed. Hold it until this peer has announced
         # that round.
         if want.ahead:
             await self._receivers.wait_for(peer, want.version)
+        if want.stream == STREAM:
+            self._check_partner(peer, self._receivers.of(want.version))
         if want.stream.startswith(CHANGES) and self._copies is not None:
             return await self._copies.find(peer, want)
         progress = self._local.progress
@@ -355,6 +359,13 @@ class RoundExchange:
         return bool(await self._background.add(await self._edges.finish()))
 
     # Internals.
+
+    def _check_partner(self, peer: str, partners: Collection[str]) -> None:
+        """Raise FetchFailed if a message would give the mean gradient to a peer that does not mix
+        it. Other algorithms refuse no request, because early releases ask without an announcement.
+        """
+        if self._job.algorithm.name == SCAFFOLD and peer not in partners:
+            raise FetchFailed("this message has a mean gradient, and is only for its partners")
 
     def _on_receipt(self, peer: str, number: int) -> None:
         """Free a message that all its receivers have, unless a neighbour on a slow connection may
