@@ -18,7 +18,7 @@ The versions:
 - 3: each notice has a row of its own. Before, a job had one list of them;
 - 4: checkpoints have format 2 (`learner.metadata.checkpoint_contents`). Those of format 1 stay
   readable, so nothing is converted;
-- 5: that of 0.7.0. Nothing is converted.
+- 5: notices can have a signature for their job. Those without one stay valid.
 
 The store's key "job_offer" has the network's current job, with its version number and its text.
 """

@@ -115,8 +115,7 @@ class Snapshots:
     def on_unknown_notice(self, notice: Notice) -> None:
         """Call `on_unknown_word` for a notice, unless any job knows that notice.
 
-        A notice's signature does not name its job, so a Byzantine member could return it in another
-        job.
+        A Byzantine member could return it in another job, without the signature that names its own.
         """
         if all(job.notices.own_notices.is_unknown(notice) for job in self._jobs()):
             self.on_unknown_word(notice.proof.at)

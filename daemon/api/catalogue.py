@@ -25,7 +25,7 @@ from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
-from daemon.job.posting.orders import REMOVE
+from daemon.job.posting.notice_forms import REMOVE
 from daemon.node import Node
 from gossipd.api.jobs import JobList, JobMembership, ListedJob
 from gossipd.api.parameters import DataSource, JobName, JobTable, JobToml, Priority, ScriptCommand

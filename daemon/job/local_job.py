@@ -138,7 +138,7 @@ class LocalJob:
         # How the job gets here: its attached column descriptions, the members' notices, who may
         # submit jobs, their orders (such as pause and stop), and the gossip that spreads the job.
         self.attachments = Attachments(local, config.data_dir)
-        self.notices = Notices(local)
+        self.notices = Notices(local, self.id)
         authors = Authors(config.learner.jobs_from, local.overlay, self.id)
         self.authors = authors
         self.orders = Orders(local, self.notices, authors)

@@ -26,7 +26,7 @@ from overlay.wire.codec import Codec, Packed, Text, since
 from overlay.wire.records import Fate, Record, Vote, check_word
 from overlay.wire.revocation import Revocation
 
-PROTOCOL_VERSION = 22
+PROTOCOL_VERSION = 23
 # The oldest protocol version that this program can still speak. A Hello names both versions. Hello,
 # Welcome and Refuse ignore fields that a later version has added at their end, so that peers of
 # different releases can connect. A link speaks the lower of both peers' versions (`Link.version`).

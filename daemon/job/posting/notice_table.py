@@ -21,16 +21,20 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from daemon.job.state.messages import CHAIN_ID_BYTES, NOTES, NOTICE_ID_BYTES, Notice
+from daemon.job.posting.notice_forms import unbound
+from daemon.job.state.messages import CHAIN_ID_BYTES, MAX_NOTE_BYTES, NOTES, NOTICE_ID_BYTES, Notice
 from daemon.job.state.topics import TOPICS, topic_named
 from daemon.storage.job_store import JobStore
 from overlay.identity.certificates import Chain
+from overlay.wire.codec import size_of
 
 log = logging.getLogger("gossipd.train")
 
 # Overflow rule: further notices are ignored.
 MAX_BYTES = 16 << 20  # the limit for the texts of all notices together
 MAX_TOPICS = 32  # The limit for one member. It leaves room for the topics of later releases.
+# A notice from an older peer gains a field when it is forwarded, and must still fit an envelope.
+MAX_NOTICE_BYTES = MAX_NOTE_BYTES - 64
 
 Key = tuple[str, str]  # member and topic
 
@@ -39,7 +43,10 @@ def notice_id(notice: Notice) -> bytes:
     """Compute a notice's id: the beginning of the notice's hash, followed by the beginning of its
     certificate chain's hash.
     """
-    notice_hash = hashlib.sha256(msgspec.msgpack.encode(notice)).digest()
+    # An unbound notice has the id that older releases give it, which lack the last field.
+    fields = ("notice", notice.peer, notice.topic, notice.run, notice.text, notice.proof)
+    encoded = msgspec.msgpack.encode(notice if notice.is_bound else fields)
+    notice_hash = hashlib.sha256(encoded).digest()
     chain_hash = hashlib.sha256(msgspec.msgpack.encode(notice.proof.chain)).digest()
     return notice_hash[: NOTICE_ID_BYTES - CHAIN_ID_BYTES] + chain_hash[:CHAIN_ID_BYTES]
 
@@ -68,6 +75,7 @@ class NoticeTable:
         self._by_topic: dict[str, dict[str, Notice]] = {}
         self._by_id: dict[bytes, Notice] = {}
         self._ids: dict[Key, bytes] = {}
+        self._by_unbound_id: dict[bytes, Notice] = {}  # as older releases know them
         # The certificate chains by `chain_id`, and how many notices use each chain.
         self._chains: dict[bytes, Chain] = {}
         self._chain_uses = Counter[bytes]()
@@ -98,8 +106,8 @@ class NoticeTable:
         return self._ids[notice.key]
 
     def with_id(self, identifier: bytes) -> Notice | None:
-        """Return the notice with an id, unless it has been replaced."""
-        return self._by_id.get(identifier)
+        """Return the notice with an id of either form, unless it has been replaced."""
+        return self._by_id.get(identifier) or self._by_unbound_id.get(identifier)
 
     def chain_for(self, identifier: bytes) -> Chain | None:
         """Return the certificates that a notice's id names, if any notice here has them."""
@@ -107,6 +115,8 @@ class NoticeTable:
 
     def has_room_for(self, notice: Notice) -> bool:
         """Whether the table stays within its limits with this notice."""
+        if size_of(notice) > MAX_NOTICE_BYTES:
+            return False
         replaced = self.get(notice.key)
         if replaced is None and self._topic_counts[notice.peer] >= MAX_TOPICS:
             return False
@@ -120,6 +130,7 @@ class NoticeTable:
         identifier = notice_id(notice)
         self._by_topic.setdefault(notice.topic, {})[notice.peer] = notice
         self._by_id[identifier] = notice
+        self._by_unbound_id[notice_id(unbound(notice))] = notice
         self._ids[notice.key] = identifier
         self._chains.setdefault(chain_id(identifier), notice.proof.chain)
         self._count(notice, identifier, +1)
@@ -129,6 +140,7 @@ class NoticeTable:
         identifier = self._ids.pop(notice.key)
         del self._by_topic[notice.topic][notice.peer]
         del self._by_id[identifier]
+        del self._by_unbound_id[notice_id(unbound(notice))]
         self._count(notice, identifier, -1)
         # Delete the entries that have become empty. A member can invent topics without end, so an
         # unknown topic must leave nothing behind. A known topic keeps its count of changes.

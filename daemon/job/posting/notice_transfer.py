@@ -8,6 +8,7 @@ calls this module.
 
 A notice's *id* has 20 bytes: the first 12 of the SHA-256 of the whole `Notice` message, then the
 first 8 of the SHA-256 of its certificate chain. Both are hashed as msgpack in its shortest form.
+The notice is hashed as the link's protocol version has it, and an empty `job_signature` is omitted.
 
 Since protocol version 20, each job repeats three steps in each direction of a link:
 
@@ -47,9 +48,11 @@ from dataclasses import dataclass, field
 import trio
 from msgspec.structs import replace
 
+from daemon.job.posting.notice_forms import unbound
 from daemon.job.posting.notice_table import Key, NoticeTable, chain_id, notice_id
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
+    BOUND_SINCE,
     MAX_OFFERED,
     OFFERS_SINCE,
     SKIP,
@@ -177,10 +180,16 @@ class NoticeTransfer:
                 local.send(peer, notice)
             return max(PAUSE_S, len(notices) / OLDER_PER_S)
         if notices:
-            outgoing.offer = NoticeOffer(b"".join(map(self._table.id_of, notices)))
+            outgoing.offer = NoticeOffer(b"".join(self._id_for(peer, notice) for notice in notices))
             outgoing.repeat_at = trio.current_time() + REPEAT_S
             local.send(peer, outgoing.offer)
         return PAUSE_S
+
+    def _id_for(self, peer: str, notice: Notice) -> bytes:
+        """Return the id of a notice in the form in which a neighbour gets it."""
+        if self._local.overlay.version_of(peer) < BOUND_SINCE:
+            return notice_id(unbound(notice))
+        return self._table.id_of(notice)
 
     def _next_page(self, peer: str, queue: dict[Key, None], limit: int) -> list[Notice]:
         """Take up to `limit` notices that fit a page from the end of a queue, in its order."""
@@ -256,7 +265,7 @@ class NoticeTransfer:
             notice = self._table.with_id(identifier)
             if notice is None or not self._local.gate.may_receive(peer, notice):
                 wanted.add(identifier)
-            elif peer in self._outgoing:
+            elif peer in self._outgoing and identifier == self._id_for(peer, notice):
                 self._outgoing[peer].queue.pop(notice.key, None)  # the neighbour has it
         # If another neighbour's page will bring one of these notices, wait for that page first.
         for other in self._incoming.values():

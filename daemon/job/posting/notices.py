@@ -27,8 +27,8 @@ return a selection of notices:
     of_revoked   all    only revoked                  included
 
 Rules kept here:
-- only a member's newest notice on each topic counts;
-- a notice that its member did not sign ends the link to the neighbour that sent it;
+- only a member's newest notice on each topic counts, with the exceptions of `notice_forms`;
+- a notice that its member did not sign, or signed for another job, ends the link to its sender;
 - a newer notice replaces one that waits to be forwarded, so a member cannot make other peers send
   more than one notice per topic every PASS_S seconds;
 - a notice about a run is forgotten when a later run begins. `daemon.job.state.topics` says which
@@ -46,18 +46,17 @@ from typing import TypeVar
 
 import trio
 
+from daemon.job.posting.notice_forms import HALTS, outdates, prevailing, would_lift
+from daemon.job.posting.notice_signatures import NoticeSignatures
 from daemon.job.posting.notice_table import Key, NoticeTable
 from daemon.job.posting.notice_transfer import NoticeTransfer
 from daemon.job.posting.own_notices import OwnNotices
-from daemon.job.record.statements import NOTICE
 from daemon.job.state.gate import is_for_all_members
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.messages import Notice, NoticeOffer, NoticePage, NoticeRequest, Proof
+from daemon.job.state.messages import Notice, NoticeOffer, NoticePage, NoticeRequest
 from daemon.job.state.topics import FINAL, MERGE, ORDER, PACE, PROGRAM, RESULTS, Topic, topic_named
 from daemon.storage.store import StoreFailed
 from overlay.identity.certificates import is_relay
-from overlay.membership.signatures import Forged
-from overlay.wire.codec import WireError
 
 log = logging.getLogger("gossipd.train")
 
@@ -73,14 +72,22 @@ URGENT = (PACE.name, ORDER.name, MERGE.name)  # the next round depends on these 
 # renews it several times. In a network with more members than this, only a member's neighbours get
 # these notices.
 MAX_PROGRAMS = 200
+NOT_LIFTED = (
+    "a notice would lift %s's %r, but does not count without a signature for this job. If it is"
+    " true, upgrade that member and its neighbours to 0.7.0 (gossipd manual security)"
+)
 
 
 class Notices:
     """The newest notice of each member on each topic."""
 
-    def __init__(self, local: LocalPeer) -> None:
+    def __init__(self, local: LocalPeer, job: str = "") -> None:
+        """`job` is the job's id; '' for the network's first job."""
         self._local = local
+        self._signatures = NoticeSignatures(local.overlay, job)
         self.table = NoticeTable()
+        # Beside a notice in the table, the newest one of the other form, if it may count later.
+        self._overruled = NoticeTable()
         self.own_notices = OwnNotices(local.store, self.table)
         self._transfer = NoticeTransfer(local, self.table, self._may_send)
         # The notices to forward, with the neighbour that sent each; '' for this peer's own.
@@ -189,14 +196,10 @@ class Notices:
 
     def signed(self, topic: str, text: str, *, run: str = "", after: int = 0) -> Notice:
         """Sign this peer's next notice on a topic without sending it. Arguments as in `post`."""
-        overlay = self._local.overlay
         signed_at = max(int(time.time()), after + 1)
-        last = self.own(topic)
-        if last is not None:
+        for last in self._known((self._local.overlay.my_id, topic)):
             signed_at = max(signed_at, last.proof.at + 1)  # it must replace the last one
-        signed_fields = (overlay.my_id, topic, run, text, signed_at)
-        chain, signature = overlay.signer.word(NOTICE, signed_fields)  # `word` signs them
-        return Notice(overlay.my_id, topic, run, text, Proof(signed_at, chain, signature))
+        return self._signatures.sign(topic, text, run=run, at=signed_at)
 
     def send(self, notice: Notice, *, at_once: bool = False) -> None:
         """Queue a notice from `signed` for all members. With `at_once`, send it now, even during
@@ -222,14 +225,13 @@ class Notices:
                 # This peer has signed the notice, and does not remember that. Report this possible
                 # restore from a snapshot, but only if the signature is real.
                 if self._is_lost(notice):
-                    self._verify(notice)
+                    self._signatures.verify(notice)
                     self._local.timeline.on_unknown_notice(notice)
                 # Skip a notice that is not newer than the known one, before the costly
                 # verification.
-                known = self.table.get(notice.key)
-                if known is not None and _rank(known) >= _rank(notice):
+                if any(outdates(known, notice) for known in self._known(notice.key)):
                     continue
-                self._verify(notice)
+                self._signatures.verify(notice)
                 # A *relay* is a member that only joins the connections of others. Drop its notices,
                 # but keep the link: an honest neighbour of an older release forwards them.
                 if not is_relay(notice.proof.chain):
@@ -257,20 +259,6 @@ class Notices:
         is_of_earlier_run = _is_superseded(notice.run, self._local.progress.run)
         return not is_of_earlier_run and self.own_notices.is_unknown(notice)
 
-    def _verify(self, notice: Notice) -> None:
-        """Raise WireError unless the notice's member has signed it."""
-        proof = notice.proof
-        signed_fields = (notice.peer, notice.topic, notice.run, notice.text, proof.at)
-        try:
-            author = self._local.overlay.signer.author(
-                NOTICE, signed_fields, proof.chain, proof.signature, float(proof.at)
-            )
-        except Forged as error:
-            raise WireError(str(error)) from None
-        # `author` is None in a network without certificates, where nothing is signed.
-        if author is not None and author.peer_id != notice.peer:
-            raise WireError("a notice in the name of another member")
-
     def on_linked(self, peer: str) -> None:
         """Pass all known notices to a new neighbour."""
         self._transfer.start_over(peer)
@@ -291,6 +279,10 @@ class Notices:
                 self.table.remove(notice)
             elif notice.run == run:
                 self._to_forward.setdefault(notice.key, "")
+        for notice in list(self._overruled):
+            self._overruled.remove(notice)
+            if not _is_superseded(notice.run, run):
+                self._enter(notice, run, sender="")
         self._save()
         self._has_work.set()
 
@@ -361,19 +353,52 @@ class Notices:
     def restore(self) -> None:
         """Restore what was stored before a restart."""
         self.table.restore(self._local.store)
+        # Protect what this peer has decided under an older release.
+        for topic in HALTS:
+            if (own := self.own(topic)) is not None and not own.is_bound:
+                self.table.add(self._signatures.bind(own))
         self._local.notice_authors = self.table.authors
 
     def _accept(self, notice: Notice, *, sender: str) -> None:
         """Keep a notice and pass it on, unless it is about an earlier run or there are too many."""
         if _is_superseded(notice.run, self._local.progress.run):
             return
-        if not self.table.has_room_for(notice):
+        if not (self.table.has_room_for(notice) and self._overruled.has_room_for(notice)):
             if not self._has_overflowed:
                 log.warning("there are too many notices: some are ignored (see Limits in the docs)")
             self._has_overflowed = True
             return
-        self.table.add(notice)
-        self._to_forward[notice.key] = sender
+        self._enter(notice, self._local.progress.run, sender=sender)
+        counting = self.table.get(notice.key)
+        if counting is not None and counting.is_bound and would_lift(notice, counting):
+            self._on_not_lifted(counting)
+
+    def _known(self, key: Key) -> list[Notice]:
+        """Return a member's notices on a topic, at most one of each form."""
+        return [notice for notice in (self.table.get(key), self._overruled.get(key)) if notice]
+
+    def _on_not_lifted(self, halt: Notice) -> None:
+        """React to a later, unbound notice that would have lifted a withdrawal or a stop."""
+        overlay = self._local.overlay
+        if halt.peer != overlay.my_id:
+            log.warning(NOT_LIFTED, self._local.name_of(halt.peer), halt.text)
+        elif overlay.signer.knows(overlay.members.me):
+            self.post(halt.topic, halt.text, run=halt.run)  # older peers believe the later one
+
+    def _enter(self, notice: Notice, run: str, *, sender: str) -> None:
+        """Put into the table whichever counts of `notice` and the known one of the other form. Both
+        are kept, so the result does not depend on their order of arrival."""
+        rivals = [known for known in self._known(notice.key) if not outdates(notice, known)]
+        counting = prevailing([notice, *rivals], run)
+        if (overruled := self._overruled.get(notice.key)) is not None:
+            self._overruled.remove(overruled)
+        for other in (notice, *rivals):
+            if other is not counting:
+                self._overruled.add(other)
+        if counting is self.table.get(notice.key):
+            return
+        self.table.add(counting)
+        self._to_forward[notice.key] = sender if counting is notice else ""
         self._has_work.set()
         if notice.topic == RESULTS.name:
             self._local.report("site.results", {"peer": notice.peer})
@@ -396,11 +421,6 @@ def _with_values(topic: Topic[T], notices: Iterable[Notice]) -> Iterator[tuple[N
 
 def _is_binding_notice_of(notice: Notice, peer: str) -> bool:
     return notice.peer == peer and topic_named(notice.topic).is_binding
-
-
-def _rank(notice: Notice) -> tuple[int, str]:
-    """Return a key by which the newer of two notices is the greater."""
-    return notice.proof.at, notice.text
 
 
 def _is_superseded(run: str, current: str) -> bool:

@@ -11,7 +11,8 @@ Terms:
 - the *owner* is the person or organization that runs a peer.
 
 Rules kept here:
-- every member that may submit jobs may give orders, and the newest order counts;
+- every member that may submit jobs may give orders, and the newest order counts, with the
+  exceptions of `notice_forms`;
 - an order is for one run. An owner's local pause or stop applies independently of it;
 - the final merge is sent as an order, because peers of earlier versions would refuse a job that has
   it as a setting. They finish without the merge.
@@ -20,15 +21,11 @@ Rules kept here:
 from __future__ import annotations
 
 from daemon.job.posting.authors import Authors, NotAnAuthor
+from daemon.job.posting.notice_forms import GO_ON, PAUSE, REMOVE, STOP, prevailing
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice
 from daemon.job.state.topics import MERGE, ORDER, Topic
-
-PAUSE = "pause"
-STOP = "stop"
-GO_ON = "go on"
-REMOVE = "remove"
 
 
 class Orders:
@@ -44,9 +41,8 @@ class Orders:
         """Send an order to all peers. Raises NotAnAuthor."""
         if reason := self._authors.own_objection():  # why this peer may not submit jobs, or ''
             raise NotAnAuthor(reason)
-        last = self._newest_valid()
         # Date the order after the last one, so that it counts even if this clock is behind.
-        after = last.proof.at if last is not None else 0
+        after = max((notice.proof.at for notice in self._valid(ORDER)), default=0)
         self._notices.post(ORDER.name, order, run=self._local.progress.run, after=after)
         self.obey()
 
@@ -92,10 +88,12 @@ class Orders:
         return False
 
     def _newest_valid(self, topic: Topic[str] = ORDER) -> Notice | None:
-        """Return the current run's newest notice on a topic from a member that may give orders."""
+        """Return the order on a topic that counts."""
+        orders = self._valid(topic)
+        return prevailing(orders, self._local.progress.run) if orders else None
+
+    def _valid(self, topic: Topic[str]) -> list[Notice]:
+        """Return the current run's notices on a topic from members that may give orders."""
         orders = self._notices.about(topic.name, self._local.progress.run)
         # `proof.chain` has the sender's certificates, which name its role.
-        allowed = [
-            notice for notice in orders if not self._authors.objection_to(notice.proof.chain)
-        ]
-        return max(allowed, key=lambda notice: (notice.proof.at, notice.peer), default=None)
+        return [notice for notice in orders if not self._authors.objection_to(notice.proof.chain)]

@@ -64,6 +64,7 @@ IDLE_SINCE = 20
 OFFERS_SINCE = 20
 RECEIPTS_SINCE = 22
 FETCHES_SINCE = 22
+BOUND_SINCE = 23
 STATES = tuple(state.value for state in State)
 # Only neighbours see this state: the sender makes no progress, and rounds go on without it.
 STALLED = "stalled"
@@ -470,11 +471,19 @@ class Notice(Packed, frozen=True, tag="notice"):
     run: str
     text: str
     proof: Proof
+    job_signature: Annotated[bytes, since(BOUND_SINCE)] = b""
 
     def __post_init__(self) -> None:
         _check_round(self.run, 0)
         if max(len(self.peer), len(self.topic)) > 128 or len(self.text) > MAX_NOTICE:
             raise ValueError("text too long")
+        if len(self.job_signature) not in (0, SIGNATURE_BYTES):
+            raise ValueError("signature of the wrong form")
+
+    @property
+    def is_bound(self) -> bool:
+        """Whether it is signed for one job (`daemon.job.posting.notice_forms`)."""
+        return bool(self.job_signature)
 
     @property
     def key(self) -> tuple[str, str]:

@@ -7,7 +7,7 @@ import trio
 
 from daemon.catalogue import Terms
 from daemon.job.posting.board import JobRejected
-from daemon.job.posting.orders import REMOVE
+from daemon.job.posting.notice_forms import REMOVE
 from learner.job.settings import Job, Model, Partition, Training
 
 FIRST = Job(

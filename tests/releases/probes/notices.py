@@ -44,7 +44,11 @@ async def read():
     async with network_in(shutil.copytree(FOLDER, Path.cwd() / "copy")) as start:
         peer = await start("a", learner={"enabled": False})
         notices = [
-            sorted(repr(notice) for topic in TOPICS for notice in job.notices.newest(topic))
+            sorted(
+                repr((notice.peer, notice.topic, notice.run, notice.text, notice.proof))
+                for topic in TOPICS
+                for notice in job.notices.newest(topic)
+            )
             for job in peer.catalogue.jobs()
         ]
         return {"notices": notices, "approved": peer.store.get("job_approved")}

@@ -10,6 +10,7 @@ from daemon.catalogue import Terms
 from daemon.job.posting import notices
 from daemon.job.posting.notice_table import notice_id
 from daemon.job.posting.notice_transfer import OLDER_PER_S, PAGE_BYTES, PATIENCE_S, REPEAT_S
+from daemon.job.record.statements import NOTICE
 from daemon.job.state.messages import (
     MAX_OFFERED,
     NOTES,
@@ -123,7 +124,7 @@ async def test_a_relays_notice_from_an_older_neighbour_is_dropped(peers):
         signer = MemberSigner(key, chain, a.credentials.authority)
         fields = (key_id(key), FIGURES.name, "", "x")
         at = int(time.time())
-        proof = Proof(at, *signer.word(notices.NOTICE, (*fields, at)))
+        proof = Proof(at, *signer.word(NOTICE, (*fields, at)))
         a.job.notices.on_note("", Notice(*fields, proof))
         assert not held(a.job)
 

@@ -6,9 +6,9 @@ import pytest
 import trio
 
 from daemon.job.posting.left_out import LeftOut
+from daemon.job.posting.notice_forms import GO_ON, PAUSE, STOP
 from daemon.job.posting.notice_table import MAX_TOPICS
 from daemon.job.posting.notices import PASS_S, Notices
-from daemon.job.posting.orders import GO_ON, PAUSE, STOP
 from daemon.job.state.closed_group import ClosedGroup
 from daemon.job.state.messages import NOTES, Notice, Proof
 from daemon.job.state.topics import FIGURES, REASON

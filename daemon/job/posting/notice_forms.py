@@ -1,0 +1,75 @@
+"""Decides between notices of the two forms. It has no I/O.
+
+A *bound* notice has a second signature, which names its job. Releases up to 0.6.0 neither make nor
+forward that signature. So an *unbound* notice may be true, as after a downgrade, or a member may
+have copied it from another job.
+
+The later notice counts, with two exceptions. An unbound notice does not:
+- lift a bound withdrawal, or a bound order to stop;
+- replace a bound notice about the current run by one about another run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from daemon.job.state.messages import Notice
+from daemon.job.state.topics import ORDER, WITHDRAWAL
+from learner.job.reasons import DECLINED, WITHDRAWN
+
+# The texts of orders.
+PAUSE = "pause"
+STOP = "stop"
+GO_ON = "go on"
+REMOVE = "remove"
+
+# The notices that halt a peer or a job, by topic and text. A higher number halts it for longer.
+HALTS = {WITHDRAWAL.name: {DECLINED: 1, WITHDRAWN: 1}, ORDER.name: {STOP: 1, REMOVE: 2}}
+
+
+def unbound(notice: Notice) -> Notice:
+    """Return a notice as an older release gets it."""
+    return replace(notice, job_signature=b"")
+
+
+def outdates(known: Notice, notice: Notice) -> bool:
+    """Whether `notice` can never count beside `known`, which has the same member and topic."""
+    return _rank(known) >= _rank(notice) and (known.is_bound or not notice.is_bound)
+
+
+def prevailing(notices: Collection[Notice], run: str) -> Notice:
+    """Return the one that counts of some notices on one topic. `run` is the current run."""
+    bound = max((notice for notice in notices if notice.is_bound), key=_rank, default=None)
+    if bound is None:
+        return max(notices, key=_rank)
+    return max((notice for notice in notices if _may_replace(notice, bound, run)), key=_rank)
+
+
+def would_lift(notice: Notice, halt: Notice) -> bool:
+    """Whether `halt` is a withdrawal or a stop, which `notice` cancels or erases."""
+    if notice.run != halt.run:
+        return _strictness(halt) > 0
+    return _strictness(halt) > _strictness(notice)
+
+
+def _may_replace(notice: Notice, bound: Notice, run: str) -> bool:
+    """Whether `notice` counts in place of `bound`, if it is later."""
+    if notice == bound:
+        return True
+    if bound.run in ("", run) and notice.run != bound.run:
+        return False
+    if _strictness(bound):
+        # One that is only as strict changes nothing, and would lose the protection.
+        return _strictness(notice) > _strictness(bound)
+    return True
+
+
+def _strictness(notice: Notice) -> int:
+    return HALTS.get(notice.topic, {}).get(notice.text, 0)
+
+
+def _rank(notice: Notice) -> tuple[int, str, str, bool]:
+    """Return a key by which the later of two notices is the greater."""
+    return notice.proof.at, notice.peer, notice.text, notice.is_bound

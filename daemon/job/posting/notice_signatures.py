@@ -1,0 +1,55 @@
+"""Signs and verifies the notices of one job.
+
+Both signatures of a notice name the network, as all do (`overlay.identity.keys`). The one in its
+proof is for older releases, and for the statements in exports. The other one also names the job.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from daemon.job.record.statements import NOTICE
+from daemon.job.state.group import Group
+from daemon.job.state.messages import Notice, Proof
+from overlay.membership.signatures import Forged
+from overlay.wire.codec import WireError
+
+NOTICE_IN_JOB = "notice in a job"
+
+
+class NoticeSignatures:
+    """The signatures of one job's notices. They are empty in a network without certificates."""
+
+    def __init__(self, overlay: Group, job: str) -> None:
+        """`job` is the job's id; '' for the network's first job."""
+        self._overlay = overlay
+        self._job = job
+
+    def sign(self, topic: str, text: str, *, run: str, at: int) -> Notice:
+        """Return a notice of this peer with both signatures. `at` is a Unix time."""
+        notice = Notice(self._overlay.my_id, topic, run, text, Proof(at))
+        chain, signature = self._overlay.signer.word(NOTICE, _fields(notice))
+        return self.bind(replace(notice, proof=Proof(at, chain, signature)))
+
+    def bind(self, notice: Notice) -> Notice:
+        """Add the signature for this job to a notice of this peer."""
+        _, signature = self._overlay.signer.word(NOTICE_IN_JOB, (self._job, *_fields(notice)))
+        return replace(notice, job_signature=signature)
+
+    def verify(self, notice: Notice) -> None:
+        """Raise WireError unless the notice's member has signed it, and not for another job."""
+        signer = self._overlay.signer
+        proof = notice.proof
+        try:
+            author = signer.author(NOTICE, _fields(notice), proof.chain, proof.signature, proof.at)
+            if notice.is_bound:
+                fields = (self._job, *_fields(notice))
+                signer.author(NOTICE_IN_JOB, fields, proof.chain, notice.job_signature, proof.at)
+        except Forged as error:
+            raise WireError(str(error)) from None
+        if author is not None and author.peer_id != notice.peer:
+            raise WireError("a notice in the name of another member")
+
+
+def _fields(notice: Notice) -> tuple[str | int, ...]:
+    return notice.peer, notice.topic, notice.run, notice.text, notice.proof.at
