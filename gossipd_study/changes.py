@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
+from gossipd.script.credentials import without_credentials
 from learner.job.settings import Job
 from learner.schema import as_table, flat
 
@@ -315,6 +316,7 @@ def _label(key: str) -> str:
 
 
 def _setting(key: str, value: object) -> str:
+    value = without_credentials({key: value})[key]
     return VALUES.get(key, {}).get(str(value or "")) or _value(value)
 
 

@@ -261,9 +261,12 @@ def _write(target: Target, arguments: Arguments, histories: list[History]) -> No
             metric_export.to_tensorboard(history, folder if is_one else folder / history.folder)
         print(f"{rounds}; to see them: tensorboard --logdir {shell.quote(str(folder))}")
     else:
+        from gossipd.script.credentials import without_credentials
+
         peer = call(target, "node.status")["name"]
         for history in histories:
             job = call(target, "job.show", _run_parameter(history.run))["job"] or {}
+            job = without_credentials(job)
             name = history.name or (peer if is_one else f"{peer}, {history.label}")
             run = metric_export.to_mlflow(history, arguments.mlflow, name=name, peer=peer, job=job)
             print(f"{len(history.rounds)} rounds as run {run} of {arguments.mlflow!r}")

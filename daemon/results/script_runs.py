@@ -46,6 +46,7 @@ from daemon.job.training.checkpoint_folders import checkpoint_dir, saved_runs
 from daemon.results.run_record import ENDS, read_record
 from daemon.storage.job_store import JobStore
 from gossipd.api.runs import DescribedRun, RunOwner
+from gossipd.script.credentials import without_credentials
 from learner.job.settings import Job
 from learner.metadata.checkpoint_metadata import checkpoint_files
 from learner.schema import as_table, flat
@@ -118,7 +119,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         entry = _describe(job, run, is_current=posted.run in run.versions)
         entry["changes"] = [] if previous is None else _changes(previous, compared)
         entry["name"] = name
-        entry["config"] = config
+        entry["config"] = without_credentials(config, is_config=True)
         entry["settings"] = settings
         entry["experiment"] = experiments.get(experiment)
         entry["repeat"] = repeats[run_kind]
@@ -206,10 +207,12 @@ def _differing_keys(runs: list[_Run]) -> list[str]:
 
 def _changes(before: dict[str, Any], now: dict[str, Any]) -> list[str]:
     changes = []
+    shown_before = without_credentials(before)
+    shown_now = without_credentials(now)
     for key in now | before:
-        old = json.dumps(before.get(key), ensure_ascii=False)
-        new = json.dumps(now.get(key), ensure_ascii=False)
-        if old != new:
+        if json.dumps(before.get(key)) != json.dumps(now.get(key)):
+            old = json.dumps(shown_before.get(key), ensure_ascii=False)
+            new = json.dumps(shown_now.get(key), ensure_ascii=False)
             changes.append(f"{key}: {new}, and before {old}.")
     return changes or [SAME_SETTINGS]
 

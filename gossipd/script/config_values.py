@@ -12,6 +12,8 @@ import json
 import math
 from collections.abc import Mapping
 
+from gossipd.script.credentials import without_credentials
+
 Value = bool | int | float | str
 Config = dict[str, Value]
 
@@ -70,8 +72,9 @@ def are_equal(config: Mapping[str, Value], other: Mapping[str, Value]) -> bool:
 
 
 def config_in_words(config: Mapping[str, Value]) -> str:
-    """Return a text such as "epochs=3, lr=0.03, optimizer='adam'"."""
-    return ", ".join(f"{key}={config[key]!r}" for key in sorted(config))
+    """Return a text such as "epochs=3, lr=0.03, optimizer='adam'", without credentials."""
+    shown = without_credentials(config, is_config=True)
+    return ", ".join(f"{key}={shown[key]!r}" for key in sorted(shown))
 
 
 def run_in_words(name: str, config: Mapping[str, Value]) -> str:

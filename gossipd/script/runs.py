@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 import math
+import sys
 import threading
 import time
 from dataclasses import dataclass
@@ -29,17 +30,25 @@ from gossipd.script.config import (
     why_await_next_experiment,
 )
 from gossipd.script.config_values import run_in_words, why_no_text
+from gossipd.script.credentials import is_credential
 from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.plan import Planner
 from gossipd.script.protocol import NotRunning, Refused, RunRefused, wrong_flag
 from gossipd.script.ranks import Ranks
 from gossipd.script.segments import BYTES_PER_VALUE
 from gossipd.script.tensors import dimension
+from gossipd.script.terminal import say
+from gossipd.system.console import can_ask
 
 if TYPE_CHECKING:
     from gossipd.api.scripts import FoundRun
 
 FETCH_S = 2.0  # between two requests for the model of a missed run
+HAS_CREDENTIALS = (
+    "the config seems to have a credential ({keys}), and every member of the network gets the"
+    " config. To keep it at home, take it out of gossipd.config or [tool.flwr.app.config], and read"
+    " it from an environment variable. If it has been sent, replace it"
+)
 NO_CONFIG = (
     "--set has no effect, because the script has not called gossipd.config before gossipd.attach."
     " Declare its settings, as in: config = gossipd.config(lr=0.01)"
@@ -181,6 +190,7 @@ class RunRequest:
         """Begin the run. Raises Refused, unless another job has come first."""
         assert answer["job"] is not None
         uncorrected = hello.why_uncorrected or ""
+        self._confirm_credentials()
         try:
             self._planner.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
         except ControlError as error:
@@ -192,6 +202,25 @@ class RunRequest:
                 raise Refused(f"{self} cannot begin: {error}") from None
         # A location with a reason makes the script wait and ask again; it then finds the new run.
         return Location(f"{self} begins")
+
+    def _confirm_credentials(self) -> None:
+        """Warn before credentials in the config leave. On a terminal, ask too, unless the members
+        have them already. Raises Refused or ControlError."""
+        values = self._declared.values
+        keys = [key for key in values if is_credential(key, values[key])]
+        if not keys:
+            return
+        say(HAS_CREDENTIALS.format(keys=", ".join(keys)))
+        if can_ask() and not self._experiment_has(keys):
+            say("send it to all members? [y/N]")
+            if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+                raise Refused("the run has not begun, and its config was not sent")
+
+    def _experiment_has(self, keys: list[str]) -> bool:
+        """Whether the current job has this script's values under these keys."""
+        job = call(self._target, "job.show")["job"] or {}
+        sent = job.get("experiment", {}).get("config", {})
+        return all(sent.get(key) == self._declared.values[key] for key in keys)
 
     def _after_error(self, error: ControlError) -> Location:
         """Handle a failed call of the daemon. After a timeout, return a location that makes the

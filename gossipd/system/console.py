@@ -31,6 +31,20 @@ def prepare_streams() -> None:
                     _prepare(stream, is_input=mode == "r")
 
 
+def can_ask() -> bool:
+    """Whether a person can answer a question on standard error. A process in a shell's background
+    would be stopped if it read from its terminal."""
+    try:
+        if not (sys.stdin and sys.stdin.isatty() and sys.stderr and sys.stderr.isatty()):
+            return False
+        if sys.platform == "win32":
+            return True
+        else:
+            return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except (OSError, ValueError):  # it is closed, or not this process's terminal
+        return False
+
+
 def wait_for_input() -> None:
     """Block until the pipe that is standard input has data or is closed."""
     if sys.platform == "win32":

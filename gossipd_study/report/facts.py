@@ -17,6 +17,7 @@ from cli.control.run_names import find_run, listed_runs
 from cli.printable import printable, printable_answer
 from gossipd.api.releases import has_key
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
+from gossipd.script.credentials import without_credentials
 from gossipd.tasks import DEFAULT, Task, task_named
 
 if TYPE_CHECKING:
@@ -164,6 +165,7 @@ def gather(target: Target, run: str = "") -> Facts:
     if job["job"] is None:
         message = "there is no job yet, so there is nothing to report: gossipctl job submit FILE"
         raise ControlError(REFUSED, message)
+    job["job"] = without_credentials(job["job"])
     train_status = call(target, "train.status")
     is_current = train_status["job"] is not None and train_status["job"].get("run") == job["run"]
     record = _if_supported(lambda: call(target, "job.record", run_params))

@@ -1,8 +1,9 @@
 """Builds the metadata that say where an exported model comes from: its job, run and versions.
 
-A *run* is one training of a job, and *figures* are the model's metrics. Two things are left out,
+A *run* is one training of a job, and *figures* are the model's metrics. Three things are left out,
 because the file may be passed on:
 - the job's section `data`, which can name files of an owner;
+- credentials in a script's config;
 - the metrics of a job with differential privacy, because its noise does not protect the held-out
   records.
 """
@@ -19,6 +20,7 @@ from typing import Any
 
 import torch
 
+from gossipd.script.credentials import without_credentials
 from learner.job.settings import Job
 from learner.metadata.model_figures import LAST
 
@@ -45,7 +47,7 @@ def origin(
     """
     if RUN.fullmatch(run) is None:
         return {}
-    settings = json.loads(job.to_json())
+    settings = without_credentials(json.loads(job.to_json()))
     settings.pop("data", None)
     versions = {"gossipd": _version(), "torch": torch.__version__}
     return {

@@ -34,7 +34,7 @@ import dataclasses
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import trio
 
@@ -52,7 +52,7 @@ from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
-from daemon.job.posting.orders import GO_ON, PAUSE, STOP
+from daemon.job.posting.notice_forms import GO_ON, PAUSE, STOP
 from daemon.job.processes.programs import ask
 from daemon.job.processes.reach import reach_of, reach_to_read
 from daemon.job.training import freezing
@@ -64,6 +64,7 @@ from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob, Written
 from gossipd.api.jobs import JobOrder, SubmittedJob
 from gossipd.api.parameters import JobTable, JobToml, RunName
 from gossipd.messages import Message, Remedy
+from gossipd.script.credentials import without_credentials
 from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
@@ -103,8 +104,16 @@ CHECK_S = 20.0  # The longest check of a job's code. It is shorter than gossipct
 
 
 @method("job.show", read_only=True, errors=[Code.UNKNOWN_RUN])
-async def show(node: Node, job: LocalJob, /, run: RunName = "") -> ShownJob | NoJob:
+async def show(
+    node: Node,
+    job: LocalJob,
+    /,
+    run: RunName = "",
+    hide_credentials: Annotated[bool, "replace those in a script's config"] = False,
+) -> ShownJob | NoJob:
     """The network's job, or that of a `run` from model.list."""
+    if hide_credentials:
+        return cast("ShownJob | NoJob", without_credentials(await show(node, job, run)))
     job = _job_with_run(node, run) or job
     board = job.board
     # The comparison of records decides whether the owner has to approve a change of the data.

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from gossipd.script.credentials import without_credentials
 from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value
 
@@ -25,6 +26,8 @@ def changes_between(approved: Job, job: Job) -> dict[str, str]:
         changes["model.pinned"] = "the base (the pretrained model)"
     before = flat(as_table(approved))
     now = flat(as_table(job))
+    shown_before = without_credentials(before)
+    shown_now = without_credentials(now)
     for key in sorted(before.keys() | now.keys()):
         if key.startswith(BASE_KEY_PREFIX) or key == "experiment.number":
             continue
@@ -35,9 +38,8 @@ def changes_between(approved: Job, job: Job) -> dict[str, str]:
         elif key == "study.sites":
             changes[key] = _changed_sites(approved.study.sites, job.study.sites)
         else:
-            changes[key] = (
-                f"{key}: {_format_setting(before.get(key))} → {_format_setting(now.get(key))}"
-            )
+            old = _format_setting(shown_before.get(key))
+            changes[key] = f"{key}: {old} → {_format_setting(shown_now.get(key))}"
     return changes
 
 

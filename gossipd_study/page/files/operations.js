@@ -179,7 +179,7 @@ async function showJobs() {
 }
 
 async function showJob() {
-  const { job } = await daemon.call("job.show");
+  const { job } = await daemon.call("job.show", { hide_credentials: true });
   $("job").textContent = job ? JSON.stringify(job, null, 2) : "There is no job yet.";
 }
 

@@ -20,6 +20,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from gossipd.script.credentials import without_credentials
 from gossipd.system import shell
 from gossipd.tasks.metrics import shown, title_of
 from learner.errors import LearnerError
@@ -82,7 +83,7 @@ def show(arguments: argparse.Namespace) -> int:
         print(f"computed by {run.code or 'an earlier version'} in {run.seconds:.1f} s")
         print(f"job: {run.spec.job.to_json()}")
         if run.spec.script is not None:
-            print(f"script: {json.dumps(asdict(run.spec.script))}")
+            print(f"script: {json.dumps(without_credentials(asdict(run.spec.script)))}")
         if run.error:
             print(f"ended early: {run.error}")
         if outcome is not None and outcome.rounds:
@@ -144,7 +145,7 @@ def compare(arguments: argparse.Namespace) -> int:
 
 def _flat_settings(spec: Spec) -> dict[str, Any]:
     """Return a run's settings by their dotted keys, such as "optimizer.lr"."""
-    script = {} if spec.script is None else {"script": asdict(spec.script)}
+    script = {} if spec.script is None else {"script": without_credentials(asdict(spec.script))}
     return flat({"kind": spec.kind, **json.loads(spec.job.to_json()), **script})
 
 

@@ -1,0 +1,59 @@
+"""Recognizes credentials in a script's config, so that gossipd asks before it sends one, and shows
+it in no export, page or log. The config itself keeps them, because they identify its run."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+HIDDEN = "(hidden)"
+# The ends of keys, in snake case, whose text is a credential whatever it looks like.
+SECRET_KEY = re.compile(
+    r"(password|passwd|passphrase|secret|(api|access|secret|private)_?key"
+    r"|(^|_)(hf|hub|api|auth|access|bearer|refresh)_?token)(_?\d+)?$"
+)
+# These also name a token of a vocabulary or a key of a dictionary, as `pad_token` and `label_key`
+# do. So their text must look random too: a long word of letters and digits, or a UUID.
+AMBIGUOUS_KEY = re.compile(r"(^|_)(token|key|auth|authorization|credentials?|pass|pwd|pat)(_|$)")
+RANDOM_TEXT = re.compile(r"(?=[A-Za-z]*\d)[A-Za-z0-9]{16}|[0-9a-f]{8}(-[0-9a-f]{4}){4}")
+# Texts that are credentials under any key.
+SECRET_TEXT = re.compile(
+    r"""
+    \b(hf|gh[pousr]|github_pat)_[A-Za-z0-9]{20}  # Hugging Face, GitHub
+    | \b(sk|glpat|xox[abp])-(?=\S*[A-Z0-9])[\w-]{20}  # OpenAI and others, GitLab, Slack
+    | \b(AKIA|ASIA)[A-Z0-9]{16}\b | \bAIza[\w-]{35}  # AWS, Google
+    | \beyJ[\w-]+\.eyJ | \bBearer\ \S{16}  # HTTP
+    | ://[^/\s:]*:[^/\s]+@  # a URL with a password
+    | (?i:(^|[?&;\s])(password|pwd|(access_)?token|api_?key|sig))=[^&;\s]
+    """,
+    re.VERBOSE,
+)
+PLACEHOLDERS = ("", "none", "null", "true", "false")
+
+
+def is_credential(key: str, value: object) -> bool:
+    """Whether a value of a config is recognizably a password, a key or an access token."""
+    if not isinstance(value, str) or value.lower() in PLACEHOLDERS:
+        return False
+    snake_case = re.sub(r"(?<=[a-z])(?=[A-Z])|\W", "_", key).lower()
+    if SECRET_KEY.search(snake_case) or SECRET_TEXT.search(value):
+        return True
+    return bool(AMBIGUOUS_KEY.search(snake_case) and RANDOM_TEXT.search(value))
+
+
+def without_credentials(table: Mapping[str, Any], *, is_config: bool = False) -> dict[str, Any]:
+    """Return a copy of settings with HIDDEN for each credential in a config.
+
+    Unless `table` itself is the config, that is a nested table "config", as in a job, or the
+    dotted keys that stand for one.
+    """
+    shown = {}
+    for key, value in table.items():
+        is_in_config = is_config or "config" in key.split(".")
+        if isinstance(value, dict):
+            value = without_credentials(value, is_config=is_in_config)
+        elif is_in_config and is_credential(key, value):
+            value = HIDDEN
+        shown[key] = value
+    return shown

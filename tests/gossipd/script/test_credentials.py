@@ -1,0 +1,48 @@
+import pytest
+
+from gossipd.script.config_values import run_in_words
+from gossipd.script.credentials import HIDDEN, is_credential, without_credentials
+
+RANDOM = "a1B2" * 9
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        *((key, "swordfish") for key in ("hf_token", "HF_TOKEN", "wandbApiKey", "db_password")),
+        *((key, RANDOM) for key in ("token", "wandb_key", "token_for_hub")),
+        *(("extra", prefix + RANDOM) for prefix in ("hf_", "ghp_", "sk-proj-", "Bearer ")),
+        ("storage", "postgresql://optuna:swordfish@db/trials"),
+        ("url", "https://example.org/data?token=abc"),
+    ],
+)
+def test_a_credential_is_recognized_and_not_named(key, value):
+    assert is_credential(key, value)
+    assert run_in_words("", {key: value}) == f"the run ({key}='{HIDDEN}')"
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("max_tokens", 512),
+        ("max_tokens", "512"),
+        ("tokenizer", "sentence-transformers/all-MiniLM-L6-v2"),
+        ("pad_token", "<|reserved_special_token_250|>"),
+        ("label_key", "diagnosis_icd10_at_discharge"),
+        ("revision", "0123456789abcdef" * 2),
+        ("hf_token", ""),
+        ("use_auth_token", True),
+        ("password_file", "/run/secrets/db"),
+        ("model", "hf_hub:timm/resnet18.a1_in1k"),
+        ("url", "https://example.org:8443/a@b"),
+    ],
+)
+def test_an_ordinary_value_is_none(key, value):
+    assert not is_credential(key, value)
+
+
+def test_only_a_config_is_changed_and_only_in_the_copy():
+    job = {"columns": {"password": "text"}, "experiment": {"config": {"password": "swordfish"}}}
+    assert without_credentials(job) == job | {"experiment": {"config": {"password": HIDDEN}}}
+    assert job["experiment"]["config"]["password"] == "swordfish"
+    assert without_credentials({"config.password": "x"}) == {"config.password": HIDDEN}
