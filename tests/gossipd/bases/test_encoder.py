@@ -53,6 +53,7 @@ def test_pictures_by_timm(tmp_path, name):
 
 def test_pictures_by_transformers_without_the_classifier(tmp_path, capfd):
     tiny_bases.of_vit(tmp_path)
+    capfd.readouterr()  # what the libraries print at their first import
     random = torch.get_rng_state()
     encoder = Encoder.of(tmp_path)
     assert torch.equal(torch.get_rng_state(), random)
