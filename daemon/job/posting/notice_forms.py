@@ -27,6 +27,10 @@ REMOVE = "remove"
 
 # The notices that halt a peer or a job, by topic and text. A higher number halts it for longer.
 HALTS = {WITHDRAWAL.name: {DECLINED: 1, WITHDRAWN: 1}, ORDER.name: {STOP: 1, REMOVE: 2}}
+NOT_LIFTED = (
+    "a notice of %s would lift %r, but does not count without a signature for this job. If it is"
+    " true, upgrade that member and its neighbours, and repeat it (gossipd manual security)"
+)
 
 
 def unbound(notice: Notice) -> Notice:
@@ -34,9 +38,15 @@ def unbound(notice: Notice) -> Notice:
     return replace(notice, job_signature=b"")
 
 
-def outdates(known: Notice, notice: Notice) -> bool:
-    """Whether `notice` can never count beside `known`, which has the same member and topic."""
-    return _rank(known) >= _rank(notice) and (known.is_bound or not notice.is_bound)
+def outdates(known: Notice, notice: Notice, run: str) -> bool:
+    """Whether `notice` can never count beside `known`, which has the same member and topic. `run`
+    is the current run."""
+    if _rank(known) < _rank(notice):
+        return False
+    if known.is_bound:
+        return True
+    # An unbound notice about another run may not count, and so must not push one aside that does.
+    return not notice.is_bound and (known.run == run) == (notice.run == run)
 
 
 def prevailing(notices: Collection[Notice], run: str) -> Notice:
@@ -47,11 +57,15 @@ def prevailing(notices: Collection[Notice], run: str) -> Notice:
     return max((notice for notice in notices if _may_replace(notice, bound, run)), key=_rank)
 
 
+def is_halt(notice: Notice) -> bool:
+    """Whether a notice is a withdrawal or a stop."""
+    return _strictness(notice) > 0
+
+
 def would_lift(notice: Notice, halt: Notice) -> bool:
-    """Whether `halt` is a withdrawal or a stop, which `notice` cancels or erases."""
-    if notice.run != halt.run:
-        return _strictness(halt) > 0
-    return _strictness(halt) > _strictness(notice)
+    """Whether `notice` would cancel the withdrawal or stop `halt`, if it counted."""
+    is_later = notice.run == halt.run and _rank(notice) > _rank(halt)
+    return is_later and _strictness(notice) < _strictness(halt)
 
 
 def _may_replace(notice: Notice, bound: Notice, run: str) -> bool:
@@ -60,7 +74,7 @@ def _may_replace(notice: Notice, bound: Notice, run: str) -> bool:
         return True
     if bound.run in ("", run) and notice.run != bound.run:
         return False
-    if _strictness(bound):
+    if is_halt(bound):
         # One that is only as strict changes nothing, and would lose the protection.
         return _strictness(notice) > _strictness(bound)
     return True

@@ -56,6 +56,11 @@ def chain_id(identifier: bytes) -> bytes:
     return identifier[-CHAIN_ID_BYTES:]
 
 
+def stored_text(notice: Notice) -> str:
+    """Encode a notice for the store."""
+    return base64.b64encode(NOTES.encode(notice)).decode()
+
+
 def read_stored(text: str) -> Notice | None:
     """Decode a stored notice. Returns None, with a warning, if it is damaged."""
     try:
@@ -174,7 +179,7 @@ class NoticeTable:
         texts = {}  # an empty text deletes the stored notice
         for key in self._unsaved:
             notice = self.get(key)
-            texts[key] = "" if notice is None else base64.b64encode(NOTES.encode(notice)).decode()
+            texts[key] = "" if notice is None else stored_text(notice)
         if texts:
             store.put_notices(texts)
         self._unsaved.clear()

@@ -46,15 +46,33 @@ from typing import TypeVar
 
 import trio
 
-from daemon.job.posting.notice_forms import HALTS, outdates, prevailing, would_lift
+from daemon.job.posting.notice_forms import (
+    HALTS,
+    NOT_LIFTED,
+    is_halt,
+    outdates,
+    prevailing,
+    would_lift,
+)
 from daemon.job.posting.notice_signatures import NoticeSignatures
 from daemon.job.posting.notice_table import Key, NoticeTable
 from daemon.job.posting.notice_transfer import NoticeTransfer
+from daemon.job.posting.overruled_notices import OverruledNotices
 from daemon.job.posting.own_notices import OwnNotices
 from daemon.job.state.gate import is_for_all_members
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice, NoticeOffer, NoticePage, NoticeRequest
-from daemon.job.state.topics import FINAL, MERGE, ORDER, PACE, PROGRAM, RESULTS, Topic, topic_named
+from daemon.job.state.topics import (
+    FINAL,
+    MERGE,
+    ORDER,
+    PACE,
+    PROGRAM,
+    RESULTS,
+    WITHDRAWAL,
+    Topic,
+    topic_named,
+)
 from daemon.storage.store import StoreFailed
 from overlay.identity.certificates import is_relay
 
@@ -72,10 +90,6 @@ URGENT = (PACE.name, ORDER.name, MERGE.name)  # the next round depends on these 
 # renews it several times. In a network with more members than this, only a member's neighbours get
 # these notices.
 MAX_PROGRAMS = 200
-NOT_LIFTED = (
-    "a notice would lift %s's %r, but does not count without a signature for this job. If it is"
-    " true, upgrade that member and its neighbours to 0.7.0 (gossipd manual security)"
-)
 
 
 class Notices:
@@ -86,8 +100,7 @@ class Notices:
         self._local = local
         self._signatures = NoticeSignatures(local.overlay, job)
         self.table = NoticeTable()
-        # Beside a notice in the table, the newest one of the other form, if it may count later.
-        self._overruled = NoticeTable()
+        self._overruled = OverruledNotices()
         self.own_notices = OwnNotices(local.store, self.table)
         self._transfer = NoticeTransfer(local, self.table, self._may_send)
         # The notices to forward, with the neighbour that sent each; '' for this peer's own.
@@ -229,7 +242,8 @@ class Notices:
                     self._local.timeline.on_unknown_notice(notice)
                 # Skip a notice that is not newer than the known one, before the costly
                 # verification.
-                if any(outdates(known, notice) for known in self._known(notice.key)):
+                run = self._local.progress.run
+                if any(outdates(known, notice, run) for known in self._known(notice.key)):
                     continue
                 self._signatures.verify(notice)
                 # A *relay* is a member that only joins the connections of others. Drop its notices,
@@ -279,10 +293,8 @@ class Notices:
                 self.table.remove(notice)
             elif notice.run == run:
                 self._to_forward.setdefault(notice.key, "")
-        for notice in list(self._overruled):
-            self._overruled.remove(notice)
-            if not _is_superseded(notice.run, run):
-                self._enter(notice, run, sender="")
+        for key in list(self._overruled.by_key):
+            self._choose(key, self._known(key), run)
         self._save()
         self._has_work.set()
 
@@ -353,9 +365,10 @@ class Notices:
     def restore(self) -> None:
         """Restore what was stored before a restart."""
         self.table.restore(self._local.store)
+        self._overruled.restore(self._local.store)
         # Protect what this peer has decided under an older release.
         for topic in HALTS:
-            if (own := self.own(topic)) is not None and not own.is_bound:
+            if (own := self.own(topic)) is not None and is_halt(own) and not own.is_bound:
                 self.table.add(self._signatures.bind(own))
         self._local.notice_authors = self.table.authors
 
@@ -365,40 +378,47 @@ class Notices:
             return
         if not (self.table.has_room_for(notice) and self._overruled.has_room_for(notice)):
             if not self._has_overflowed:
-                log.warning("there are too many notices: some are ignored (see Limits in the docs)")
+                log.warning(
+                    "notices are too many or too large: some are ignored (see Limits in the docs)"
+                )
             self._has_overflowed = True
             return
-        self._enter(notice, self._local.progress.run, sender=sender)
-        counting = self.table.get(notice.key)
-        if counting is not None and counting.is_bound and would_lift(notice, counting):
+        key = notice.key
+        run = self._local.progress.run
+        rivals = [known for known in self._known(key) if not outdates(notice, known, run)]
+        self._choose(key, [notice, *rivals], run)
+        counting = self.table.get(key)
+        if counting is notice:
+            self._to_forward[key] = sender
+        elif counting is not None and would_lift(notice, counting):
             self._on_not_lifted(counting)
 
     def _known(self, key: Key) -> list[Notice]:
-        """Return a member's notices on a topic, at most one of each form."""
-        return [notice for notice in (self.table.get(key), self._overruled.get(key)) if notice]
+        """Return a member's notices on a topic: the one that counts, and the overruled ones."""
+        counting = self.table.get(key)
+        overruled = self._overruled.by_key.get(key, ())
+        return [*overruled] if counting is None else [counting, *overruled]
 
     def _on_not_lifted(self, halt: Notice) -> None:
-        """React to a later, unbound notice that would have lifted a withdrawal or a stop."""
+        """React to an unbound notice that would have lifted a withdrawal or a stop."""
         overlay = self._local.overlay
-        if halt.peer != overlay.my_id:
+        if halt.key != (overlay.my_id, WITHDRAWAL.name):
             log.warning(NOT_LIFTED, self._local.name_of(halt.peer), halt.text)
         elif overlay.signer.knows(overlay.members.me):
-            self.post(halt.topic, halt.text, run=halt.run)  # older peers believe the later one
+            # Older peers believe the later notice. A stop is not repeated like this, because
+            # another author may have resumed the job.
+            self.post(halt.topic, halt.text)
 
-    def _enter(self, notice: Notice, run: str, *, sender: str) -> None:
-        """Put into the table whichever counts of `notice` and the known one of the other form. Both
-        are kept, so the result does not depend on their order of arrival."""
-        rivals = [known for known in self._known(notice.key) if not outdates(notice, known)]
-        counting = prevailing([notice, *rivals], run)
-        if (overruled := self._overruled.get(notice.key)) is not None:
-            self._overruled.remove(overruled)
-        for other in (notice, *rivals):
-            if other is not counting:
-                self._overruled.add(other)
-        if counting is self.table.get(notice.key):
+    def _choose(self, key: Key, candidates: list[Notice], run: str) -> None:
+        """Put the candidate that counts into the table. Keep the others, so that the result does
+        not depend on their order of arrival."""
+        candidates = [notice for notice in candidates if not _is_superseded(notice.run, run)]
+        notice = prevailing(candidates, run) if candidates else None
+        self._overruled.put(key, [other for other in candidates if other is not notice])
+        if notice is None or notice is self.table.get(key):
             return
-        self.table.add(counting)
-        self._to_forward[notice.key] = sender if counting is notice else ""
+        self.table.add(notice)
+        self._to_forward[key] = ""
         self._has_work.set()
         if notice.topic == RESULTS.name:
             self._local.report("site.results", {"peer": notice.peer})
@@ -408,6 +428,7 @@ class Notices:
         """Bring the store and the number of authors in line with the table."""
         self._local.notice_authors = self.table.authors
         try:
+            self._overruled.save(self._local.store)
             self.table.save(self._local.store)
         except StoreFailed as error:
             self._local.report(error.kind, {"reason": str(error)})

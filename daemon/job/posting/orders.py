@@ -20,12 +20,24 @@ Rules kept here:
 
 from __future__ import annotations
 
+import logging
+
 from daemon.job.posting.authors import Authors, NotAnAuthor
-from daemon.job.posting.notice_forms import GO_ON, PAUSE, REMOVE, STOP, prevailing
+from daemon.job.posting.notice_forms import (
+    GO_ON,
+    NOT_LIFTED,
+    PAUSE,
+    REMOVE,
+    STOP,
+    prevailing,
+    would_lift,
+)
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Notice
 from daemon.job.state.topics import MERGE, ORDER, Topic
+
+log = logging.getLogger("gossipd.train")
 
 
 class Orders:
@@ -36,6 +48,7 @@ class Orders:
         self._notices = notices
         self._authors = authors
         self.is_removed = False  # whether the newest order is to remove the job
+        self._overruled: list[Notice] = []  # the later orders that were logged as not counting
 
     def give(self, order: str) -> None:
         """Send an order to all peers. Raises NotAnAuthor."""
@@ -63,6 +76,7 @@ class Orders:
         local.stopped_for_all = ""
         self.is_removed = newest is not None and newest.text == REMOVE
         if newest is not None:
+            self._warn_of_overruled(newest)
             name = local.name_of(newest.peer)
             if newest.text == PAUSE:
                 local.paused_for_all = f"for everybody, by {name}"
@@ -74,6 +88,14 @@ class Orders:
             order = newest.text if newest is not None else GO_ON
             author = newest.peer if newest is not None else ""
             local.report("job.ordered", {"order": order, "from": author})
+
+    def _warn_of_overruled(self, counting: Notice) -> None:
+        """Log each order of another author that older peers obey, and this peer does not."""
+        overruled = [order for order in self._valid(ORDER) if would_lift(order, counting)]
+        for order in overruled:
+            if order not in self._overruled:
+                log.warning(NOT_LIFTED, self._local.name_of(order.peer), counting.text)
+        self._overruled = overruled
 
     def was_removed_by_revoked(self) -> bool:
         """Whether the newest order was to remove the job, and its sender had the right to give

@@ -8,8 +8,9 @@ import trio
 
 from daemon.catalogue import Terms
 from daemon.job.posting import notices
-from daemon.job.posting.notice_forms import GO_ON, PAUSE, REMOVE, STOP, prevailing, unbound
+from daemon.job.posting.notice_forms import GO_ON, PAUSE, REMOVE, STOP, unbound
 from daemon.job.posting.notice_table import notice_id
+from daemon.job.posting.overruled_notices import STORE_KEY
 from daemon.job.state.messages import BOUND_SINCE, NOTES, Notice, Proof
 from daemon.job.state.topics import ORDER, REASON, TOPICS, WITHDRAWAL
 from learner.job.reasons import DECLINED, WITHDRAWN
@@ -92,17 +93,43 @@ async def test_the_same_notice_counts_in_every_order_of_arrival(peers, topic, hi
             notice = a.job.notices.signed(topic.name, "".join(text), run=run, after=after)
             signed.append(unbound(notice) if isinstance(text, list) else notice)
         for order in permutations(signed):
+            b.store.delete(STORE_KEY)
             table = notices.Notices(b.local)
             for notice in order:
                 table.on_note(a.id, notice)
-            assert [notice.text for notice in table.table] == [counts]
+                if topic.is_stored:  # a restart
+                    table = notices.Notices(b.local)
+                    table.restore()
+            assert [notice.text for notice in table.of_all(topic.name, run)] == [counts]
 
 
-def test_another_authors_order_lifts_a_stop_only_if_it_is_bound():
-    stop = Notice("founder", ORDER.name, "1-a", STOP, Proof(1), bytes(64))
-    go_on = Notice("issuer", ORDER.name, "1-a", GO_ON, Proof(2), bytes(64))
-    assert prevailing([stop, go_on], "1-a") == go_on
-    assert prevailing([stop, unbound(go_on)], "1-a") == stop
+async def test_a_copy_that_does_not_count_erases_no_stop_in_the_old_form(peers):
+    async with peers(certified=True) as start:
+        a, b = await with_two_jobs(start)
+        sign = a.job.notices.signed
+        go_on = sign(ORDER.name, GO_ON, run=a.job.run)
+        stop = unbound(sign(ORDER.name, STOP, run=a.job.run, after=go_on.proof.at))
+        copied = unbound(sign(ORDER.name, GO_ON, run=LATER_RUN, after=stop.proof.at))
+        for order in permutations([go_on, stop, copied]):
+            table = notices.Notices(b.local)
+            for notice in order:
+                table.on_note(a.id, notice)
+            assert list(table.table) == [stop]
+
+
+async def test_another_authors_order_lifts_a_stop_only_if_it_is_bound(peers, caplog):
+    async with peers(certified=True) as start:
+        a, b = await with_two_jobs(start)
+        a.job.authors.take_from("member")
+        a.job.orders.give(STOP)
+        after = a.job.notices.own(ORDER.name).proof.at
+        go_on = b.job.notices.signed(ORDER.name, GO_ON, run=a.job.run, after=after)
+        for _ in range(2):
+            a.job.dispatcher.on_note(b.id, unbound(go_on))
+        assert a.local.stopped_for_all
+        assert caplog.text.count("would lift 'stop'") == 1
+        a.job.dispatcher.on_note(b.id, go_on)
+        assert not a.local.stopped_for_all
 
 
 async def test_an_author_corrects_a_copied_withdrawal(peers):
@@ -116,18 +143,18 @@ async def test_an_author_corrects_a_copied_withdrawal(peers):
         assert added(a).local.progress.withdrawals == {b.id: WITHDRAWN}
 
 
-async def test_an_author_repeats_its_stop_for_a_peer_that_has_only_the_old_form(peers):
+async def test_an_author_repeats_its_withdrawal_for_a_peer_that_has_only_the_old_form(peers):
     async with peers(certified=True) as start:
         a, b = await with_two_jobs(start)
         a.overlay.version_of = b.overlay.version_of = lambda peer: BOUND_SINCE - 1
-        a.job.orders.give(STOP)
+        a.job.withdrawals.begin(WITHDRAWN)
         await trio.sleep(2)
-        after = a.job.notices.own(ORDER.name).proof.at
-        copied = added(a).notices.signed(ORDER.name, GO_ON, run=a.job.run, after=after)
-        b.job.dispatcher.on_note("", unbound(copied))
-        assert not b.local.stopped_for_all
+        after = a.job.notices.own(WITHDRAWAL.name).proof.at
+        added(a).notices.post(WITHDRAWAL.name, "", after=after)
+        b.job.notices.on_note("", unbound(added(a).notices.own(WITHDRAWAL.name)))
+        assert b.job.notices.read_newest(WITHDRAWAL) == {}
         await trio.sleep(2)
-        assert b.local.stopped_for_all
+        assert b.job.notices.read_newest(WITHDRAWAL) == {a.id: WITHDRAWN}
 
 
 async def test_an_offer_has_the_form_of_its_link_and_the_bound_one_follows(peers, monkeypatch):
