@@ -142,6 +142,14 @@ async def test_the_highest_rounds_that_may_be_false_are_ignored(
     assert (kind, told["round"]) == ("train.bootstrapped", joined_at)
 
 
+async def test_donors_are_weighted_by_their_records_and_their_rounds(made, clock):
+    offers = {A: offer(9, samples=100), B: offer(9, samples=300), C: offer(4, samples=100)}
+    bootstrapper, local = made(0, dict.fromkeys(offers, state(9)), offers)
+    await bootstrapper.start(MINE)
+    weights = dict(zip(bootstrapper.taken_from, local.bootstraps[0].weights, strict=True))
+    assert weights == {A: 100 * 10, B: 300 * 10, C: 100 * 5}
+
+
 async def test_a_false_round_in_an_offer_is_ignored_too(made, clock):
     """One neighbour reports a plausible round, but offers its model with another one."""
     states = {peer: state(50) for peer in (A, B, C)}

@@ -44,6 +44,12 @@ def test_all_members_find_the_same_form_and_turn():
     assert decided(notes(rate=1e10)) == Decision()
 
 
+def test_the_plan_follows_the_owner_with_the_slowest_steps():
+    """The others wait for it anyway, so a faster owner gains no time by smaller messages."""
+    assert decided(notes(steps_s=0.1)) == decided(notes())
+    assert decided(notes(steps_s=100.0)) == Decision()
+
+
 def test_another_base_is_repaired_by_whole_messages():
     assert decided(notes(base="other")).form == WHOLE
 
