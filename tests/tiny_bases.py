@@ -1,7 +1,7 @@
 """Tiny bases with random weights, which tests make themselves: nothing is downloaded.
 
 `files_only` needs only the standard library and cannot be run. The others skip the test if their
-library is missing, and cost seconds for its import: their tests are `long`.
+library is missing, and cost seconds for its import.
 """
 
 import json

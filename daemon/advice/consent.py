@@ -52,6 +52,8 @@ GRADIENTS = (
     "to the partners of a round, the mean gradient of your records in it, which tells at least as"
     " much. Any member that may train can become a partner"
 )
+# The algorithms whose gradients, or trackers of them, are as open to members as the model.
+OPEN_GRADIENTS = ("gradient-gossip", "gt", "gt-atc", "gtadam", "gt-nsgdm")
 TIMES = "the times of your steps and transfers, to linked members that may train"
 OPTIMIZER = "the settings in which your optimizer differs from the leader's, if there are any"
 ASKS_JOB = "Train this job on your data?"
@@ -283,13 +285,15 @@ def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
     if answer.get("sums"):
         whom = "the study's sites" if is_closed else "all members"
         return f"your update after each round, masked, in slices to {whom}"
+    has_gradients = job["algorithm"].get("name") in OPEN_GRADIENTS
+    what = "the model and gradients" if has_gradients else "the model"
     if is_closed:
-        return "the model after each round, to sites of the study"
-    text = f"the model after each round, to neighbours (now {neighbours})"
+        return f"{what} after each round, to sites of the study"
+    text = f"{what} after each round, to neighbours (now {neighbours})"
     # A *plan* is the way of exchanging models that gossipd chooses for slow connections.
     if answer.get("has_plan"):
         text += ", or on slow lines to all members"
-    return f"{text}; any member can fetch it"
+    return f"{text}; any member can fetch that"
 
 
 def _privacy_guarantee(answer: ShownJob, *, on_page: bool) -> str:

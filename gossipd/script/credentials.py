@@ -8,36 +8,42 @@ from collections.abc import Mapping
 from typing import Any
 
 HIDDEN = "(hidden)"
-# The ends of keys, in snake case, whose text is a credential whatever it looks like.
+# Keys, in snake case, whose text is a credential whatever it looks like.
 SECRET_KEY = re.compile(
-    r"(password|passwd|passphrase|secret|(api|access|secret|private)_?key"
-    r"|(^|_)(hf|hub|api|auth|access|bearer|refresh)_?token)(_?\d+)?$"
+    r"(password|passwd|passphrase|(api|access|secret|private)_?key)(_|\d*$)|secret$"
+    r"|(^|_)((hf|hub|api|auth|access|bearer|refresh)_?token|(db|user)_(pass|pwd))(_|\d*$)"
 )
+# These only say where a credential is.
+POINTING_ENDS = ("_file", "_path", "_dir", "_env", "_var", "_name")
 # These also name a token of a vocabulary or a key of a dictionary, as `pad_token` and `label_key`
-# do. So their text must look random too: a long word of letters and digits, or a UUID.
-AMBIGUOUS_KEY = re.compile(r"(^|_)(token|key|auth|authorization|credentials?|pass|pwd|pat)(_|$)")
-RANDOM_TEXT = re.compile(r"(?=[A-Za-z]*\d)[A-Za-z0-9]{16}|[0-9a-f]{8}(-[0-9a-f]{4}){4}")
+# do. So their text must look random too: long, and with letters after digits in two places.
+AMBIGUOUS_KEY = re.compile(r"(^|_)(token|key|secret|auth|credentials?|pass|pwd|pat)(_|$)")
+RANDOM_TEXT = re.compile(r"^(?=\S{16})(\S*?\d[A-Za-z]){2}")
 # Texts that are credentials under any key.
 SECRET_TEXT = re.compile(
     r"""
     \b(hf|gh[pousr]|github_pat)_[A-Za-z0-9]{20}  # Hugging Face, GitHub
-    | \b(sk|glpat|xox[abp])-(?=\S*[A-Z0-9])[\w-]{20}  # OpenAI and others, GitLab, Slack
+    | \b(sk|glpat|xox[abp])-(?=\S*([A-Z]|\d[a-z]))[\w-]{20}  # OpenAI and others, GitLab, Slack
     | \b(AKIA|ASIA)[A-Z0-9]{16}\b | \bAIza[\w-]{35}  # AWS, Google
     | \beyJ[\w-]+\.eyJ | \bBearer\ \S{16}  # HTTP
     | ://[^/\s:]*:[^/\s]+@  # a URL with a password
-    | (?i:(^|[?&;\s])(password|pwd|(access_)?token|api_?key|sig))=[^&;\s]
+    | (?i:(^|[?&;\s])(password|pwd|(access_)?token|api_?key)|[?&]sig)=[^&;\s]
     """,
     re.VERBOSE,
 )
-PLACEHOLDERS = ("", "none", "null", "true", "false")
+PLACEHOLDERS = ("", "none", "null", "true", "false", "yes", "no")
 
 
 def is_credential(key: str, value: object) -> bool:
     """Whether a value of a config is recognizably a password, a key or an access token."""
     if not isinstance(value, str) or value.lower() in PLACEHOLDERS:
         return False
+    if SECRET_TEXT.search(value):
+        return True
     snake_case = re.sub(r"(?<=[a-z])(?=[A-Z])|\W", "_", key).lower()
-    if SECRET_KEY.search(snake_case) or SECRET_TEXT.search(value):
+    if snake_case.endswith(POINTING_ENDS):
+        return False
+    if SECRET_KEY.search(snake_case):
         return True
     return bool(AMBIGUOUS_KEY.search(snake_case) and RANDOM_TEXT.search(value))
 

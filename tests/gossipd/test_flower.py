@@ -1,4 +1,4 @@
-"""Clients of Flower beside a real learner, or alone. Only the long tests import Flower."""
+"""Clients of Flower beside a real learner, or alone."""
 
 import subprocess
 import sys

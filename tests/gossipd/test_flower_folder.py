@@ -1,4 +1,4 @@
-"""Folders of Flower apps, alone or beside a real learner. Only the long tests import Flower."""
+"""Folders of Flower apps, alone or beside a real learner."""
 
 import json
 import sys

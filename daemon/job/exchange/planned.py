@@ -402,7 +402,7 @@ class PlannedExchange(RoundExchange):
         local = self._local
         if self._own_conditions is None:
             return
-        learners = set(local.overlay.graph.learners())
+        learners = {*local.overlay.graph.learners(), *self._partners()}  # the graph may lag
         for peer in peers:
             may_train = peer in learners and not local.ignores(peer)
             if may_train and local.overlay.version_of(peer) >= PLANS_SINCE:
