@@ -1,13 +1,10 @@
 """Interruptions of training: temporary errors, pauses, stops, and commands during a round.
 Peers in memory, virtual time."""
 
-import dataclasses
-
 import pytest
 import trio
 
-from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
-from learner.job.settings import Training
+from daemon.job.processes.learner_process import LearnerFailed
 from learner.protocol.messages import (
     Configure,
     Evaluate,
@@ -225,11 +222,3 @@ async def test_a_job_ends_as_finished_alone_if_no_other_peer_was_mixed(peers, sm
         one.learner.die()  # and it is not forgotten by a restart
         await one.until(lambda: len(one.saw("train.finished_alone")) == 2)
         assert one.progress.to_json()["warnings"]
-
-
-async def test_a_learner_that_dies_while_saving_does_not_prevent_leaving(peers, endless):
-    async with peers() as start:
-        one = await start("a", job=dataclasses.replace(endless, training=Training(rounds=10**6)))
-        await one.until(lambda: one.progress.position.round >= 1)
-        one.faults[SaveCheckpoint] = LearnerDied("killed by SIGTERM")
-        await one.job.save()

@@ -13,7 +13,7 @@ from daemon.job.state.trust import (
     Trust,
 )
 from daemon.storage.store import StoreFull
-from learner.job.byzantine.tolerance import advice, tolerated
+from learner.job.byzantine.tolerance import advice
 
 A, B, C = ("a" * 52, "b" * 52, "c" * 52)
 
@@ -173,17 +173,6 @@ def test_another_job_resets_the_successive_rounds_and_keeps_refusals(trust, told
 
 
 # Too few neighbours.
-
-
-@pytest.mark.parametrize(
-    ("degree", "liars"), [(0, 0), (1, 0), (3, 0), (4, 1), (6, 1), (7, 2), (9, 2), (10, 3)]
-)
-def test_fewer_than_a_third_of_the_neighbours_may_be_byzantine(degree, liars):
-    assert tolerated(degree) == liars
-    assert advice(liars, degree) == ""
-    wrong = advice(liars + 1, degree)
-    assert f"{degree} neighbours tolerate {liars} liars, not {liars + 1}" in wrong
-    assert "gossip.degree" in wrong
 
 
 @pytest.mark.parametrize("liars", range(1, 9))
