@@ -31,6 +31,7 @@ pytest_plugins = [f"tests.tiers.{name}" for name in ("times", "stages", "skips",
 # Tests run beside each other, and threads of PyTorch and numpy spin while they wait for a core.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 LARGE_LIBRARY_MODULES = 100
+SEED = int(os.environ.get("TESTS_SEED", "0"))  # `.ci/run full` draws it
 OUTSIDE = "TESTS_HUB_SETTINGS"  # how the hub was reached before it was hidden
 
 
@@ -61,7 +62,7 @@ settings.register_profile(
     "tests",
     max_examples=40,
     deadline=None,
-    derandomize=True,
+    derandomize=SEED == 0,
     database=None,
     suppress_health_check=[HealthCheck.too_slow],
 )
@@ -72,7 +73,7 @@ settings.load_profile("tests")
 def same_order_of_tasks():
     """Trio picks the order of ready tasks at random; these are its switches for test tools."""
     trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING = True
-    trio._core._run._r.seed(int(os.environ.get("TESTS_SEED", "0")))
+    trio._core._run._r.seed(SEED)
 
 
 @pytest.fixture(autouse=True)
@@ -213,6 +214,9 @@ class Progress:
             terminal.write_line(f"{self._done:,} of {self._total:,} tests done")
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
+    if SEED:
+        config.option.hypothesis_seed = SEED
     if config.get_verbosity() < 0 and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Progress(config))

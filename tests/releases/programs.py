@@ -68,7 +68,7 @@ LIBRARIES = {
         "sklearn.datasets",
     ),
 }
-LIMIT_S = 1200
+LIMIT_S = 500
 # The workers of xdist share this folder, which `conftest` makes and removes.
 SOURCES = Path(os.environ["XDG_CACHE_HOME"]) / "gossipd-releases"
 

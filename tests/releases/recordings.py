@@ -4,7 +4,7 @@ A recording only saves time. A release is asked again unless it has refused the 
 today's answer has the recorded fingerprint. So a new question, a corrected result and a machine
 that rounds otherwise all lead to a comparison with the release itself.
 
-`pytest --record-releases` asks every question, and writes `recorded/` anew.
+`pytest --record-releases` asks every question, and renews the entries of the selected releases.
 """
 
 import hashlib
@@ -57,7 +57,7 @@ class Recording:
         self._renews = renews
         self._sources = _digest([source.read_text("utf-8") for source in sources])
         self._fingerprints = defaultdict(dict)  # by question and commit
-        if not renews:
+        if file.exists():
             for line in file.read_text("utf-8").splitlines():
                 question, commits, recorded = json.loads(line)
                 self._fingerprints[question] |= dict.fromkeys(commits.split(), recorded)
@@ -65,6 +65,8 @@ class Recording:
     def recall(self, commit, questions, today):
         """The release's answers that are known without asking it, by the names of `questions`."""
         answers = {}
+        if self._renews:
+            return answers
         for name, question in questions.items():
             recorded = self._of(question).get(commit)
             if recorded == REFUSED:
@@ -77,6 +79,8 @@ class Recording:
         """Store the release's answers, if the recording is being renewed."""
         if not self._renews:
             return
+        for by_commit in self._fingerprints.values():
+            by_commit.pop(commit, None)
         for name, question in questions.items():
             self._of(question)[commit] = fingerprint(answers[name])
         commits = defaultdict(list)

@@ -65,7 +65,7 @@ def is_compressed(row):
     return PLAN.items() <= row["plan"].items() and 0 < row["bytes_received"] < WEIGHTS
 
 
-@pytest.mark.parametrize("upgraded", [("ann", "bob"), ("bob",)], ids=["both", "one of two"])
+@pytest.mark.parametrize("upgraded", [("ann", "bob"), ("ann",), ("bob",)], ids=" and ".join)
 @pytest.mark.parametrize("commit", WITH_PLANS)
 def test_a_run_that_stopped_under_a_plan_goes_on(network, commit, upgraded):
     (network.folder / "job.toml").write_text(JOB)
@@ -98,3 +98,17 @@ def test_a_run_that_stopped_under_a_plan_goes_on(network, commit, upgraded):
     later = [row for row in history if STOPS_IN + 2 < row["round"] < ROUNDS]
     assert later
     assert [row for row in later if not is_compressed(row)] == []
+
+
+@pytest.mark.parametrize("commit", WITH_PLANS)
+def test_both_versions_choose_to_compress_on_slow_lines(network, commit, monkeypatch):
+    monkeypatch.setenv("GOSSIPD_OVERLAY_UPLOAD_LIMIT", "0.5")  # Mbit/s
+    job = network.folder / "job.toml"
+    job.write_text('model.name = "script"\ntraining = { rounds = 12, min_peers = 2 }')
+    ann = network.daemon("ann", TODAY, "--job", str(job))
+    bob = network.daemon("bob", commit, "--join", ann.ticket)
+    scripts = [network.script(ann, TODAY, "ann"), network.script(bob, commit)]
+    at_ann, at_bob = (outcome_of(script)[0]["end"] for script in scripts)
+    assert at_ann["digest"] == at_bob["digest"]
+    for peer in (ann, bob):
+        assert any(row["mixed"] and (row["plan"] or {}).get("bits") for row in history_of(peer))

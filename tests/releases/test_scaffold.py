@@ -111,7 +111,7 @@ def test_a_release_follows_the_experiment_of_todays_founder(network, commit):
     assert algorithm_at(bob) == ("scaffold", "samples")
 
 
-@pytest.mark.parametrize("commit", ["e15a8e4d"])
+@pytest.mark.parametrize("commit", ["e15a8e4d"])  # later releases have the guide
 def test_the_script_in_the_manual_of_a_release_learns_its_sum(network, commit):
     seeded = f"import torch; torch.manual_seed(0)\n{script_of_manual(commit)}"
     (network.folder / "train.py").write_text(seeded)

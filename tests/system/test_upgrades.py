@@ -10,7 +10,7 @@ from sklearn.datasets import load_digits
 from cli.local.daemons import distance_of_exports, end_process, is_finished, local_peer
 from daemon.storage.kept import go_back
 from gossipd.client import ControlError
-from tests.releases.programs import source_of
+from tests.releases.programs import COMMITS, source_of
 from tests.system.conftest import JOB
 from tests.system.waiting import wait_until
 
@@ -73,7 +73,9 @@ def upgrades(tmp_path_factory):
 
 
 @pytest.mark.alone  # it limits the time without a partner
-def test_peers_are_upgraded_one_by_one_while_training_goes_on(upgrades, before):
+@pytest.mark.parametrize("commit", ["10f101a", COMMITS[-1]])
+def test_peers_are_upgraded_one_by_one_while_training_goes_on(upgrades, commit):
+    before = source_of(commit)
     job = upgrades.folder / "job.toml"
     job.write_text(JOB.format(rounds=100_000) + "min_peers = 2\n")
     ticket = upgrades.start("a", before, "--job", str(job)).ticket

@@ -12,8 +12,13 @@ ALLOWED_REASONS = (
     "events of Windows' console",
     # A step of each release runs this.
     "see: make installer",
-    # CI runs as root.
+    # CI runs as root. Another user's `make test` runs these.
     "root may use every socket",
+    "needs modes that bind the user",
+    # A hosted runner's kernel may be too old, or lack the module.
+    "this kernel has no Landlock 5",
+    "this kernel has no Landlock 6",
+    "this system refuses BBR",
 )
 
 

@@ -21,9 +21,8 @@ SUBJECTS = {
     "tests/fuzz/*": "attacks",
     "tests/examples/*": "examples",
     "tests/benchmarks/*": "benchmarks",
-    "tests/releases/*": "older-releases",
 }
-STAGES = ("quick", "long", "slow", *dict.fromkeys(SUBJECTS.values()), "wine")
+STAGES = ("quick", "long", "slow", *dict.fromkeys(SUBJECTS.values()), "older-releases", "wine")
 
 
 def stage_of(item, seconds):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-# The cases of a file in these folders share networks or observations, so one worker gets them.
+# The cases of a file in these folders may share networks or observations, so they stay together.
 GROUPED_BY_FILE = ("tests/system/", "tests/releases/", "tests/deploy/", "tests/examples/")
 
 
@@ -25,7 +25,9 @@ def pytest_ignore_collect(collection_path, config):
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
     for item in items:
-        if item.nodeid.startswith(GROUPED_BY_FILE) and not item.get_closest_marker("alone"):
+        if item.get_closest_marker("xdist_group") or item.get_closest_marker("alone"):
+            continue
+        if item.nodeid.startswith(GROUPED_BY_FILE):
             item.add_marker(pytest.mark.xdist_group(item.path.stem))
     items.sort(key=_place_in_order)
 

@@ -119,6 +119,7 @@ async def test_the_command_reads_what_happened_from_its_standard_input(node, tmp
         ('"open quote', "No closing quotation"),
         (python_command('raise SystemExit("mail server is down")'), "mail server is down"),
     ],
+    ids=["missing", "open quote", "failing"],
 )
 async def test_a_command_that_fails_is_reported(node, command, why):
     await calling._call(node, command, "worse", FOUND)
