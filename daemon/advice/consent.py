@@ -48,10 +48,8 @@ if TYPE_CHECKING:
 Lines = list[tuple[str, str | None]]
 
 SHORT = 8  # an id is shortened to this many characters
-GRADIENTS = (
-    "to the partners of a round, the mean gradient of your records in it, which tells at least as"
-    " much. Any member that may train can become a partner"
-)
+GRADIENTS = "with it, the mean gradient of your records in that round, which tells at least as much"
+ONLY_PARTNERS = "Only a round's partners get that gradient, but any recipient can become a partner"
 # The algorithms whose gradients, or trackers of them, are as open to members as the model.
 OPEN_GRADIENTS = ("gradient-gossip", "gt", "gt-atc", "gtadam", "gt-nsgdm")
 TIMES = "the times of your steps and transfers, to linked members that may train"
@@ -236,7 +234,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
         ],
         "What leaves this machine": [
             ("sends", _what_is_sent(answer, neighbours)),
-            ("and", GRADIENTS if sends_gradients(job) else None),
+            ("and", _gradients(answer)),
             ("reports", TIMES if answer.get("has_plan") else None),
             ("tells", None if has_no_model else _what_counts_reveal(job)),
             ("names", OPTIMIZER if job["model"]["name"] == "script" and not has_no_model else None),
@@ -294,6 +292,13 @@ def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
     if answer.get("has_plan"):
         text += ", or on slow lines to all members"
     return f"{text}; any member can fetch that"
+
+
+def _gradients(answer: ShownJob) -> str | None:
+    """Say who gets the mean gradient; None if the job sends none."""
+    if not sends_gradients(answer["job"]):
+        return None
+    return GRADIENTS if answer.get("sums") else f"{GRADIENTS}. {ONLY_PARTNERS}"
 
 
 def _privacy_guarantee(answer: ShownJob, *, on_page: bool) -> str:

@@ -35,6 +35,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from daemon.advice.consent import (
+    ONLY_PARTNERS,
     REPEAT_KEYS,
     TRUST,
     lacking,
@@ -122,13 +123,11 @@ def summary(answer: ShownJob) -> list[str]:
     sentences = [
         _recipients(answer),
         _weights(answer),
+        _partners(answer),
         *_sum_sentences(answer.get("sums")),
         _totals(answer),
         _figures_of_site(answer["job"]),
         _optimizer(answer["job"]),
-        "Members that may train get the times of your steps and transfers."
-        if answer.get("has_plan")
-        else "",
         _budget(answer),
         _experiment(answer["job"]),
         *_changes(answer),
@@ -154,6 +153,16 @@ def _experiment(job: dict[str, Any]) -> str:
     """
     config = job.get("experiment", {}).get("config")
     return f"Your script gets these values: {config_in_words(config)}." if config else ""
+
+
+def _partners(answer: ShownJob) -> str:
+    """Say what only some of the recipients get."""
+    sentences = []
+    if sends_gradients(answer["job"]) and not answer.get("sums"):
+        sentences.append(f"{ONLY_PARTNERS}.")
+    if answer.get("has_plan"):
+        sentences.append("Members that may train get the times of your steps and transfers.")
+    return " ".join(sentences)
 
 
 def _optimizer(job: dict[str, Any]) -> str:

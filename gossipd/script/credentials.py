@@ -10,7 +10,7 @@ from typing import Any
 HIDDEN = "(hidden)"
 # Keys, in snake case, whose text is a credential whatever it looks like.
 SECRET_KEY = re.compile(
-    r"(password|passwd|passphrase|(api|access|secret|private)_?key)(_|\d*$)|secret$"
+    r"(password|passwd|passphrase|(api|access|secret|private)_?key)(_|\d*$)|(secret|pwd)$"
     r"|(^|_)((hf|hub|api|auth|access|bearer|refresh)_?token|(db|user)_(pass|pwd))(_|\d*$)"
 )
 # These only say where a credential is.

@@ -47,7 +47,7 @@ FETCH_S = 2.0  # between two requests for the model of a missed run
 HAS_CREDENTIALS = (
     "the config seems to have a credential ({keys}), and every member of the network gets the"
     " config. To keep it at home, take it out of gossipd.config or [tool.flwr.app.config], and read"
-    " it from an environment variable. If it has been sent, replace it"
+    " it from an environment variable"
 )
 NO_CONFIG = (
     "--set has no effect, because the script has not called gossipd.config before gossipd.attach."
@@ -214,7 +214,9 @@ class RunRequest:
         if can_ask() and not self._experiment_has(keys):
             say("send it to all members? [y/N]")
             if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-                raise Refused("the run has not begun, and its config was not sent")
+                raise wrong_flag("the run has not begun, and its config was not sent")
+        else:
+            say("it is sent now; replace it if the members must not have it")
 
     def _experiment_has(self, keys: list[str]) -> bool:
         """Whether the current job has this script's values under these keys."""

@@ -12,6 +12,8 @@ from learner.job.reading import job_from_table
 from learner.job.settings import Algorithm, Privacy
 from tests.daemon.advice.test_consent_summary import shown
 
+pytestmark = pytest.mark.gate
+
 
 @pytest.mark.parametrize("algorithm", ["scaffold", "dpsgd"])
 def test_the_approval_names_them(algorithm):
@@ -53,3 +55,13 @@ async def test_the_record_counts_them_and_the_attack_admits_that_it_does_not(
     assert ("mean gradient" in sent(record)) == has_gradients
     text = privacy(status | {"spent": 0.0, "spent_by_job": 0.0})
     assert ("mean gradients" in text) == has_gradients
+
+
+def test_the_approval_says_who_gets_gradients_and_times():
+    job = job_from_table({"model": {"name": "script"}, "algorithm": "scaffold"}, source="test")
+    answer = shown(job) | {"has_plan": True}
+    for text in map(str, (terms(answer, 2), summary(answer))):
+        assert "any recipient can become a partner" in text
+        assert "the times of your steps" in text
+    tracking = shown(job_from_table({"algorithm": "gt"}, source="test"))
+    assert "the model and gradients" in str(terms(tracking, 2))

@@ -12,7 +12,7 @@ RANDOM = "a1B2" * 9
         *((key, "swordfish") for key in ("hf_token", "HF_TOKEN", "wandbApiKey", "db_password")),
         *((key, RANDOM) for key in ("token", "wandb_key", "token_for_hub")),
         *(("extra", prefix + RANDOM) for prefix in ("hf_", "ghp_", "sk-proj-", "Bearer ")),
-        *((key, "swordfish") for key in ("db_pass", "password_db", "api_key_openai")),
+        *((key, "swordfish") for key in ("pwd", "db_pass", "password_db", "api_key_openai")),
         ("token", "s3cr3t-T0k_en-Zx81-qq"),
         ("storage", "postgresql://optuna:swordfish@db/trials"),
         ("url", "https://example.org/data?token=abc"),
