@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import numpy
+from numpy.random.mtrand import get_bit_generator, set_bit_generator
 
 # Lightning's `seed_everything` sets these, and a Trainer seeds from them again.
 SEED_VARIABLES = ("PL_GLOBAL_SEED", "PL_SEED_WORKERS")
@@ -85,7 +86,7 @@ class _States:
         torch = sys.modules.get("torch")
         return cls(
             python=random.getstate(),
-            numpy_bits=numpy.random.get_bit_generator(),
+            numpy_bits=get_bit_generator(),
             numpy=numpy.random.get_state(legacy=False),
             torch=None if torch is None else _TorchStates.read(torch),
             variables={name: os.environ[name] for name in SEED_VARIABLES if name in os.environ},
@@ -93,7 +94,7 @@ class _States:
 
     def write(self) -> None:
         random.setstate(self.python)
-        numpy.random.set_bit_generator(self.numpy_bits)
+        set_bit_generator(self.numpy_bits)
         numpy.random.set_state(self.numpy)
         for name in SEED_VARIABLES:
             os.environ.pop(name, None)
