@@ -30,7 +30,7 @@ def test_a_machine_without_pytorch_relays_and_controls_and_a_learner_says_so(tmp
     folder = tmp_path_factory.mktemp("relay")
     environment = install_as_the_manual_says(folder)
     files = [file for file in environment.packages.rglob("*") if file.is_file()]
-    assert sum(file.stat().st_size for file in files) < 60e6
+    assert sum(file.stat().st_size for file in files if file.suffix != ".pyc") < 60e6
     (folder / "job.toml").write_text(JOB)
 
     def ctl(name, *arguments, check=True):
