@@ -11,6 +11,8 @@ from pathlib import Path
 import networkx
 import pytest
 
+pytestmark = pytest.mark.gate
+
 ROOT = Path(__file__).parents[1]
 CORE = ("cli", "daemon", "gossipd", "overlay", "learner")
 STUDY = "gossipd_study"

@@ -11,6 +11,8 @@ import pytest
 
 from docs.programs import surface
 
+pytestmark = pytest.mark.gate
+
 ROOT = Path(__file__).parents[1]
 
 

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.gate
+
 ROOT = Path(__file__).parents[1]
 PACKAGES = ("cli", "daemon", "gossipd", "gossipd_study", "learner", "overlay")
 CONDITION_NAME = re.compile(r"(bool|any|all|(is|has|may|can|was)_\w+)$")

@@ -511,6 +511,7 @@ def test_a_timeout_is_exit_code_5(ctl, tmp_path):
     assert (code, err) == (5, "gossipctl: no answer within 0.05 s\n")
 
 
+@pytest.mark.cold
 def test_a_closed_output_pipe_causes_no_error_message(answers, data_dir):
     command = [sys.executable, "-m", "cli.gossipctl", "--data-dir", str(data_dir)]
     command += ["status", "--watch", "0.01"]

@@ -208,6 +208,7 @@ def test_the_laboratory_gets_its_own_arguments(run, monkeypatch):
     assert environment["PYTHONIOENCODING"].endswith(":backslashreplace")
 
 
+@pytest.mark.cold
 @pytest.mark.parametrize("line", ["start --help", "restore 東.tar --data-dir {}", "lab show 東"])
 def test_gossipd_prints_on_a_terminal_that_lacks_characters(line, tmp_path):
     command = [sys.executable, "-m", "cli.gossipd", *line.format(tmp_path / "東").split()]

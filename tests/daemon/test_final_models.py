@@ -6,6 +6,8 @@ import trio
 
 from tests.daemon.unreliable_peers import begin, finish, owners_of
 
+pytestmark = pytest.mark.gate
+
 SAME = "All peers have the same model"
 LINEAR = {"model": {"name": "linear"}, "partition": {"kind": "iid", "parts": 5}}
 
@@ -17,6 +19,7 @@ async def check_one_model(owners):
         assert SAME in await owner.headline()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("mode", ["sync", "async"])
 async def test_scripts_that_end_apart_get_one_model_at_once(peers, mode):
     owners = owners_of("abcd", {"gossip": {"topology": "ring"}}, rounds=99, mode=mode, merge="end")
@@ -44,6 +47,7 @@ async def test_the_merge_of_an_async_job_waits_for_a_much_slower_peer(peers):
         await check_one_model(owners)
 
 
+@pytest.mark.quick
 async def test_a_smaller_group_takes_the_model_of_the_larger_when_the_network_heals(peers):
     a, *_, e = owners = owners_of("abcde", LINEAR, rounds=10)
     async with peers() as start:

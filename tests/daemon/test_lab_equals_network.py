@@ -87,6 +87,7 @@ async def test_a_job_gives_the_same_models_live_and_in_the_laboratory(
     assert difference < 1e-5
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("topology", ["complete", "ring"])
 async def test_a_fixed_plan_gives_the_same_models(peers, topology):
     job = dataclasses.replace(job_of("scaffold", topology=topology), plan=PlanSettings(bits=3.0))
@@ -141,6 +142,7 @@ async def test_a_merge_with_a_robust_rule_uses_it(peers):
     assert float((models - expected).norm() / expected.norm()) < 1e-5
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("algorithm", "liars", "gossip"),
     [

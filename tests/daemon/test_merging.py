@@ -54,6 +54,7 @@ async def finished(running):
         await peer.until(lambda peer=peer: peer.progress.state == "finished")
 
 
+@pytest.mark.gate
 async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job):
     training = dataclasses.replace(merging_job.training, min_peers=len(NAMES))
     async with peers() as start:
@@ -74,6 +75,7 @@ async def test_status_and_metrics_say_that_all_have_one_model(peers, merging_job
             assert exchanges * 2600 <= merged["bytes_sent"] < (2 * exchanges + 1) * 2600
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("late", [0, 2, 4])
 async def test_a_peer_that_comes_last_is_in_the_average(peers, merging_job, monkeypatch, late):
     run, before = MergeAtEnd.run, []
@@ -179,6 +181,7 @@ async def test_a_pause_in_the_merge_stops_nobody_else(peers, merging_job):
         assert distance([one, *rest]) < 1e-5
 
 
+@pytest.mark.gate
 async def test_a_finished_peer_that_restarts_keeps_its_model(peers, merging_job):
     async with peers() as start:
         one, *rest = reversed(await started(start, merging_job))

@@ -20,6 +20,8 @@ from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store
 from gossipd.system.private import make_private
 
+pytestmark = pytest.mark.gate
+
 WRITTEN = Path(__file__).parent / "written_by_0410fba"
 OLD_RUN = "3-e7337bbbc7ac5c08"
 RUN_OF_10F101A = "1-3dc7fe31ed30840d"

@@ -23,7 +23,7 @@ STEP_S = 0.1
 STEPS = 10  # of a round
 VALUES = 10_000
 UPLOAD_S = 32 * STEP_S  # of one model
-pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
+pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
 
 
 @pytest.fixture(autouse=True)
@@ -194,6 +194,7 @@ async def test_quick_lines_and_named_settings_keep_the_exchange(peers, upload_s,
         assert [owner.plans for owner in network.owners] == [[None] * 4] * 3
 
 
+@pytest.mark.quick
 async def test_the_plan_follows_a_line_that_changes(peers):
     network = Network(lines_of("abc", 0.05), rounds=60, algorithm="dpsgd", plan={"auto": True})
     first = network.owners[0]
@@ -209,6 +210,7 @@ async def test_the_plan_follows_a_line_that_changes(peers):
         assert all(plans[round]["bits"] and plans[round]["overlap"] for round in range(17, 35))
 
 
+@pytest.mark.quick
 async def test_a_fixed_plan_gives_the_same_bits_on_any_line(peers, tmp_path):
     models = []
     for upload_s in (0.05, UPLOAD_S):
@@ -297,6 +299,7 @@ async def test_a_blocked_member_gets_no_message(peers):
         assert [owner.rows[-2]["mixed"] for owner in (first, second, blocked)] == [1, 2, 1]
 
 
+@pytest.mark.quick
 async def test_a_partner_that_plans_nothing_is_mixed_in_every_round(peers, monkeypatch):
     network = Network(lines_of("abc"), rounds=5)
     create = planned.PlannedExchange.__init__

@@ -23,6 +23,8 @@ from learner.protocol.messages import RunLocal
 from tests.daemon.method_table import method_table
 from tests.gossipd.conftest import Script
 
+pytestmark = pytest.mark.gate
+
 
 @pytest.fixture
 def private_job(small_job, monkeypatch):

@@ -22,9 +22,12 @@ from tests.gossipd.conftest import Script
 opacus = pytest.importorskip("opacus")
 BatchMemoryManager = pytest.importorskip("opacus.utils.batch_memory_manager").BatchMemoryManager
 
-pytestmark = pytest.mark.filterwarnings(
-    "ignore:Secure RNG turned off", "ignore:Full backward hook is firing"
-)
+pytestmark = [
+    pytest.mark.gate,
+    pytest.mark.filterwarnings(
+        "ignore:Secure RNG turned off", "ignore:Full backward hook is firing"
+    ),
+]
 
 RECORDS, BATCH, ROUNDS, STEPS = 200, 20, 3, 4
 

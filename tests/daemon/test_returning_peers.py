@@ -10,7 +10,7 @@ from learner.job.settings import Partition
 from learner.protocol.messages import Bootstrap, RunLocal
 from tests.daemon.test_session import distance, start_all, training
 
-pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
+pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
 
 
 @pytest.fixture
@@ -106,6 +106,7 @@ async def test_a_job_that_a_peer_finished_alone_goes_on_when_the_others_return(p
         assert distance(others[0], lone) < 1e-4
 
 
+@pytest.mark.quick
 async def test_a_restart_costs_no_model(peers, long_job, monkeypatch):
     async with peers() as start:
         three = await start_all(start, 3, training(long_job, checkpoint_every=5), together=False)

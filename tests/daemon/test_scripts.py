@@ -10,6 +10,8 @@ from torch import nn
 from learner.job.reading import job_from_table
 from tests.gossipd.conftest import Script
 
+pytestmark = pytest.mark.quick
+
 SHORT = {"rounds": 3, "local_steps": 2}
 
 

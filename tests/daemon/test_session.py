@@ -35,6 +35,8 @@ from overlay.transfer.data_link import FetchFailed
 from overlay.wire.codec import WireError
 from overlay.wire.messages import Want
 
+pytestmark = pytest.mark.gate
+
 A, B, C, D = (letter * 52 for letter in "abcd")
 
 
@@ -84,6 +86,7 @@ async def test_peers_train_in_lockstep_and_end_with_nearly_equal_models(peers, s
         assert distance(three[0], three[2]) < 1e-5
 
 
+@pytest.mark.quick
 async def test_lockstep_waits_for_the_slowest_peer(peers, small_job):
     async with peers() as start:
         two = await start_all(start, 2, small_job)
@@ -171,6 +174,7 @@ async def test_one_sync_round_equals_w_times_x(peers, small_job, topology):
 # Joining.
 
 
+@pytest.mark.quick
 async def test_a_joining_peer_starts_from_its_neighbours_and_is_not_mixed_before(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=40)
@@ -197,6 +201,7 @@ async def test_a_joining_peer_starts_from_its_neighbours_and_is_not_mixed_before
         assert all(event.data["neighbours"] <= 1 for event in early)
 
 
+@pytest.mark.quick
 async def test_a_peer_that_joins_a_finished_network_takes_its_model_and_is_finished(
     peers, small_job
 ):
@@ -226,6 +231,7 @@ async def test_the_networks_job_replaces_a_joining_peers_own_job(peers, small_jo
         assert old.job.board.posted.job.name == "digits"
 
 
+@pytest.mark.quick
 async def test_a_peer_that_is_far_behind_starts_again_from_its_neighbours(peers, small_job):
     async with peers() as start:
         quick, slow = await start_all(
@@ -274,6 +280,7 @@ async def test_a_peer_that_leaves_stops_the_others_only_below_min_peers(peers, s
         assert three.saw("train.bootstrapped")
 
 
+@pytest.mark.quick
 async def test_a_peer_that_leaves_during_training_does_not_delay_the_others(peers, small_job):
     async with peers() as start:
         job = training(small_job, rounds=100_000, checkpoint_every=10_000, evaluate_every=20)
@@ -305,6 +312,7 @@ async def test_pause_keeps_the_state_and_resume_continues(peers, small_job):
         assert len(one.learners) == 1
 
 
+@pytest.mark.quick
 async def test_stop_saves_and_start_continues_from_the_checkpoint(peers, small_job):
     async with peers() as start:
         one = await start("a", job=training(small_job, rounds=200, checkpoint_every=1000))
@@ -323,6 +331,7 @@ async def test_stop_saves_and_start_continues_from_the_checkpoint(peers, small_j
         assert len(one.learners) == 2
 
 
+@pytest.mark.quick
 async def test_a_restarted_peer_keeps_its_job_part_and_round(peers, small_job):
     async with peers() as start:
         one = await start("a", peer_id=A, job=training(small_job, rounds=5))
@@ -340,6 +349,7 @@ async def test_a_restarted_peer_keeps_its_job_part_and_round(peers, small_job):
 # Failing.
 
 
+@pytest.mark.quick
 async def test_a_dead_learner_restarts_from_its_checkpoint_and_links_stay(peers, small_job):
     async with peers() as start:
         two = await start_all(start, 2, training(small_job, rounds=30))

@@ -65,6 +65,7 @@ def weighted_mean(running, models):
     return torch.tensor([peer.progress.data.samples / total(running) for peer in running]) @ models
 
 
+@pytest.mark.gate
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_sites_that_are_not_neighbours_know_all_records_and_end_with_the_weighted_mean(peers):
     how = {"optimizer": {"lr": 0.0}, "gossip": {"topology": "ring"}}
@@ -197,6 +198,7 @@ async def test_a_blocked_member_no_longer_counts(peers):
         await a.until(lambda: a.local.sizes.total == total([a, b]), 5)
 
 
+@pytest.mark.gate
 async def test_a_private_job_tells_nothing_of_the_number_of_records(peers):
     job = job_of(2, algorithm="dpsgd", privacy={"mechanism": "records", "epsilon": 8.0})
     job = dataclasses.replace(job, training=dataclasses.replace(job.training, batch_size=8))

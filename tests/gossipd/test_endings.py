@@ -11,6 +11,8 @@ import gossipd
 from learner.protocol.messages import SaveCheckpoint, Snapshot
 from tests.gossipd.conftest import LearnerThread
 
+pytestmark = pytest.mark.quick
+
 
 def zeros():
     return torch.zeros(4)

@@ -21,6 +21,8 @@ from learner.protocol.messages import (
 )
 from tests.gossipd.conftest import LIMIT_S, LearnerThread
 
+pytestmark = pytest.mark.quick
+
 
 def zeros():
     return torch.zeros(4)

@@ -5,12 +5,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 import torch
 from torch import nn
 
 import gossipd
 from learner.protocol.messages import AwaitScript, Encode, Failed, Mix, RunLocal, SaveCheckpoint
 from tests.gossipd.conftest import LIMIT_S, LearnerThread
+
+pytestmark = pytest.mark.quick
 
 
 def planned_round(learner, number, *, theirs=None, mixes=True, **turn):

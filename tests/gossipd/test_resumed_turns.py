@@ -6,6 +6,8 @@ import torch
 from learner.protocol.messages import AwaitScript, Mix, RunLocal, SaveCheckpoint, Snapshot
 from tests.gossipd.conftest import LearnerThread
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("algorithm", ["dpsgd", "scaffold"])
 @pytest.mark.parametrize(

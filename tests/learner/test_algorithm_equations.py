@@ -25,6 +25,8 @@ from tests.learner.quadratics import (
     ring,
 )
 
+pytestmark = pytest.mark.quick
+
 ROUNDS = 9
 
 

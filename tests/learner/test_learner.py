@@ -226,6 +226,7 @@ def test_on_a_full_disk_the_checkpoint_fails_and_training_continues(ready, small
     local(learner, 1)
 
 
+@pytest.mark.quick
 def test_bootstrap_starts_from_the_weighted_average_at_its_round(ready, small_job):
     donors = [ready(small_job, part) for part in (0, 1)]
     models = torch.stack([local(learner, 1) for learner in donors])
@@ -641,6 +642,7 @@ def test_consensus_on_values(ready, small_job):
     assert model_of(three[0]).tolist() == [4]
 
 
+@pytest.mark.quick
 def test_bootstrap_resets_the_algorithm(ready, small_job):
     learner = ready(with_algorithm("gt", small_job))
     run_rounds([learner], range(1, 4))

@@ -9,6 +9,8 @@ from learner import programs, questions
 from learner.programs import DIED, ProgramFailed, answer_in, ask
 from learner.questions import CheckCode, Checked, TryGpu
 
+pytestmark = pytest.mark.cold
+
 
 def brought(code):
     return CheckCode(["net.py:make"], f"import os\n{code}\ndef make(): ...")

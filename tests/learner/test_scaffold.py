@@ -16,6 +16,8 @@ from learner.model.fragments import Fragments
 from learner.model.part import Part
 from tests.learner.quadratics import PATH, PLAIN, Quadratics, begin, play, play_apart
 
+pytestmark = pytest.mark.quick
+
 STEPS = 3
 
 

@@ -42,6 +42,7 @@ def restart(world, number, stored):
     world.peers[number].machine.remember(stored.members, world.now, former=stored.former)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("count", "left"), [(8, 1), (12, 3), (16, 2), (40, 2), (60, 6)])
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_the_survivors_of_a_large_crash_find_each_other_and_all_dead(
@@ -56,6 +57,7 @@ def test_the_survivors_of_a_large_crash_find_each_other_and_all_dead(
     assert [s for s in world.heard("member.dead") if s.about in survivors] == []
 
 
+@pytest.mark.quick
 def test_survivors_that_check_signatures_find_all_dead(grown_signed):
     world = grown_signed(16)
     world.kill(*range(3, 16))
@@ -138,6 +140,7 @@ def test_a_peer_with_a_new_address_soon_finds_the_one_live_member_among_many(mak
     assert world.run_until(world.converged, 30.0) is not None, world
 
 
+@pytest.mark.quick
 def test_a_restart_with_an_old_table_brings_no_dead_member_back_at_a_survivor(make_world):
     world = make_world(seed=3).settled(16)
     stored = Stored.of(world.peers[1].machine.table, world.now)
@@ -149,6 +152,7 @@ def test_a_restart_with_an_old_table_brings_no_dead_member_back_at_a_survivor(ma
     assert [said.about for said in world.heard("member.returned")] == [world.peers[1].id]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("days", [1.5, 3, 60])
 @pytest.mark.parametrize("has_restart", [False, True])
 def test_two_sides_meet_again_after_an_outage_of_days(make_world, days, has_restart):

@@ -12,6 +12,8 @@ from daemon.version import VERSION
 from tests.releases.programs import RELEASES, TODAY
 from tests.releases.test_studies import LIMIT_S, prefix_of
 
+pytestmark = pytest.mark.gate
+
 WITH_AVERAGE = [release for release in RELEASES if release.protocol >= 20]
 WEIGHTS = {"old1": 1, "new1": 2, "old2": 5}
 

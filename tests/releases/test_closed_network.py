@@ -19,6 +19,8 @@ from tests.releases.test_studies import LIMIT_S, SITES, Sites, differences, pref
 from tests.study.statistics.planted import World, patients
 from tests.system.swarm import links
 
+pytestmark = pytest.mark.gate
+
 WITH_RELAYS = [release for release in RELEASES if release.protocol >= 20]
 OUTBOUND = ("--listen", "", "--outbound-only")
 WITHDRAWN = "has withdrawn"

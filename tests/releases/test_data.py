@@ -47,6 +47,7 @@ def seen(tmp_path_factory, pytestconfig):
     return Readings(tmp_path_factory.mktemp("corpus"), recording)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("commit", COMMITS)
 def test_the_preparation_of_a_release_gives_its_tensors_and_its_models(seen, commit):
     then = seen.of_release(commit)
@@ -54,6 +55,7 @@ def test_the_preparation_of_a_release_gives_its_tensors_and_its_models(seen, com
     assert not unexplained("data", commit, then, seen.today(PREPARATION[commit]))
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("commit", COMMITS)
 def test_a_new_run_takes_the_tables_of_every_release_as_they_were(seen, commit):
     preparation = NAMED_BY_RELEASE.get(commit, UNNAMED)

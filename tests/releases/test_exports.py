@@ -130,6 +130,7 @@ def expected(seen, commit, names):
     }
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("commit", COMMITS)
 def test_an_imported_model_has_its_outputs(seen, folder, commit):
     assert len(seen(commit)) >= (9 if commit == "0410fba" else len(CASES))
@@ -137,6 +138,7 @@ def test_an_imported_model_has_its_outputs(seen, folder, commit):
     assert not unexplained("imports", commit, seen(commit), now)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("commit", COMMITS)
 def test_a_loaded_model_has_its_outputs(seen, folder, commit):
     then, now = expected(seen, commit, [name for name in CASES if CASES[name][3]]), {}
@@ -151,6 +153,7 @@ def test_a_loaded_model_has_its_outputs(seen, folder, commit):
     assert not unexplained("load", commit, then, now)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("with_job", [False, True], ids=["weights alone", "with the job"])
 @pytest.mark.parametrize("commit", COMMITS)
 def test_predict_gives_its_outputs(seen, folder, monkeypatch, commit, with_job):

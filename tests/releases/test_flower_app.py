@@ -9,6 +9,8 @@ from gossipd.launch import module_command
 from tests.releases.programs import RELEASES, TODAY, source_of
 from tests.releases.test_studies import prefix_of
 
+pytestmark = pytest.mark.gate
+
 WITH_FOLDERS = [release.commit for release in RELEASES if release.protocol >= 22]
 
 

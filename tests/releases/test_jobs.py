@@ -9,6 +9,8 @@ from tests.releases import job_corpus, own_code_corpus
 from tests.releases.programs import COMMITS, TODAY, is_refused, observe, unexplained
 from tests.releases.recordings import recording_of, without
 
+pytestmark = pytest.mark.gate
+
 
 def observed(commit, cases, folder):
     file = folder / f"{commit}.json"

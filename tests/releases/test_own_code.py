@@ -8,6 +8,8 @@ from tests.releases import own_code_corpus
 from tests.releases.programs import COMMITS, TODAY, is_refused, observe, unexplained
 from tests.releases.recordings import recording_of, without
 
+pytestmark = pytest.mark.gate
+
 # Since 10f101a the docs send authors of algorithms, rules and graphs to these modules.
 FOR_AUTHORS = [
     "self",

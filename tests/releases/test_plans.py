@@ -9,6 +9,8 @@ from tests.releases.networks import Network, outcome_of, stop
 from tests.releases.programs import RELEASES, TODAY
 from tests.releases.test_studies import LIMIT_S
 
+pytestmark = pytest.mark.gate
+
 WITH_PLANS = [release.commit for release in RELEASES if release.protocol >= 22]
 WEIGHTS = 20_000
 ROUNDS = 60

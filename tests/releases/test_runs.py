@@ -6,6 +6,8 @@ from PIL import Image
 
 from tests.releases.programs import RELEASES, TODAY, observe, unexplained
 
+pytestmark = pytest.mark.gate
+
 COMMITS = [release.commit for release in RELEASES if release.protocol >= 18]
 
 

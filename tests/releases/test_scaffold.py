@@ -16,6 +16,8 @@ from tests.releases.programs import RELEASES, TODAY, unexplained
 from tests.releases.script_corpus import script_of_manual
 from tests.releases.test_studies import LIMIT_S
 
+pytestmark = pytest.mark.gate
+
 WITH_SCAFFOLD = [release.commit for release in RELEASES if release.protocol >= 21]
 WITH_GUIDE = [release.commit for release in RELEASES if release.protocol >= 22]
 ROUNDS = 30

@@ -10,7 +10,7 @@ from tests.releases import script_corpus
 from tests.releases.programs import TODAY, is_refused, observe, unexplained
 from tests.releases.script_corpus import RELEASES, WITH_PLAIN_MANUAL
 
-pytestmark = pytest.mark.timeout(1800)  # `seen` may run all releases
+pytestmark = [pytest.mark.gate, pytest.mark.timeout(1800)]  # `seen` may run all releases
 
 MIN_ACCEPTED = dict.fromkeys(RELEASES, 43) | {"10f101a": 26, "0396abb": 38, "f1725ee7": 42}
 

@@ -4,6 +4,8 @@ import pytest
 
 from tests.releases.programs import RELEASES, TODAY, observe
 
+pytestmark = pytest.mark.gate
+
 
 @pytest.mark.parametrize(
     "commit", [release.commit for release in RELEASES if release.protocol >= 19]

@@ -96,6 +96,7 @@ def fill(store, commit, files):
     return observe("stores", commit, *arguments)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("commit", COMMITS)
 def test_the_store_of_a_release_goes_on(tmp_path, files, lab, commit):
     store = tmp_path / "store"

@@ -22,6 +22,8 @@ from tests.releases.answers import comparable
 from tests.releases.programs import RELEASES, TODAY, source_of, unexplained
 from tests.system.page import Page
 
+pytestmark = pytest.mark.gate
+
 WITH_STUDIES = [release for release in RELEASES if release.protocol >= 19]
 SITES = ("North", "South", "Lake")
 FORM = {"title": "Ward", "sites": [*SITES], "statistics": True}

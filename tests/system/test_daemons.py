@@ -50,6 +50,7 @@ def test_sigterm_ends_all_daemons_of_a_network(swarm):
     assert [peer.process.wait(20) for peer in peers] == [0, 0]
 
 
+@pytest.mark.gate
 def test_a_daemon_that_is_killed_again_and_again_leaves_one_record_and_no_ghosts(swarm):
     """It is itself again each time, and finds its network without being told; as do all at once."""
     peers = swarm.found(4)

@@ -31,7 +31,7 @@ def documents_to_follow():
     for document in DOCUMENTS:
         has_steps = any(not step.startswith(NOT_HERE) for step in steps(text_of(document)))
         if has_steps and document not in FOLLOWED_ELSEWHERE:
-            yield document
+            yield pytest.param(document, marks=[pytest.mark.gate] if document == "guide" else [])
 
 
 @pytest.mark.xdist_group("documents")  # their daemons may take the default port

@@ -13,6 +13,8 @@ from learner.data import dataset
 from learner.job.reading import job_from_json
 from tests.system.waiting import wait_until
 
+pytestmark = pytest.mark.gate
+
 JOB = """
 [model]
 name = "linear"

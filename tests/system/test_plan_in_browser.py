@@ -1,9 +1,13 @@
 """A founder orders a category's values by keyboard, and chooses a threshold by its estimate."""
 
+import pytest
+
 from tests.study.api.test_planning import with_stages
 from tests.system.browser import browser
 from tests.system.owner import owner
 from tests.system.test_study_in_browser import check
+
+pytestmark = pytest.mark.gate
 
 VALUES = ".values li .apart > span"
 

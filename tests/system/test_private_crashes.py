@@ -17,6 +17,8 @@ from cli.control.privacy import epsilons
 from cli.local.daemons import local_peer
 from tests.system.waiting import wait_until
 
+pytestmark = pytest.mark.gate
+
 ROOT = Path(__file__).parents[2]
 KILLS, START_S = 6, 40.0  # 20 kills take some minutes
 JOB = """

@@ -14,6 +14,8 @@ from cli.local.daemons import local_peer
 from gossipd.system import shell
 from tests.system.waiting import wait_until
 
+pytestmark = pytest.mark.gate
+
 COMMAND = [sys.executable, str(Path(__file__).with_name("training_script.py")), "0.01"]
 LIMIT_S = 60.0
 

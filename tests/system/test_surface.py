@@ -6,6 +6,8 @@ from daemon.api.methods import declared
 from docs.programs import surface
 from docs.programs.answers import from_answers
 
+pytestmark = pytest.mark.gate
+
 
 def test_real_answers_have_all_released_keys():
     results = {line for line in surface.released() if line.startswith(surface.RESULT)}

@@ -30,6 +30,7 @@ def wait_for_round(peer, number):
     wait_until(there, START_S, f"round {number} of {peer.name}")
 
 
+@pytest.mark.gate
 def test_a_killed_learner_comes_back_from_its_checkpoint_and_the_overlay_never_notices(network):
     first = network.start("a", "--job", str(network.job()))
     second = network.start("b")
@@ -62,6 +63,7 @@ min_peers = 5
 """
 
 
+@pytest.mark.gate
 def test_all_have_one_model_also_if_one_is_killed_in_the_merge(network):
     job = network.folder / "merged.toml"
     job.write_text(MERGED.format(hidden=40_000))  # a message of 12 MB: the merge takes a second
@@ -79,6 +81,7 @@ def test_all_have_one_model_also_if_one_is_killed_in_the_merge(network):
     assert distance_of_exports(paths) < 1e-5
 
 
+@pytest.mark.gate
 def test_a_newcomer_starts_from_its_neighbours_and_a_restarted_daemon_goes_on(network):
     first = network.start("a", "--job", str(network.job()))
     wait_for_round(first, 30)

@@ -72,6 +72,7 @@ def upgrades(tmp_path_factory):
         yield Upgrades(tmp_path_factory.mktemp("up"), stack)
 
 
+@pytest.mark.gate
 @pytest.mark.alone  # it limits the time without a partner
 @pytest.mark.parametrize("commit", ["10f101a", COMMITS[-1]])
 def test_peers_are_upgraded_one_by_one_while_training_goes_on(upgrades, commit):
@@ -100,6 +101,7 @@ def test_peers_are_upgraded_one_by_one_while_training_goes_on(upgrades, commit):
     assert upgrades.distance() < 0.05
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("founder", ["old", "new"])
 @pytest.mark.parametrize("commit", ["10f101a", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7"])
 def test_an_old_and_a_new_peer_train_a_job_to_the_end(upgrades, commit, founder):
@@ -223,6 +225,7 @@ def test_earlier_releases_are_told_to_upgrade_and_do_not_count_for_secure_aggreg
         new.call("job.submit", toml=job.read_text())
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("commit", ["f1725ee7", "eed4b687", "20fd53d9", "e15a8e4d", "623938d7"])
 def test_a_secure_run_goes_on_with_one_peer_upgraded(upgrades, commit):
     job = upgrades.folder / "job.toml"

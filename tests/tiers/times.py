@@ -14,8 +14,8 @@ import pytest
 FILE = Path("tests", "tiers", "times.json")
 # The longest cases of `make test` and of the gate. They follow from the limits of these tiers: 350
 # CPU seconds, and 30 minutes on two cores.
-QUICK_S = 0.15
-GATE_S = 3.0
+QUICK_S = 0.05
+GATE_S = 1.5
 SCHEDULER_STATISTICS = Path("/proc/thread-self/schedstat")
 
 

@@ -7,6 +7,8 @@ from hypothesis import strategies as st
 
 from learner.exchange.changes import GROUP, Signs
 
+pytestmark = pytest.mark.quick
+
 
 def some(values, count, seed=1):
     generator = torch.Generator().manual_seed(seed)

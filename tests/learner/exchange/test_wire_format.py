@@ -7,6 +7,8 @@ from learner.errors import LearnerError
 from learner.exchange.codecs import is_finite
 from learner.exchange.wire_format import WireFormat, inbox_view
 
+pytestmark = pytest.mark.quick
+
 VALUES = 1000
 
 

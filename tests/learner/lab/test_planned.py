@@ -17,6 +17,8 @@ from learner.lab import Conditions, build, run
 from learner.protocol.messages import OfferMerge
 from learner.protocol.rounds import OWN_COPY, Encode, Mix, RunLocal
 
+pytestmark = pytest.mark.quick
+
 GRAPHS = ["complete", "ring"]  # with a joint model, and with copies
 WEIGHTS = 2 * 600 + 600 + 600 * 2 + 2
 

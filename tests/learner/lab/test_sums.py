@@ -46,6 +46,7 @@ def groups_of(job, **conditions):
     return found
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(("wire", "least", "most"), [("fp32", 0, 2e-6), ("bf16", 2e-6, 2e-3)])
 @pytest.mark.parametrize(
     "changes",

@@ -11,6 +11,8 @@ from learner.privacy.budget import Budget, Steps, epsilon, plan, planned
 from learner.protocol.messages import PlanPrivacy
 from learner.training.private_plan import choose_noise
 
+pytestmark = pytest.mark.gate
+
 LIMIT = Privacy("records", epsilon=2.0)
 
 

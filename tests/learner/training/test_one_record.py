@@ -33,6 +33,8 @@ from learner.training.torch_internals import WORDS_OF_STATE, random_state
 from tests import tiny_bases
 from tests.tiny_bases import own_caches  # noqa: F401
 
+pytestmark = pytest.mark.gate
+
 CLIP, RECORDS = 0.001, 30  # every gradient is longer, so the removed record uses all of the clip
 PIXELS = numpy.random.default_rng(1).integers(0, 256, (RECORDS, 16, 16), numpy.uint8)
 LABEL = {"kind": "category", "values": ["a", "b"], "predict": True}

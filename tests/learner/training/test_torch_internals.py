@@ -9,6 +9,8 @@ from torch import nn
 
 from learner.training.torch_internals import has_hooks
 
+pytestmark = pytest.mark.gate
+
 CHANGED = f"torch {torch.__version__} differs: see learner/training/torch_internals.py"
 
 

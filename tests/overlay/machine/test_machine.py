@@ -30,6 +30,8 @@ from overlay.wire.records import Fate, Member, State, Vote
 from tests.overlay.one_machine import link, linked, make_machine, of, reported, sent
 from tests.overlay.words import fated, proven, subject_and_liar, told, witnessed
 
+pytestmark = pytest.mark.quick
+
 LAN = PROFILES["lan"]
 GONE = (State.DEAD, State.LEFT)
 

@@ -29,7 +29,7 @@ from tests.system.waiting import wait_until
 from tests.system.witness.records import FOLDER, NAME, Records, websocket_messages, write_orders
 from tests.system.witness.search import FOUND, Secret, found_alone, found_combined
 
-pytestmark = pytest.mark.xdist_group("witness")
+pytestmark = [pytest.mark.gate, pytest.mark.xdist_group("witness")]
 
 ROOT, PROGRAM = Path(__file__).parents[3], Path(__file__).with_name("daemon_program.py")
 FIRST = ("founder", "witness", "crashed", "cut", "restored", "steady", "calm")

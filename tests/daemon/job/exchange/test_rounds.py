@@ -22,6 +22,8 @@ from learner.job.settings import Job, Robust
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import PROTOCOL_VERSION, Offer, Want
 
+pytestmark = pytest.mark.quick
+
 RUN, LAYOUT, VALUES = "1-job", "layout", 2
 ME, *PEERS = [letter * 52 for letter in "mabcd"]
 LONG_S = 10.0

@@ -23,6 +23,8 @@ from learner.protocol.messages import (
 )
 from learner.protocol.shared_memory import Pool
 
+pytestmark = pytest.mark.cold
+
 KILLED = "exit code 1" if sys.platform == "win32" else "killed by SIGKILL"
 
 

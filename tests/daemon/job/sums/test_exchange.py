@@ -17,7 +17,7 @@ from overlay.transfer.data_link import Blob, FetchFailed
 from tests.daemon.test_session import linked, training
 from tests.daemon.test_slow_lines import Lines, rows_of
 
-pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
+pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
 ROUNDS, MODEL_BYTES = 6, 2600
 ALL_ROUNDS = list(range(1, ROUNDS + 1))
 

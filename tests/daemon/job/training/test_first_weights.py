@@ -12,6 +12,8 @@ from daemon.job.training import features, first_weights
 from learner.job.reading import job_from_table
 from tests.daemon.test_scripts import SHORT, script_job, script_of
 
+pytestmark = pytest.mark.quick
+
 STEPS = 6  # of the job; each subtracts 1
 
 

@@ -23,7 +23,7 @@ from learner.training import assembly
 from overlay.transfer.data_link import FetchFailed
 from tests.daemon.test_scripts import script_of
 
-pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
+pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
 
 
 def secure(job, **training):
@@ -103,6 +103,7 @@ async def fetch_model(peer, donor, stream="model"):
 # Joining and returning.
 
 
+@pytest.mark.quick
 async def test_the_model_that_a_member_gets_within_a_round_is_the_last_sum(peers, small_job):
     async with peers() as start:
         a, b, c = await members(start, "abc")
@@ -114,6 +115,7 @@ async def test_the_model_that_a_member_gets_within_a_round_is_the_last_sum(peers
         assert await fetch_model(b, a) == (1, bits(c))
 
 
+@pytest.mark.quick
 async def test_a_joiner_takes_one_donors_model_before_it_trains_and_is_summed(peers, small_job):
     async with peers() as start:
         running = await members(start, "abc")
@@ -178,6 +180,7 @@ async def test_a_donor_that_gives_nothing_is_passed_over(peers, small_job, monke
 # The first model.
 
 
+@pytest.mark.quick
 async def test_initial_models_that_differ_between_machines_become_one(
     peers, small_job, monkeypatch
 ):
@@ -216,6 +219,7 @@ async def test_of_all_scripts_only_one_gives_its_weights_and_only_to_enough(peer
 # The end.
 
 
+@pytest.mark.quick
 async def test_a_member_that_misses_the_last_sum_gets_it_from_finished_peers(peers, small_job):
     async with peers() as start:
         a, b, c = await members(start, "abc")
@@ -312,6 +316,7 @@ async def test_a_private_run_ends_when_a_discarded_round_has_used_up_the_budget(
 # What the owner does with the model.
 
 
+@pytest.mark.quick
 async def test_exports_are_the_joint_model_and_an_import_is_refused(peers, small_job, tmp_path):
     async with peers() as start:
         a, b, _ = running = await members(start, "abc")
