@@ -9,6 +9,7 @@ import trio
 
 from daemon.catalogue import STORED, Terms
 from daemon.job.posting import notices
+from daemon.job.posting.notice_forms import unbound
 from daemon.job.state.topics import MARK, TOTALS, WITHDRAWAL
 from daemon.storage.stale_state import EPSILON_UNKNOWN
 from overlay.enrolment.messages import Denied
@@ -188,7 +189,7 @@ async def test_a_notice_that_returns_in_another_job_is_no_restore(peers, small_j
         founder = await start("founder", learner=NO_LEARNER)
         second = await founder.catalogue.add(replace(small_job, name="second"), Terms())
         founder.job.notices.post(topic.name, "a word")
-        second.notices.on_note("a Byzantine member", founder.job.notices.own(topic.name))
+        second.notices.on_note("a Byzantine member", unbound(founder.job.notices.own(topic.name)))
         assert not founder.saw("store.set_back")
 
 
