@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 import trio
 
@@ -14,6 +15,7 @@ from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import View
 from daemon.job.state.status_keeper import Scope
 from daemon.job.training.bootstrap import (
+    LOADING_S,
     STATES_S,
     TOO_FEW_DONORS_S,
     Bootstrapper,
@@ -148,6 +150,15 @@ async def test_donors_are_weighted_by_their_records_and_their_rounds(made, clock
     await bootstrapper.start(MINE)
     weights = dict(zip(bootstrapper.taken_from, local.bootstraps[0].weights, strict=True))
     assert weights == {A: 100 * 10, B: 300 * 10, C: 100 * 5}
+
+
+@pytest.mark.parametrize("trained", [0, 3])
+async def test_only_an_untrained_peer_waits_for_a_neighbour_that_loads(made, clock, trained):
+    loading = msgspec.structs.replace(state(0, layout="", name="starting"), trained=9)
+    bootstrapper, _ = made(0, {A: loading})
+    with trio.move_on_after(LOADING_S - 1) as waiting:
+        await bootstrapper.wait_for_neighbours(msgspec.structs.replace(MINE, trained=trained))
+    assert waiting.cancelled_caught == (trained == 0)
 
 
 async def test_a_false_round_in_an_offer_is_ignored_too(made, clock):

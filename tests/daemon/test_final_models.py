@@ -97,6 +97,7 @@ async def test_idle_peers_do_not_cost_a_peer_that_is_cut_off_its_training(peers,
         assert a.peer.model()[c.number] > 50  # of its 60 steps
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("sections", "merge", "expected"),
     [

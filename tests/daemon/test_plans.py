@@ -155,6 +155,7 @@ def check_mean(network):
     assert np.mean(weights) == pytest.approx(mean_number * steps, rel=0.02)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("upload_s", "min_share"),
     [
@@ -271,6 +272,7 @@ async def test_a_named_topology_keeps_its_neighbours_and_compresses(peers):
             assert sum(row["steps_s"] for row in rows) > 0.8 * sum(row["round_s"] for row in rows)
 
 
+@pytest.mark.quick
 async def test_copies_are_mixed_beside_a_script_that_has_ended(peers):
     network = Network(
         lines_of("abcd", 0.05), rounds=6, gossip={"topology": "ring"}, plan={"bits": 2}
@@ -389,3 +391,18 @@ async def test_only_members_that_may_train_get_the_times(peers):
         assert heard(b, Conditions)
         assert heard(onlooker, Announce)
         assert not heard(onlooker, Conditions)
+
+
+@pytest.mark.quick
+async def test_a_turn_of_several_rounds_is_counted_and_timed_by_rounds(peers):
+    network = Network(lines_of("ab"), rounds=17, plan={"bits": 4.0, "rounds": 3, "overlap": 12})
+    async with peers() as start:
+        await begin(start, network.owners)
+        listen(network.owners[0].peer)
+        await finish(network.owners)
+        check_mean(network)
+        notes = heard(network.owners[0].peer, Conditions)
+        assert max(note.span for note in notes) == 3
+        assert [note.steps_s for note in notes] == pytest.approx([STEPS * STEP_S] * len(notes))
+        for owner in network.owners:
+            assert owner.script.seen == [(step // STEPS + 1, step) for step in range(17 * STEPS)]

@@ -41,6 +41,7 @@ def fetched(peers):
     return [sum(isinstance(command, Bootstrap) for command in of_one) for of_one in commands]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("missed", [3, 12])
 async def test_a_peer_that_was_cut_off_takes_up_the_round_of_the_others(peers, long_job, missed):
     async with peers() as start:

@@ -65,7 +65,7 @@ def weighted_mean(running, models):
     return torch.tensor([peer.progress.data.samples / total(running) for peer in running]) @ models
 
 
-@pytest.mark.gate
+@pytest.mark.quick
 @pytest.mark.usefixtures("seldom_heartbeats")
 async def test_sites_that_are_not_neighbours_know_all_records_and_end_with_the_weighted_mean(peers):
     how = {"optimizer": {"lr": 0.0}, "gossip": {"topology": "ring"}}
@@ -171,6 +171,7 @@ async def test_an_impossible_claim_counts_as_one_record(peers, monkeypatch, text
         assert a.saw("train.round")[-1]["weights"][liar.id] < 0.01
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("samples", "share"), [({"samples": 10}, 0.25), ({}, 1 / 31)])
 async def test_a_script_counts_by_its_samples_and_is_warned_without_any(peers, samples, share):
     """Both scripts lower their weights by 2 in the round, and the small one by 2 more."""

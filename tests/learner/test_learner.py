@@ -183,6 +183,7 @@ def test_a_joining_peer_has_the_learning_rate_of_its_round(ready, small_job):
     assert newcomer._session._trainer.lr == pytest.approx(0.1 * (1 - 9 / 10))
 
 
+@pytest.mark.quick
 def test_a_resumed_peer_is_bit_identical_to_an_uninterrupted_one(ready, configure, small_job):
     job = dataclasses.replace(small_job, model=Model("cnn", {"channels": [2, 2], "dropout": 0.5}))
     straight = ready(job)

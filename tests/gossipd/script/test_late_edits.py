@@ -6,6 +6,8 @@ from torch import nn
 
 import gossipd
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("pruned_steps", "calls_step", "warnings"),

@@ -18,6 +18,8 @@ from gossipd.script.weights import weights_of
 from learner.protocol.messages import Evaluate, Export, Import, Imported, SaveCheckpoint, Snapshot
 from learner.script.shared_model import layout_of, stored_layout
 
+pytestmark = pytest.mark.quick
+
 
 def names(model):
     weights = weights_of(model, Ranks())

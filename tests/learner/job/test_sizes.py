@@ -9,6 +9,8 @@ from learner.job import sizes
 from learner.job.reading import job_from_table
 from learner.schema import SchemaError
 
+pytestmark = pytest.mark.quick
+
 
 def job_of(name="qg-dsgdm", weighting="samples", **table):
     return job_from_table({"algorithm": {"name": name, "weighting": weighting}, **table}, source="")

@@ -53,6 +53,19 @@ def test_an_exchange_keeps_the_mean_and_sends_about_its_bits(planned, topology):
     assert 8 * peers.bytes_sent[0] / (4 * receivers * WEIGHTS) == pytest.approx(2, rel=0.35)
 
 
+def test_with_many_bits_the_joint_model_of_scaffold_follows_the_mean_of_all_models(planned):
+    """The lookahead must be in the joint model, and not in what the peers have yet to send."""
+    peers = build(planned(bits=8.0, rounds=20, algorithm={"name": "scaffold"}))
+    for _ in range(12):
+        before = peers.x.mean(0)
+        peers.step()
+    memory = peers.groups[0].memory
+    lookahead = (memory["beta"] * memory["momentum"]).float().norm()
+    mean = peers.x.mean(0)
+    assert lookahead > 0.1 * (mean - before).norm()
+    assert (memory[START][0] - mean).norm() < 0.3 * lookahead
+
+
 @pytest.mark.parametrize("topology", GRAPHS)
 def test_the_corrections_add_up_to_zero(planned, topology):
     peers = build(planned(topology, algorithm={"name": "scaffold"}))

@@ -52,9 +52,11 @@ def test_a_large_tensor_is_read_into_memory_that_is_there(tmp_path):
 
 def test_the_two_newest_are_kept_by_the_order_of_writing(tmp_path):
     for round in (9, 3, 5):
-        checkpoint.save(tmp_path, make(round))
+        last = checkpoint.save(tmp_path, make(round))
     assert len(list(tmp_path.iterdir())) == 2
     assert newest(tmp_path)[0].metadata.round == 5
+    last.unlink()
+    assert newest(tmp_path)[0].metadata.round == 3
 
 
 def test_stale_temporaries_are_removed(tmp_path):

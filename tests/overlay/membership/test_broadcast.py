@@ -24,6 +24,8 @@ from overlay.wire.messages import CONTROL, MAX_CONTROL_BYTES, Accusation, News, 
 from overlay.wire.records import MAX_INCARNATION, MAX_NAME, MAX_VOTES, Fate, State, Vote
 from overlay.wire.revocation import MAX_REASON, Revocation
 
+pytestmark = pytest.mark.quick
+
 INTERVAL_S = 0.05
 LAST = MAX_INCARNATION - 1
 SIGNATURE = bytes(SIGNATURE_BYTES)

@@ -8,6 +8,8 @@ from overlay.topology.mixing_graph import Choice
 from overlay.topology.rings import Rings
 from overlay.wire.records import Fate, State
 
+pytestmark = pytest.mark.quick
+
 NETWORK = "n" * 52
 FATES = (State.SUSPECT, State.DEAD, State.LEFT)
 STATES = (State.ALIVE, State.ALIVE, State.SUSPECT, State.DEAD, State.LEFT)

@@ -13,6 +13,8 @@ from overlay.wire.messages import BUCKETS
 from overlay.wire.records import MAX_INCARNATION, Fate, Member, State
 from overlay.wire.revocation import LONGEST_S, PERIOD_S, Revocation
 
+pytestmark = pytest.mark.quick
+
 FATES = (State.SUSPECT, State.DEAD, State.LEFT)
 
 

@@ -1,5 +1,7 @@
 """What a group decides from its members' notes."""
 
+from itertools import permutations
+
 import msgspec
 import pytest
 
@@ -48,6 +50,13 @@ def test_the_plan_follows_the_owner_with_the_slowest_steps():
     """The others wait for it anyway, so a faster owner gains no time by smaller messages."""
     assert decided(notes(steps_s=0.1)) == decided(notes())
     assert decided(notes(steps_s=100.0)) == Decision()
+
+
+def test_the_slow_sender_gets_the_fewest_bits_in_any_order_of_the_notes():
+    conditions = notes(rates={short(A): SLOW, short(B): SLOW / 5})
+    for order in permutations(conditions.items()):
+        a, b, c = (decided(dict(order), me=me).bits for me in (A, B, C))
+        assert b < a == c
 
 
 def test_another_base_is_repaired_by_whole_messages():
