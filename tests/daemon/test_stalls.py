@@ -14,6 +14,7 @@ def missed(owners):
     return sum(row["missing"] for owner in owners for row in owner.peer.saw("train.round"))
 
 
+@pytest.mark.quick
 async def test_the_others_go_on_and_the_stalled_peer_returns_without_setting_them_back(peers):
     a, b = owners = owners_of("ab", rounds=30)
     b.hangs[4] = 14

@@ -8,6 +8,7 @@ import torch
 
 from learner.aggregation.pieces import first_row
 from learner.algorithms.joint import START
+from learner.algorithms.scaffold_evidence import update_sparse_gain
 from learner.errors import LearnerError
 from learner.exchange.joint_model import JointModel
 from learner.exchange.neighbour_copies import NeighbourCopies, Sent
@@ -51,6 +52,26 @@ def test_an_exchange_keeps_the_mean_and_sends_about_its_bits(planned, topology):
         assert peers.x.std(0).norm() < 0.8 * peers.local.std(0).norm()
     receivers = 3 if topology == "complete" else 2
     assert 8 * peers.bytes_sent[0] / (4 * receivers * WEIGHTS) == pytest.approx(2, rel=0.35)
+
+
+def test_weights_and_tracker_together_use_the_planned_bits(planned):
+    peers = build(planned(bits=6.0, algorithm={"name": "scaffold"}))
+    for _ in range(4):
+        peers.step()
+    assert 8 * peers.bytes_sent[0] / (4 * 3 * WEIGHTS) == pytest.approx(6, rel=0.15)
+
+
+def test_a_gain_rises_only_where_the_gradients_ask_for_its_correction():
+    gain = torch.full((2,), 0.5)
+    correction = torch.tensor([1.0, -1.0])
+    update_sparse_gain(
+        gain,
+        correction=correction,
+        next_correction=correction,
+        own_gradient=torch.zeros(2),
+        mean_gradient=torch.ones(2),
+    )
+    assert gain[0] > 0.5 > gain[1]
 
 
 def test_with_many_bits_the_joint_model_of_scaffold_follows_the_mean_of_all_models(planned):
@@ -197,6 +218,25 @@ def after_steps(job, *, is_last=False):
     base, payload = exchange.encode(Encode(1, 2.0, is_last, exchange.base))
     mix = Mix(1, 0.5, (0.5,), senders=("b",), sizes=(len(payload),), bases=(base,))
     return exchange, mix, payload
+
+
+def test_each_message_of_a_joint_round_gets_its_senders_weight(planned):
+    job = planned(partition={"parts": 2})
+    algorithms = build(job).groups
+    exchanges = [PlannedExchange(job, algorithm, part=0) for algorithm in algorithms]
+    payloads = []
+    for algorithm, exchange in zip(algorithms, exchanges, strict=True):
+        command = RunLocal(1, is_planned=True)
+        exchange.prepare(command)
+        algorithm.trainer.begin(1)
+        exchange.hand_over(exchange.snapshot(1), command, 1)
+        payloads.append(bytearray(exchange.encode(Encode(1))[1]))
+    expected = 0.2 * algorithms[0].x + 0.8 * algorithms[1].x
+    for place, weight in enumerate((0.2, 0.8)):
+        theirs = payloads[1 - place]
+        mix = Mix(1, weight, (1 - weight,), senders=("b",), sizes=(len(theirs),), own_place=place)
+        exchanges[place].apply(mix, (theirs,))
+        torch.testing.assert_close(algorithms[place].x, expected)
 
 
 def test_a_message_without_a_sender_is_refused(planned):
