@@ -75,3 +75,9 @@ def test_an_unknown_stage_is_refused_before_any_work(ci):
     refused = ci("test", "long")
     assert (refused.returncode, refused.stdout) == (2, "")
     assert "test-long" in refused.stderr
+
+
+def test_a_seed_that_python_cannot_take_is_refused(ci):
+    for seed in ("abc", str(2**32)):
+        refused = ci(TESTS_SEED=seed)
+        assert (refused.returncode, refused.stdout) == (2, "")
