@@ -55,7 +55,7 @@ test: $(INSTALLED)
 	$(MAKE) --no-print-directory --jobs 3 --keep-going lint $(HALVES)
 
 $(HALVES): test-half-%: $(INSTALLED)
-	$(PYTEST) --stage quick --half $*
+	$(PYTEST) --stage=quick --half $*
 
 lint: $(INSTALLED)
 	$(BIN)/ruff check .
@@ -77,12 +77,13 @@ javascript: $(JAVASCRIPT_TOOLS)
 
 test-all: $(TRAINERS) test types $(STAGES)
 
+# Without the =, pytest would take `examples` and `benchmarks` for the folders.
 $(STAGES): test-%: $(TRAINERS)
-	$(PYTEST) $(WORKERS) --stage $*
+	$(PYTEST) $(WORKERS) --stage=$*
 
 # See .ci/wine.
 test-wine: $(INSTALLED) $(WINE)/python
-	$(PYTEST) -n 2 -rsfE --stage wine tests/windows
+	$(PYTEST) -n 2 -rsfE --stage=wine tests/windows
 
 # Measures the cases in TESTS, whose times decide their stages.
 TESTS := tests

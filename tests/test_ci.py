@@ -81,3 +81,12 @@ def test_a_seed_that_python_cannot_take_is_refused(ci):
     for seed in ("abc", str(2**32)):
         refused = ci(TESTS_SEED=seed)
         assert (refused.returncode, refused.stdout) == (2, "")
+
+
+@pytest.mark.skipif(not shutil.which("make"), reason="needs make")
+@pytest.mark.parametrize("stage", [stage for stage in STAGES if stage != "quick"])
+def test_make_names_a_stage_so_that_pytest_takes_it_for_no_folder(stage):
+    command = ["make", "--dry-run", f"test-{stage}"]
+    variables = {"PATH": os.environ["PATH"]}
+    printed = subprocess.check_output(command, cwd=Path(__file__).parents[1], env=variables)
+    assert f"--stage={stage}" in printed.decode().split()
