@@ -98,9 +98,10 @@ reference: $(INSTALLED)
 site: $(TRAINERS)
 	$(BIN)/sphinx-build --fail-on-warning --quiet docs build/site
 
+# An environment that exists keeps its Python: making it again with another one would mix the two.
 $(PROGRAM): pyproject.toml constraints.txt | check-python check-mac
 	@echo "installing into $(VENV): a minute or two"
-	$(PYTHON) -m venv $(VENV)
+	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	$(INSTALL) .
 	touch $(PROGRAM)
 
