@@ -171,7 +171,7 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
             done, model = session.run_local(messages.RunLocal(number), empty)
             # Average with one simulated neighbour, which has sent this peer's own message. Both
             # have the mixing weight 0.5.
-            session.mix(messages.Mix(number, 0.5, (0.5,)), bytearray(model))
+            session.mix(messages.Mix.of_whole(number, 0.5, (0.5,)), bytearray(model))
             session.evaluate(messages.Evaluate(), empty)
         session.save(messages.SaveCheckpoint(), empty)
         # Load the checkpoint into a second session on the CPU, and compare the hashes of the two

@@ -152,7 +152,7 @@ def _act_as_daemon(channel: Channel, folder: Path, algorithm: str) -> None:
     )
     ask(configure)
     for round in range(1, COUNTED_ROUND + 1):
-        ask(Mix(round, 0.5, (0.5,)), bytes(ask(RunLocal(round))))
+        ask(Mix.of_whole(round, 0.5, (0.5,)), bytes(ask(RunLocal(round))))
     ask(RunLocal(COUNTED_ROUND + 1))
 
 

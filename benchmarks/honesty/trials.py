@@ -74,7 +74,7 @@ def trial(scenario: Scenario, seed: int) -> Trial:
                 owner = _Site(job, source, folder / "own")
             sent = [site.ask(messages.RunLocal(number))[1] for site in (owner, partner)]
             for site, theirs in zip((partner, owner), sent, strict=True):
-                site.ask(messages.Mix(number, 0.5, (0.5,), senders=("other",)), theirs)
+                site.ask(messages.Mix.of_whole(number, 0.5, (0.5,), senders=("other",)), theirs)
             owner.keep_best(number, folder / "best.safetensors")
         owner.ask(messages.Export(str(folder / "last.safetensors")))
         shutil.copy(folder / "own" / RUN / FILE, folder)

@@ -44,6 +44,7 @@ from daemon.config.settings import Config
 from daemon.job.bases.directory import BaseDirectory
 from daemon.job.bases.job_base import JobBase
 from daemon.job.dispatcher import Dispatcher
+from daemon.job.exchange.line_rates import PLANNING
 from daemon.job.exchange.mixing_graph import topology_of
 from daemon.job.life import State, Status
 from daemon.job.monitors.absences import watch_absences
@@ -84,6 +85,7 @@ from daemon.storage.sent import GRADIENT
 from gossipd.messages import Message, Remedy
 from learner.job.defaults import ScriptTraits
 from learner.job.lengths import written_length
+from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 from learner.job.wires import with_wire
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -589,6 +591,8 @@ class LocalJob:
         allowed_messages = (
             exchange_of(posted.job).allowed_messages if posted.job.trains else AllowedMessages()
         )
+        if posted.job.trains and may_have_plan(posted.job):
+            allowed_messages += PLANNING
         # In an experiment (a script's series of runs), neighbours may fetch earlier models.
         if posted.job.experiment.number:
             allowed_messages += AllowedMessages(streams=(EARLIER,))

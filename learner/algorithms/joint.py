@@ -1,7 +1,7 @@
 """The rounds of `dpsgd` and `scaffold` with compressed messages, in a group where all peers
 exchange with each other and so can keep one *joint* model.
 
-`learner.exchange.planned` uses these rounds on slow networks. `learner.algorithms.scaffold`
+`learner.exchange.peer` uses these rounds on slow networks. `learner.algorithms.scaffold`
 explains the correction c, its decay λ, the *tracker* (a peer's mean gradient plus λc), and the
 *lookahead* (the move of the outer momentum). Vectors are processed in small *pieces* to save
 memory. The algorithm's `memory` is a dictionary of named tensors; `scaffold` lists its entries and
@@ -31,24 +31,20 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Protocol
 
 import torch
 from torch import Tensor
 
 from learner.algorithms.base import Algorithm, Memory
-from learner.algorithms.round import Place, Round, edit_pieces, places
+from learner.algorithms.round import GroupMean, Round
 from learner.algorithms.scaffold import (
     CAP,
     KEPT,
-    MAX_JUMP,
     OF_THE_MESSAGE,
     SHARE_ERROR,
-    TINY,
     Scaffold,
     ScaffoldRound,
-    norm_of,
     sample_of,
     without,
 )
@@ -58,6 +54,7 @@ from learner.algorithms.scaffold_evidence import (
     update_sparse_beta,
     update_sparse_gain,
 )
+from learner.job.fields import HAS_GRADIENT
 
 # The name of the joint weights z in the algorithm's memory, float32 [1, w].
 START = "start"
@@ -70,25 +67,15 @@ KEPT_WITH_CHANGES = 0.98
 OWN = ("correction", "gain", "capped", "norm")
 
 
-class GroupMean(Protocol):
-    """The weighted mean of a group's messages as they were sent. Pieces are float32 [k]."""
+class JointMean(GroupMean, Protocol):
+    """A mean that also knows the single messages."""
 
     is_of_changes: bool
     """Whether the messages are changes of the base. Otherwise they have whole models."""
-    exact: Tensor
-    """The mean of the averaged buffers, and then of the scalars."""
     gradient_count: int
     """How many of the messages that count have a tracker."""
     has_own_tracker: bool
     """Whether this peer's message has a tracker."""
-
-    def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
-        """Return one piece of the new joint weights, and the same piece of the remainder: the part
-        of this peer's weights `own` that compression has not sent.
-        """
-
-    def tracker(self, part: slice) -> Tensor:
-        """Return a piece of the mean tracker."""
 
     def own_tracker(self, part: slice) -> Tensor:
         """Return a piece of this peer's tracker."""
@@ -97,21 +84,15 @@ class GroupMean(Protocol):
 class JointRound(Round):
     """The joint rounds of `dpsgd`, for one peer."""
 
-    @property
-    def weight_count(self) -> int:
-        """How many weights are exchanged, without the averaged buffers."""
-        fragments = self.algorithm.fragments
-        return fragments.values - fragments.exact
-
     def base(self, part: slice) -> Tensor:
         """Return a piece of the base, float32 [k]. The memory must have `start`."""
         return self.algorithm.memory[START][0, part]
 
-    def apply_joint(self, mean: GroupMean, round: int) -> None:
+    def apply_joint(self, mean: JointMean, round: int) -> None:
         """Update the joint model and the own model from the group's mean of a round."""
         start = self._writable_start()
         with torch.inference_mode():
-            for place, x in self._weight_pieces(mean):
+            for place, (x,) in self._weight_pieces(mean):
                 part = place.in_message
                 joint, unsent = mean.weights(part, start[part], x)
                 # z becomes the mean. The model is z plus what this peer has not sent yet.
@@ -123,18 +104,6 @@ class JointRound(Round):
         """Return the joint weights z, float32 [w], for overwriting; zeros if there are none."""
         memory = self.algorithm.memory
         return memory[START][0] if START in memory else torch.zeros(self.weight_count)
-
-    def _weight_pieces(self, mean: GroupMean) -> Iterator[tuple[Place, Tensor]]:
-        """Yield the pieces of the weights for the caller to change, and average the buffers."""
-        algorithm = self.algorithm
-        count = self.weight_count
-        for place, x in edit_pieces(algorithm.trainer, algorithm.exchanged_ranges):
-            part = place.in_message
-            if part.start < count:
-                yield place, x[0]
-            else:
-                # The buffers follow the weights in a message, and `mean.exact` begins with them.
-                x.copy_(mean.exact[part.start - count : part.stop - count])
 
 
 class JointScaffoldRound(ScaffoldRound, JointRound):
@@ -153,7 +122,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         correction = self._history()["correction"][0, part].float()
         return correction.mul_(KEPT_WITH_CHANGES).add_(self.algorithm.memory["gradient"][0, part])
 
-    def apply_joint(self, mean: GroupMean, round: int) -> None:
+    def apply_joint(self, mean: JointMean, round: int) -> None:
         """Update the models as `JointRound` does, and also the correction and the momentum."""
         algorithm = self.algorithm
         history = self._writable_history()  # the correction, the momentum, and their factors
@@ -170,9 +139,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
             history["beta"].zero_()
         algorithm.memory = kept_memory | history | {"round": torch.tensor([[round]])}
         has_tracker = mean.has_own_tracker
-        # The last two scalars are the means of "has a tracker" (1 or 0) and of the tracker's log
-        # norm. So the first of them is the weighted fraction of the members that have a tracker.
-        tracker_share = float(mean.exact[-2])
+        tracker_share = float(mean.read(HAS_GRADIENT))
         is_used, limits = self._survey_joint(mean, tracker_share, has_tracker=has_tracker)
         corrects = is_used and has_tracker
         self._update_joint(mean, limits, share=tracker_share if corrects else 0.0)
@@ -188,7 +155,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
             algorithm.memory |= limits.memory
 
     def _survey_joint(
-        self, mean: GroupMean, share: float, *, has_tracker: bool
+        self, mean: JointMean, share: float, *, has_tracker: bool
     ) -> tuple[bool, Limits]:
         """The first pass over the vectors: average the trackers, and test the whole model.
 
@@ -199,20 +166,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         """
         memory = self.algorithm.memory
         mean_tracker = self._corrected.correction_buffers().lookahead
-
-        def mix_trackers() -> Iterator[Tensor]:
-            for place in places(self._weight_ranges):
-                piece = mean.tracker(place.in_message)[None]
-                mean_tracker[:, place.in_model] = piece
-                yield piece
-
-        # The mean tracker is used if at least two members have sent one, and if no tracker is huge.
-        # A huge tracker raises the norm of the mean far above the geometric mean of the norms.
-        # Computing the norm also fills `mean_tracker`.
-        mean_log_norm = mean.exact[-1] / (share + TINY)
-        geometric_norm = mean_log_norm.exp()
-        has_two_trackers = mean.gradient_count > 1
-        is_used = has_two_trackers and bool(norm_of(mix_trackers()) <= MAX_JUMP * geometric_norm)
+        is_used = mean.gradient_count > 1 and bool(self._store_mean_tracker(mean)[1])
         if not is_used:
             mean_tracker.zero_()
         # The tests of the whole model need only a sample of the weights. Estimate the next
@@ -231,7 +185,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         return is_used, limits
 
     @torch.inference_mode()
-    def _update_joint(self, mean: GroupMean, limits: Limits, *, share: float) -> None:
+    def _update_joint(self, mean: JointMean, limits: Limits, *, share: float) -> None:
         """The second pass: update the model, the correction and the momentum in place. `share` is
         as in `_survey_joint`, or zero if this peer uses no trackers in this round. Then the
         correction only decays, by the usual λ.
@@ -239,7 +193,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         memory: Memory = self.algorithm.memory
         mean_tracker = self._corrected.correction_buffers().lookahead[0]
         decay = KEPT_WITH_CHANGES if mean.is_of_changes else KEPT
-        for place, x in self._weight_pieces(mean):
+        for place, (x,) in self._weight_pieces(mean):
             part = place.in_message
             # 1. The model becomes the new joint weights, plus what this peer has not sent yet.
             joint, unsent = mean.weights(part, self.base(part), x)

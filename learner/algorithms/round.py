@@ -14,17 +14,47 @@ tensor, or an object that computes any *piece* (a short slice) on demand, which 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
 from torch import Tensor
 
-from learner.aggregation.pieces import Vector, dense, pieces, shifted, write
+from learner.aggregation.pieces import Vector, dense, pieces, read, shifted, write
 from learner.algorithms.base import Algorithm, is_built_in
+from learner.job.fields import Field
 from learner.job.sizes import weighs_records
 from learner.model.fragments import Ranges
+from learner.model.part import BUFFERS
 from learner.training.local_training import LocalTraining, RunsAhead
+
+SCALAR = slice(0, 1)  # the only piece of a field with one value
+
+
+class GroupMean(Protocol):
+    """The weighted mean of a round's messages, whatever their form."""
+
+    def read(self, field: Field, part: slice = SCALAR) -> Tensor:
+        """Return a piece of a field other than the weights, float32 [n, k]."""
+
+    def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
+        """Return a piece of the mean weights, and what compression has not sent of this peer's
+        weights `own`. Compressed changes refer to `base`."""
+
+
+class MeanOfWhole:
+    """The `GroupMean` in a mixed message, [n, m] or [m]."""
+
+    def __init__(self, mixed: Vector, spans: Mapping[Field, slice]) -> None:
+        self._mixed = mixed
+        self._spans = spans
+
+    def read(self, field: Field, part: slice = SCALAR) -> Tensor:
+        values = read(self._mixed, shifted(part, self._spans[field].start))
+        return values if values.dim() == 2 else values[None]
+
+    def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
+        return read(self._mixed, part), own.new_zeros(())
 
 
 @runtime_checkable
@@ -41,6 +71,12 @@ class Round:
 
     def __init__(self, algorithm: Algorithm) -> None:
         self.algorithm = algorithm
+
+    @property
+    def weight_count(self) -> int:
+        """How many weights are exchanged, without the averaged buffers."""
+        fragments = self.algorithm.fragments
+        return fragments.values - fragments.exact
 
     def snapshot(self, round: int, *, copy: bool = True, span: int = 1) -> Vector:
         """Take the local steps of a round, and return the messages [n, m]. They are valid until
@@ -96,6 +132,17 @@ class Round:
             algorithm.trainer.put(self._whole(sent))
 
         return undo
+
+    def _weight_pieces(self, mean: GroupMean) -> Iterator[tuple[Place, Tensor]]:
+        """Yield the pieces of the weights for the caller to change, and average the buffers."""
+        algorithm = self.algorithm
+        count = self.weight_count
+        for place, x in edit_pieces(algorithm.trainer, algorithm.exchanged_ranges):
+            part = place.in_message
+            if part.start < count:
+                yield place, x
+            else:
+                x.copy_(mean.read(BUFFERS, shifted(part, -count)))
 
     def _take_steps_ahead(self, steps: int) -> None:
         if isinstance(self.algorithm, OwnStepsAhead):

@@ -46,9 +46,9 @@ import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
-from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read, shifted
+from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read
 from learner.algorithms.base import Algorithm, Memory, is_built_in
-from learner.algorithms.round import Round, edit_pieces, places
+from learner.algorithms.round import GroupMean, MeanOfWhole, Round, edit_pieces, places
 from learner.algorithms.scaffold_evidence import (
     RISE,
     Limits,
@@ -57,7 +57,7 @@ from learner.algorithms.scaffold_evidence import (
     update_gain,
 )
 from learner.job import settings as job
-from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, TRAINED_MODEL, Field, exact
+from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, TRAINED_MODEL, exact
 from learner.model.fragments import take_to_cpu
 from learner.model.part import Part
 from learner.training.local_training import Correction, CorrectsGradients, LocalTraining
@@ -201,8 +201,7 @@ class ScaffoldRound(Round):
         self._corrected: CorrectsGradients = algorithm.trainer
         self._in_place = in_place
         message = algorithm.part(1)
-        # The index at which each field begins in a message. All rounds have the same layout.
-        self._starts = {field.name: span.start for field, span in message.spans()}
+        self._spans = dict(message.spans())  # the same in all rounds
         self._weight_count = message.lead  # w, the number of exchanged weights
         # Where the exchanged values are in a model: first the weights, then the averaged buffers
         # (such as BatchNorm's statistics). `_weight_ranges` leaves the buffers out.
@@ -324,9 +323,10 @@ class ScaffoldRound(Round):
         memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
         is_incomplete = False
         if "gradient" in algorithm.memory:
-            trackers, limits = self._survey(mixed)
+            mean = MeanOfWhole(mixed, self._spans)
+            trackers, limits = self._survey(mean)
             history = self._writable_history()
-            self._update(history, mixed, trackers, limits)
+            self._update(history, mean, trackers, limits)
             memory |= history | limits.memory
             # If this peer and all partners have sent a tracker, `share` is 1. So this is true if
             # this peer has sent a tracker, and some partner has not.
@@ -341,30 +341,36 @@ class ScaffoldRound(Round):
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
         algorithm.memory = memory
 
-    def _survey(self, mixed: Vector) -> tuple[Trackers, Limits]:
-        """The first pass over the mixed message: read the mean tracker Wt, decide whether to use
-        it, and run the tests of the whole model (`judge_model`). These give the `Limits`: a factor
-        for all gains, and the largest beta.
-        """
-        memory = self.algorithm.memory
+    def _store_mean_tracker(self, mean: GroupMean) -> tuple[Tensor, Tensor]:
+        """Return the mean tracker Wt, and for each peer whether no tracker in it is huge."""
         # To save memory, Wt is stored in the lookahead's buffer. That is safe, because no step
         # reads the lookahead before the next `snapshot` has written it again.
         mean_tracker = self._corrected.correction_buffers().lookahead
 
         def mix_trackers() -> Iterator[Tensor]:
             for place in places(self._weight_ranges):
-                piece = self._read(mixed, MEAN_GRADIENT, place.in_message)
+                piece = mean.read(MEAN_GRADIENT, place.in_message)
                 mean_tracker[:, place.in_model] = piece
                 yield piece
 
         # This fills `mean_tracker` and computes its norm, in one pass.
         norm = norm_of(mix_trackers())
-        tracker_share = self._read(mixed, HAS_GRADIENT, slice(0, 1))
+        tracker_share = mean.read(HAS_GRADIENT)
         # Detect a partner with a huge tracker. Such a tracker raises the norm of the mean, but
         # hardly raises the geometric mean of the norms. That mean is exp(mean of the logarithms),
         # taken over the peers that have a tracker.
-        geometric_norm = (self._read(mixed, LOG_NORM, slice(0, 1)) / (tracker_share + TINY)).exp()
-        is_sound = memory["has_tracker"].cpu() * (norm <= MAX_JUMP * geometric_norm)
+        geometric_norm = (mean.read(LOG_NORM) / (tracker_share + TINY)).exp()
+        return mean_tracker, norm <= MAX_JUMP * geometric_norm
+
+    def _survey(self, mean: GroupMean) -> tuple[Trackers, Limits]:
+        """The first pass over the mixed message: read the mean tracker Wt, decide whether to use
+        it, and run the tests of the whole model (`judge_model`). These give the `Limits`: a factor
+        for all gains, and the largest beta.
+        """
+        memory = self.algorithm.memory
+        mean_tracker, is_plausible = self._store_mean_tracker(mean)
+        tracker_share = mean.read(HAS_GRADIENT)
+        is_sound = memory["has_tracker"].cpu() * is_plausible
 
         # The remaining tests use only a sample of the weights. The correction would change by Σ_j
         # W_ij (t_j − t_i) = Wt − share·t, where t = d + λc. If that is no more than a rounding
@@ -390,8 +396,8 @@ class ScaffoldRound(Round):
         return Trackers(mean_tracker, tracker_share, is_used), limits
 
     @torch.inference_mode()
-    def _update(self, history: Memory, mixed: Vector, trackers: Trackers, limits: Limits) -> None:
-        """The second pass: change the model and the `history` in place. The vector `mixed`
+    def _update(self, history: Memory, mean: GroupMean, trackers: Trackers, limits: Limits) -> None:
+        """The second pass: change the model and the `history` in place. The `mean`
         reads this peer's model, so each piece is read before it is written."""
         start = self.algorithm.memory["start"].cpu()
         gradients = self.algorithm.memory["gradient"].cpu()
@@ -399,12 +405,9 @@ class ScaffoldRound(Round):
         # gradient_factor·d + correction_factor·c. If Wt is not used, only c ← λc remains.
         gradient_factor = -trackers.share * trackers.is_used
         correction_factor = KEPT * (1 + gradient_factor)
-        for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
+        for place, x in self._weight_pieces(mean):
             part = place.in_message
-            mixed_x = read(mixed, part)
-            if part.start >= self._weight_count:  # averaged buffers
-                x.copy_(mixed_x)
-                continue
+            mixed_x, _ = mean.weights(part, start[:, part], x)
             stored = {name: history[name][:, part] for name in HISTORY}
             correction, gain, momentum, beta = (piece.to(x.dtype) for piece in stored.values())
             mean_gradient = trackers.mean[:, place.in_model].to(x.dtype)
@@ -466,11 +469,6 @@ class ScaffoldRound(Round):
         return undo
 
     # The tensors.
-
-    def _read(self, messages: Vector, field: Field, part: slice) -> Tensor:
-        """Return a piece of one field, [n, k]."""
-        values = read(messages, shifted(part, self._starts[field.name]))
-        return values if values.dim() == 2 else values[None]
 
     def _put_model(self, messages: Vector) -> None:
         for place, x in edit_pieces(self.algorithm.trainer, self._ranges):

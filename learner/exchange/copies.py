@@ -25,27 +25,33 @@ from dataclasses import replace
 import torch
 from torch import Tensor
 
-from learner.aggregation.pieces import dense
+from learner.aggregation.pieces import Vector, dense, first_row
+from learner.algorithms.base import Algorithm
 from learner.errors import LearnerError
-from learner.exchange.mixing import Mixture
+from learner.exchange.interface import Arrival, Average
+from learner.exchange.mixing import Difference, Mixer, Sent, with_step
 from learner.exchange.top_k import NO_PLACES, Copy, TopK
 from learner.exchange.wire_format import split
 from learner.protocol.channel import Buffer, Received
-from learner.protocol.messages import Meet, Mix
+from learner.protocol.messages import Meet, Mix, RunLocal
 
 
 class Copies:
     """The copies of one peer, of m values each."""
 
-    def __init__(
-        self, values: int, *, exact: int, fraction: float, wire: str, start: Tensor | None = None
-    ) -> None:
-        """`values` is m. For `exact`, `fraction` and `wire`, see `TopK`. `start` is the initial
-        model as a message, float32 [m], with which all copies begin; None if they begin with a
-        peer's first message.
-        """
-        self._values = values
-        self._top_k = TopK(values, exact=exact, fraction=fraction, wire=wire)
+    needs_copy_of_model = True
+
+    def __init__(self, algorithm: Algorithm) -> None:
+        gossip = algorithm.settings.gossip
+        layout = algorithm.part(1)
+        self._values = layout.values
+        self._top_k = TopK(
+            layout.values, exact=layout.exact, fraction=gossip.sent_fraction, wire=gossip.wire
+        )
+        self._mixer = Mixer(algorithm, layout.values)
+        self.message_bytes = self._top_k.changes_bytes
+        # The message with which all copies begin, float32 [m]; None for each peer's first one.
+        start = algorithm.as_message()[0] if gossip.wire == "sparse" else None
         self._start = start
         # This peer's own public copy. It is None until the first message of a model, which is sent
         # whole.
@@ -56,11 +62,6 @@ class Copies:
         self._theirs: dict[str, tuple[int, Copy]] = {}
 
     @property
-    def changes_bytes(self) -> int:
-        """The size of a round's message."""
-        return self._top_k.changes_bytes
-
-    @property
     def start_digest(self) -> str:
         """A hash of the model at which the copies begin, or '' if there is none."""
         return "" if self._start is None else _digest(self._start)
@@ -69,17 +70,16 @@ class Copies:
         """Drop the own copy, so that the next message is sent whole."""
         self._own = None
 
-    def send(self, message: Tensor, round: int) -> tuple[memoryview, Tensor]:
+    def encode(self, message: Vector, command: RunLocal) -> Sent:
         """Encode this peer's message of a round, float32 [1, m], and update its public copy.
 
-        Returns the bytes to send, and the updated copy, float32 [1, m]. The bytes are the changes,
-        or the whole copy for the first message of a model.
+        The bytes are the changes, or the whole copy for the first message of a model.
         """
         is_first = self._own is None
-        self._sent, self._own = self._top_k.send(message[0], self._own)
-        self._sent_round = round
+        self._sent, self._own = self._top_k.send(dense(message, self._values)[0], self._own)
+        self._sent_round = command.round
         words = self._top_k.encode(self._own, self._sent) if is_first else self._sent
-        return words.numpy().data.cast("B"), self._own.values[None]
+        return Sent(first_row(message), self._own.values, words.numpy().data.cast("B"))
 
     def own(self) -> tuple[int, Tensor]:
         """The round of the last message, and this peer's whole copy after it, int32 [words]. Raises
@@ -88,37 +88,30 @@ class Copies:
             raise LearnerError("job", "no message of this model has been sent yet")
         return self._sent_round, self._top_k.encode(self._own, self._sent)
 
-    def receive(self, command: Mix, payload: Received) -> list[Tensor]:
-        """Update the senders' copies from the payload, and return them, float32 [m] each."""
-        if len(command.sizes) != len(command.senders):
-            raise LearnerError("job", f"{command.sizes} are not the sizes of {command.senders}")
-        parts = split(payload, command.sizes)
-        for peer, part in zip(command.senders, map(_words, parts), strict=True):
-            # The size tells a whole copy from changes.
-            if part.nbytes == self._top_k.copy_bytes:
-                is_valid = self._hold(peer, command.round, part)
-            else:
-                is_valid = self._add(peer, command.round, part)
-            if not is_valid:
-                invalid = Copy(torch.full((self._values,), math.nan), NO_PLACES)
-                self._theirs[peer] = command.round, invalid
-        # Keep only the copies of the senders, and of the other neighbours that the daemon names.
-        wanted = {*command.copies, *command.senders}
-        self._theirs = {peer: held for peer, held in self._theirs.items() if peer in wanted}
-        return [self._theirs[peer][1].values for peer in command.senders]
-
-    def mix(self, mean: Mixture, senders: Sequence[str]) -> Mixture:
-        """Compute this peer's mixed copy from the weighted mean of the copies. Delete the copies
-        that the mean has rejected as not finite.
-        """
+    def mean(self, command: Mix, sent: Sent, others: Sequence[Arrival]) -> Average[Vector]:
+        """Update the senders' copies, and mix them with this peer's copy."""
         assert self._own is not None
-        assert mean.weights is not None  # `job.combinations` allows no rule without weights here
-        for row in mean.rejected:
-            del self._theirs[senders[row]]
-        weights = zip(senders, mean.weights, strict=True)
-        neighbours = [(weight, self._theirs[peer][1]) for peer, weight in weights if weight]
-        values = dense(mean.vector, self._values)
-        return replace(mean, vector=self._top_k.mix(values, self._own, neighbours))
+        received = {}
+        for other in others:
+            # The size tells a whole copy from changes.
+            take = self._hold if len(other.payload) == self._top_k.copy_bytes else self._add
+            if take(other.sender, command.round, _words(other.payload)):
+                received[other.sender] = self._theirs[other.sender][1].values
+            else:
+                received[other.sender] = torch.full((self._values,), math.nan)
+        average = self._mixer.average(command, self._own.values, received)
+        assert average.weights is not None  # `job.combinations` allows no rule without weights here
+        # Keep only the copies of the accepted senders, and of the neighbours that the daemon names.
+        wanted = {*command.copies, *received}.difference(average.rejected)
+        self._theirs = {peer: held for peer, held in self._theirs.items() if peer in wanted}
+
+        neighbours = [
+            (weight, self._theirs[peer][1]) for peer, weight in average.weights.items() if weight
+        ]
+        mixed = self._top_k.mix(dense(average.mean, self._values), self._own, neighbours)
+        unsent = Difference(sent.message, self._own.values, ())
+        average = replace(average, mean=with_step(mixed, unsent))
+        return self._mixer.with_distance(average, self._own.values, received)
 
     def meet(self, command: Meet, payload: Received) -> Tensor:
         """Decode two whole copies, this peer's and a neighbour's, as float32 [2, m]. Keep the
@@ -143,7 +136,7 @@ class Copies:
         rounds, of which `round` is the last. Return False if they do not fit the copy that this
         peer has, or are invalid.
         """
-        changes = part.view(-1, self.changes_bytes // 4)
+        changes = part.view(-1, self.message_bytes // 4)
         # If these are the changes of all rounds from 1 on, the copy can be built from the initial
         # model.
         if self._start is not None and len(changes) == round:

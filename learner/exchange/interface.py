@@ -12,20 +12,45 @@ which training state is stored (`state`). So no command has to know which data m
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Generic, Protocol, TypeVar
 
 from learner.aggregation.pieces import Vector
-from learner.exchange.copies import Copies
-from learner.protocol.channel import Received
+from learner.job.forms import Form
+from learner.protocol.channel import Buffer, Received
 from learner.protocol.messages import Meet, Message, Mix, Reply, RunLocal
 from learner.protocol.sums import SumCommand
 from learner.training.local_training import State
 
 Answer = tuple[Reply, memoryview]  # a reply to the daemon, and its binary payload
 NO_PAYLOAD = memoryview(b"")
+Mean = TypeVar("Mean", covariant=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Arrival:
+    """A `Contribution` with its bytes."""
+
+    sender: str
+    weight: float
+    form: Form
+    payload: Buffer
+    own_earlier: Buffer = NO_PAYLOAD  # with `MinusOwnEarlier`
+
+
+@dataclass(frozen=True, slots=True)
+class Average(Generic[Mean]):
+    """The mean of a round's messages, before the algorithm has applied it."""
+
+    mean: Mean
+    # The final weight of each sender; None for a robust rule that works coordinate by coordinate.
+    weights: Mapping[str, float] | None
+    rejected: tuple[str, ...]  # the senders of invalid messages
+    distance: float | None  # how far the models are apart, relative to their norm
+    # Returns a sender's model for `influence`, after the mean was applied; None if it has no share.
+    model_of: Callable[[str], Vector | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,19 +66,14 @@ class Completed:
     """The result of a round's mixing."""
 
     distance: float | None = None  # how far the models were apart, relative to their norm
-    weights: tuple[float, ...] | None = None  # the final weight of each received message
-    rejected: tuple[int, ...] = ()  # the indices of messages with NaN or infinity
+    weights: Mapping[str, float] | None = None  # the final weight of each sender
+    rejected: tuple[str, ...] = ()  # the senders of invalid messages
     judged: Share | None = None  # the contribution of the sender that `Mix.judged` names
     payload: memoryview = NO_PAYLOAD  # in an async job, this peer's next message
 
 
 class Exchange(Protocol):
     """The exchanges of one peer. Its methods raise LearnerError."""
-
-    copies: Copies | None
-    """With top-k compression: this peer's and its neighbours' messages as the receivers know them.
-    None in other jobs.
-    """
 
     @property
     def message_bytes(self) -> int:
@@ -64,7 +84,7 @@ class Exchange(Protocol):
     def forget(self) -> None:
         """Drop the round's message, because the round is complete or begins anew."""
 
-    def begin_round(self) -> Callable[[], None]:
+    def begin_round(self, command: RunLocal) -> Callable[[], None]:
         """Prepare for the local steps. Return a function to call if they fail."""
 
     def snapshot(self, round: int) -> Vector:

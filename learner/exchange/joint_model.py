@@ -1,5 +1,5 @@
 """Averages compressed messages in a group where all peers exchange with each other, and so can keep
-one *joint* model. `learner.exchange.planned` calls this module on slow networks, and
+one *joint* model. `learner.exchange.peer` calls this module on slow networks, and
 `learner.algorithms.joint` has the formulas. A *whole* message is an uncompressed one.
 
 The *base* is the point that all members compute from the joint model. If all have the same base,
@@ -19,7 +19,8 @@ Rules kept here:
 from __future__ import annotations
 
 import zlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import cached_property
 
 import numpy
 import torch
@@ -28,8 +29,9 @@ from torch import Tensor
 from learner.aggregation.mean import consensus_distance
 from learner.aggregation.pieces import Computed, Vector, pieces
 from learner.algorithms.base import Algorithm
-from learner.algorithms.joint import START, GroupMean, joint_round_of
-from learner.exchange.interface import Completed, Share
+from learner.algorithms.joint import START, JointMean, joint_round_of
+from learner.algorithms.scaffold import without
+from learner.exchange.interface import Arrival, Average
 from learner.exchange.planned_messages import (
     Mean,
     Message,
@@ -37,9 +39,10 @@ from learner.exchange.planned_messages import (
     weighted_mean,
     weighted_sum,
 )
-from learner.exchange.sparse_code import Decoded, SparseCode
+from learner.exchange.sparse_code import Decoded
+from learner.job.forms import ChangesOfJoint
 from learner.model.fragments import take, take_to_cpu
-from learner.protocol.channel import Buffer
+from learner.protocol.rounds import Encode
 
 
 class JointModel:
@@ -47,39 +50,58 @@ class JointModel:
 
     def __init__(self, algorithm: Algorithm) -> None:
         self.round = joint_round_of(algorithm)  # does the arithmetic; not a round number
-        self.code = MessageCode(self.round)  # encodes and decodes messages
         self._algorithm = algorithm
         self._count = self.round.weight_count  # the number of exchanged weights
         # The cached digest, and the joint weights for which it was computed.
         self._digest = ""
         self._digested: Tensor | None = None
+        self._has_start = False  # whether this object has put START into the algorithm's memory
+        self.on_model_replaced()
 
-    def keep_start(self) -> None:
-        """Before a round's steps: if there is no joint model, make this peer's model the joint one.
-        The joint weights are the entry START of the algorithm's memory.
-        """
+    @cached_property
+    def code(self) -> MessageCode:
+        """Encodes and decodes the messages."""
+        return MessageCode(self.round)
+
+    def on_model_replaced(self) -> None:
+        """A new model, like the initial one, may be the same at all members."""
+        self._is_model_new = True
+        self._may_be_shared = False  # their digests show whether the members have a joint model
+
+    def before_steps(self, *, is_planned: bool) -> None:
+        """Offer a new model as the joint one, unless a checkpoint has brought a joint model."""
         algorithm = self._algorithm
-        if START not in algorithm.memory:
-            start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._count]
-            algorithm.memory = algorithm.memory | {START: start}
+        if is_planned and self._is_model_new:
+            self._has_start = True
+            self._may_be_shared = True
+            if START not in algorithm.memory:
+                start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._count]
+                algorithm.memory = algorithm.memory | {START: start}
+        self._is_model_new = False
 
-    def drop_start(self) -> None:
+    def drop(self) -> None:
         """Drop the joint model, because the model has changed outside the joint rounds."""
-        memory = self._algorithm.memory
-        self._algorithm.memory = {name: memory[name] for name in memory if name != START}
+        if self._has_start:
+            self._algorithm.memory = without(self._algorithm.memory, START)
+        self._has_start = False
+        self._may_be_shared = False
         self._digested = None
 
-    def take_in(self, mean: GroupMean, round: int) -> None:
+    def take_in(self, mean: JointMean, round: int) -> None:
         """Complete a round: update the joint model and this peer's model from the group's mean."""
         self.round.apply_joint(mean, round)
         self._digested = None
+        self._has_start = True
+        self._may_be_shared = isinstance(mean, _JointMean)
+        if isinstance(mean, _JointMean) and mean.is_last:
+            self.drop()
 
     @property
     def digest(self) -> str:
         """A checksum of the base, or '' if there is no joint model. It does not protect against a
         Byzantine member.
         """
-        if (start := self._algorithm.memory.get(START)) is None:
+        if not self._may_be_shared or (start := self._algorithm.memory.get(START)) is None:
             return ""
         # The cache is valid while the memory has the same tensor. `take_in` changes that tensor in
         # place, and so clears the cache itself.
@@ -91,37 +113,26 @@ class JointModel:
             self._digested = start
         return self._digest
 
-    def encode(self, message: Vector, bits: float, *, is_last: bool = False) -> bytes:
-        """Encode the changes of one peer's message, with about `bits` bits for each weight."""
-        return self.code.encode(message, self.round.base, bits, is_last=is_last)
+    def encode(self, message: Vector, command: Encode) -> bytes | None:
+        """Encode a message's changes. Return None unless the command names this joint model."""
+        if command.form != ChangesOfJoint(self.digest):
+            return None
+        return self.code.encode(message, self.round.base, command.bits, is_last=command.is_last)
 
-    def apply(
-        self,
-        payloads: Sequence[Buffer],
-        weights: Sequence[float],
-        *,
-        round: int,
-        own: int,
-        are_changes: bool,
-        judged: int | None = None,
-    ) -> Completed:
-        """Apply the weighted mean of all members' messages.
-
-        Every member passes the `payloads` in the same order. `own` is the index of this peer's
-        message. `judged` is the index of the message whose effect will be measured, if any. The
-        result's `weights` and `rejected` cover all messages, including this peer's.
-        """
-        messages = [self.code.read(payload, are_changes=are_changes) for payload in payloads]
-        mean = _JointMean(messages, weights, own=own, code=self.code.sparse)
-        models = [self._model_of(message) for message in messages if message is not None]
-        distance = consensus_distance(models, self._count)
-        self.take_in(mean, round)
-        if mean.is_last:  # no joint model is needed any more
-            self.drop_start()
-        share = None
-        if judged is not None and (message := messages[judged]) is not None:
-            share = Share(self._beside_own_model(message, mean), mean.shares[judged])
-        return Completed(distance, mean.shares, mean.rejected, share)
+    def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
+        """Describe the weighted mean of all members' messages, in the order of their ids."""
+        arrivals = sorted([own, *others], key=lambda arrival: arrival.sender)
+        messages = {arrival.sender: self.code.read(arrival) for arrival in arrivals}
+        weights = {arrival.sender: arrival.weight for arrival in arrivals}
+        mean = _JointMean(messages, weights, me=own.sender, code=self.code)
+        models = [self._model_of(message) for message in mean.valid.values()]
+        return Average(
+            mean,
+            mean.shares_of_others,
+            mean.rejected,
+            consensus_distance(models, self._count),
+            lambda sender: self._beside_own_model(mean.valid[sender], mean),
+        )
 
     def _model_of(self, message: Message) -> Vector:
         """Return the sender's weights as the message shows them: the base plus the changes, or the
@@ -147,7 +158,7 @@ class JointModel:
 
 
 class _JointMean(Mean):
-    """The `GroupMean` of messages that are all whole, or all changes of one base.
+    """The `JointMean` of messages that are all whole, or all changes of one base.
 
     From `Mean`, it has this peer's message `own`, each message's normalised mixing weight in
     `shares`, and the pairs (share, message) that count in `terms`. A message's `weights` are a
@@ -156,17 +167,16 @@ class _JointMean(Mean):
 
     def __init__(
         self,
-        messages: Sequence[Message | None],
-        weights: Sequence[float],
+        messages: Mapping[str, Message | None],
+        weights: Mapping[str, float],
         *,
-        own: int,
-        code: SparseCode,
+        me: str,
+        code: MessageCode,
     ) -> None:
-        super().__init__(messages, weights, own=own)
+        super().__init__(messages, weights, me=me, code=code)
         self.is_of_changes = isinstance(self.own.weights, Decoded)
         # Only the run's last changes have *bounds*: each tensor's smallest and largest value.
         self.is_last = self.own.bounds is not None
-        self._code = code
         all_bounds = [term.bounds for _, term in self.terms if term.bounds is not None]
         # If all counted messages have bounds, keep for each tensor the smallest minimum and the
         # largest maximum.
@@ -190,7 +200,7 @@ class _JointMean(Mean):
             is_nonzero = torch.stack([base + change for _, change in changes]).any(0)
             joint.mul_(is_nonzero)
         if self._bounds is not None:
-            joint.clamp_(*(self._code.spread(bound, part) for bound in self._bounds))
+            joint.clamp_(*(self._code.sparse.spread(bound, part) for bound in self._bounds))
         # After the last message, or if this peer's message does not count, the peer takes the joint
         # weights as they are.
         if self.is_last or not self.is_own_counted:

@@ -29,7 +29,7 @@ from learner.exchange.wire_format import inbox_view
 from learner.job.merging import merging_job
 from learner.job.settings import Job
 from learner.protocol.channel import Received
-from learner.protocol.messages import Merge, Merged, MergeOffered, Mix, OfferMerge
+from learner.protocol.messages import Merge, Merged, MergeOffered, Mix, OfferMerge, RunLocal
 from learner.protocol.shared_memory import Pool
 from learner.training.local_training import LocalTraining
 
@@ -62,9 +62,7 @@ class Merging:
         averaging_job = merging_job(job)
         self._can_be_identical = averaging_job.gossip.wire == "fp32" and not job.robust.active
         self._algorithm = Averaging(trainer, averaging_job)
-        self._exchange = GossipExchange(
-            averaging_job, self._algorithm, part=part, pool=pool, attacker=attacker
-        )
+        self._exchange = GossipExchange(self._algorithm, part=part, pool=pool, attacker=attacker)
 
     @property
     def message_bytes(self) -> int:
@@ -89,7 +87,9 @@ class Merging:
         '' if rounding or a robust rule keeps the models from becoming equal bit for bit.
         """
         message = dense(self._exchange.snapshot(command.step), self._algorithm.message_values)
-        payload = self._exchange.send(message, command.step, command.lie_to)
+        payload = self._exchange.hand_over(
+            message, RunLocal(command.step, lie_to=command.lie_to), 0
+        )
         digest = ""
         if self._can_be_identical:
             digest = hashlib.sha256(payload[: self.message_bytes]).hexdigest()[:32]
@@ -104,9 +104,11 @@ class Merging:
             return Merged(distance=None, rejected=())
         if command.takes:  # the only sender's model replaces this peer's, bit for bit
             return self._take(inbox_view(payload, 1, self.message_bytes // 4))
-        mix = Mix(command.step, command.own_weight, command.weights, senders=command.senders)
+        mix = Mix.of_whole(
+            command.step, command.own_weight, command.weights, senders=command.senders
+        )
         mixed = self._exchange.apply(mix, payload)
-        return Merged(mixed.distance, mixed.rejected)
+        return Merged(mixed.distance, tuple(map(command.senders.index, mixed.rejected)))
 
     def _take(self, model: Tensor) -> Merged:
         """Replace the model by float32 [1, m], unless that is not finite."""

@@ -17,18 +17,39 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import compress
 
 import torch
 from torch import Tensor
 
+from learner.aggregation.mean import check_weights, consensus_distance
 from learner.aggregation.pieces import Vector, WeightedSum, dense, stacked
 from learner.aggregation.rules import rule_of
 from learner.algorithms.base import Algorithm
 from learner.exchange.codecs import is_finite
+from learner.exchange.interface import NO_PAYLOAD, Average
 from learner.model.fragments import Ranges, replaced, take
+from learner.protocol.rounds import Mix
+
+
+@dataclass(frozen=True, slots=True)
+class Sent:
+    """This peer's message in the current round."""
+
+    message: Vector  # float32 [m]
+    seen: Vector | None = None  # the message as its receivers decode it; None if that is exact
+    payload: memoryview = NO_PAYLOAD
+
+    @property
+    def lasting(self) -> Vector:
+        """The message in a form that stays the same when `apply` changes the model.
+
+        A message that is not a tensor is computed lazily from the model, and so would change with
+        it. In that case this is `seen`, which is read from the encoded bytes.
+        """
+        return self.message if self.seen is None or isinstance(self.message, Tensor) else self.seen
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,21 +141,54 @@ class Mixer:
         used = iter(weights)
         return Mixture(mixed, tuple(next(used) if is_kept else 0.0 for is_kept in finite), rejected)
 
+    def average(
+        self,
+        command: Mix,
+        own: Vector,
+        received: Mapping[str, Vector],
+        *,
+        seen: Vector | None = None,
+    ) -> Average[Vector]:
+        """Do `mix` for these senders, with their weights in `command`. Raises LearnerError."""
+        given = {other.sender: other.weight for other in command.others}
+        row = [given[sender] for sender in received]
+        check_weights(command.own.weight, row, push=self._algorithm.traits.pushes)
+        mixture = self.mix(
+            own,
+            list(received.values()),
+            own_weight=command.own.weight,
+            weights=row,
+            round=command.round,
+            seen=seen,
+        )
+        weights = (
+            None if mixture.weights is None else dict(zip(received, mixture.weights, strict=True))
+        )
+        rejected = tuple(list(received)[index] for index in mixture.rejected)
+        return Average(mixture.vector, weights, rejected, None, received.get)
 
-def with_step(mixture: Mixture, step: Vector, weight: float = 1.0) -> Mixture:
-    """Add `weight` times `step` to a mixture, in addition to the weights that sum to 1."""
-    return replace(mixture, vector=WeightedSum([(1.0, mixture.vector), (weight, step)]))
+    def with_distance(
+        self, average: Average[Vector], own: Vector, received: Mapping[str, Vector]
+    ) -> Average[Vector]:
+        """Add the consensus distance of the models in the accepted messages."""
+        senders = [sender for sender in received if sender not in average.rejected]
+        # A model to which the robust rule gave no weight may be forged.
+        if self._rule is not None and average.weights is not None:
+            senders = [sender for sender in senders if average.weights[sender] > 0]
+        messages = [own, *(received[sender] for sender in senders)]
+        algorithm = self._algorithm
+        layout = algorithm.part(1)
+        # These messages begin with the model, or with the part of it that is sent: `lead` values.
+        if algorithm.only_averages or not layout.is_whole:
+            return replace(average, distance=consensus_distance(messages, layout.lead))
+        # From any other message, the algorithm must compute the model.
+        models = [algorithm.models(message[slice(0, layout.size)][None])[0] for message in messages]
+        return replace(average, distance=consensus_distance(models, len(models[0])))
 
 
-def with_sender(mixture: Mixture, step: Vector, weight: float, size: int) -> Mixture:
-    """Add the difference to an idle sender, a neighbour that is not training
-    (`daemon.job.exchange.idle_peers`). If the difference is not finite, record it as rejected.
-    """
-    assert mixture.weights is not None  # robust rules ignore whether peers are idle
-    if not is_finite(step, size):
-        rejected = (*mixture.rejected, len(mixture.weights))
-        return Mixture(mixture.vector, (*mixture.weights, 0.0), rejected)
-    return replace(with_step(mixture, step, weight), weights=(*mixture.weights, weight))
+def with_step(mixed: Vector, step: Vector, weight: float = 1.0) -> Vector:
+    """Add `weight` times `step` to a mean, in addition to the weights that sum to 1."""
+    return WeightedSum([(1.0, mixed), (weight, step)])
 
 
 def offered(own: Tensor, mixed: Tensor, not_additive: Ranges) -> Tensor:

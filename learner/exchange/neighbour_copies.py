@@ -1,6 +1,6 @@
 """Compressed gossip for slow networks in which each peer averages only with its neighbours.
 
-`learner.exchange.planned` calls this module when the peers do not all exchange with each other, and
+`learner.exchange.peer` calls this module when the peers do not all exchange with each other, and
 so cannot keep one *joint model*. The *base* of a joint model is the weights from which changes are
 measured. A *whole* message is an uncompressed one.
 
@@ -22,7 +22,7 @@ Rules kept here:
 from __future__ import annotations
 
 import zlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 import torch
@@ -30,21 +30,12 @@ from torch import Tensor
 
 from learner.aggregation.mean import consensus_distance
 from learner.aggregation.pieces import Computed, Vector, pieces
-from learner.exchange.interface import Completed, Share
+from learner.algorithms.joint import JointMean
+from learner.exchange.interface import Arrival, Average
 from learner.exchange.joint_model import JointModel
-from learner.exchange.planned_messages import Mean, Message, weighted_mean
-from learner.protocol.channel import Buffer
-from learner.protocol.rounds import OWN_COPY
-
-
-@dataclass(frozen=True, slots=True)
-class Sent:
-    """One peer's message in a round."""
-
-    sender: str
-    payload: Buffer  # compressed changes, or the whole message
-    base: str  # the name of the copy to which the changes refer; '' for a whole message
-    weight: float  # its weight in the average
+from learner.exchange.planned_messages import Mean, Message, MessageCode, weighted_mean
+from learner.job.forms import ChangesOfCopy, Form
+from learner.protocol.rounds import Encode
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,96 +45,77 @@ class _Copy:
 
 
 class NeighbourCopies:
-    """One peer's copies. In its methods, `joint_base` is the digest of the joint model's base, or
-    '' if there is no such model."""
+    """One peer's copies, including that of its own weights."""
 
     def __init__(self, joint: JointModel) -> None:
         self._joint = joint  # runs the rest of a round, also without a joint model
-        self._code = joint.code
         self._count = joint.round.weight_count  # k, the number of exchanged weights
-        self._copies: dict[str, _Copy] = {}  # by sender; this peer is OWN_COPY
+        self._copies: dict[str, _Copy] = {}  # by sender
 
     @property
     def names(self) -> dict[str, str]:
-        """The name of each sender's copy. This peer is OWN_COPY."""
+        """The name of each sender's copy."""
         return {sender: copy.name for sender, copy in self._copies.items()}
 
     def clear(self) -> None:
         """Free the copies."""
         self._copies = {}
 
-    def encode(self, message: Vector, bits: float, *, base: str, joint_base: str) -> bytes | None:
-        """Encode a message as changes of this peer's copy, with about `bits` bits for each weight.
-        Return None if this peer has no copy with the name `base`.
-        """
-        copy = self._find(OWN_COPY, base, joint_base)
-        if copy is None:
+    def encode(self, message: Vector, command: Encode) -> bytes | None:
+        """Encode a message's changes. Return None unless the command names this peer's copy."""
+        if (copy := self._find(command.sender, _name_in(command.form))) is None:
             return None
-        self._copies[OWN_COPY] = copy
-        return self._code.encode(message, copy.weights.__getitem__, bits, is_last=False)
+        self._copies[command.sender] = copy
+        return self._joint.code.encode(
+            message, copy.weights.__getitem__, command.bits, is_last=False
+        )
 
     @torch.inference_mode()
-    def apply(
-        self, sent: Sequence[Sent], *, round: int, joint_base: str, judged: int | None = None
-    ) -> Completed:
-        """Update the copies and the model from a round's messages, of which the first is this
-        peer's.
-
-        `judged` is the index of the message whose effect will be measured, if any. Changes of a
-        copy that this peer does not have get no weight.
-        """
-        # 1. Decode each message, and apply it to its sender's copy. The three lists have one entry
-        # for each message, with None or 0 where that has failed.
-        messages: list[Message | None] = []
-        mixing_weights: list[float] = []
-        copied_models: list[Tensor | None] = []
-        new_copies = {}
-        for arrival in sent:
-            message = self._code.read(arrival.payload, are_changes=bool(arrival.base))
-            copy = None if message is None else self._updated(arrival, message, joint_base)
-            messages.append(message)
-            mixing_weights.append(0.0 if copy is None else arrival.weight)
-            copied_models.append(None if copy is None else copy.weights)
+    def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
+        """Update the copies from a round's messages, and describe their weighted mean. Changes of a
+        copy that this peer does not have get no weight."""
+        messages = {}
+        weights = {}
+        copies = {}
+        for arrival in (own, *others):
+            message = messages[arrival.sender] = self._joint.code.read(arrival)
+            copy = None if message is None else self._updated(arrival, message)
+            weights[arrival.sender] = 0.0 if copy is None else arrival.weight
             if copy is not None:
-                new_copies[arrival.sender] = copy
-        self._copies = new_copies
+                copies[arrival.sender] = copy
+        self._copies = copies
+        mean = _MeanOfCopies(messages, weights, copies, me=own.sender, code=self._joint.code)
 
-        # 2. Update this peer's model from the mean of the copies.
-        mean = _MeanOfCopies(messages, mixing_weights, copied_models)
-        distance = consensus_distance([copy.weights for copy in new_copies.values()], self._count)
-        self._joint.take_in(mean, round)
-        # 3. Return the judged sender's model, which is its copy followed by its buffers, with its
-        # mixing weight (`learner.exchange.influence`).
-        share = None
-        if judged is not None and (model := copied_models[judged]) is not None:
-            message = messages[judged]
-            assert message is not None
-            buffers = message.exact[: self._joint.round.algorithm.fragments.exact]
-            share = Share(torch.cat([model, buffers]), mean.shares[judged])
-        return Completed(distance, mean.shares, mean.rejected, share)
+        def model_of(sender: str) -> Tensor | None:
+            buffers = mean.valid[sender].exact[: self._joint.round.algorithm.fragments.exact]
+            return torch.cat([copies[sender].weights, buffers]) if sender in copies else None
 
-    def _find(self, sender: str, name: str, joint_base: str) -> _Copy | None:
+        distance = consensus_distance([copy.weights for copy in copies.values()], self._count)
+        return Average(mean, mean.shares_of_others, mean.rejected, distance, model_of)
+
+    def _find(self, sender: str, name: str) -> _Copy | None:
         """Return the sender's copy if it has this name, or a new copy of the joint base, or
         None.
         """
         copy = self._copies.get(sender)
         if copy is not None and copy.name == name:
             return copy
-        if name and name == joint_base:
+        if name and name == self._joint.digest:
             return _Copy(self._to_tensor(Computed(self._joint.round.base)), name)
         return None
 
-    def _updated(self, sent: Sent, message: Message, joint_base: str) -> _Copy | None:
+    def _updated(self, sent: Arrival, message: Message) -> _Copy | None:
         """Apply a message to its sender's copy, perhaps in place, and return the new copy. Return
         None if the changes refer to a copy that this peer does not have.
         """
         # The new name is a checksum of the old name and this message. So two peers have the same
         # name only if they have applied the same messages.
-        name = f"{zlib.crc32(sent.payload, zlib.crc32(sent.base.encode())):08x}"
-        if not sent.base:
+        old_name = _name_in(sent.form)
+        name = f"{zlib.crc32(sent.payload, zlib.crc32(old_name.encode())):08x}"
+        if not old_name:
             self._copies.pop(sent.sender, None)  # to free its memory first
             return _Copy(self._to_tensor(message.weights), name)
-        if (copy := self._find(sent.sender, sent.base, joint_base)) is None:
+        if (copy := self._find(sent.sender, old_name)) is None:
             return None
         for part in pieces(0, self._count):
             copy.weights[part] += message.change(part, copy.weights[part])
@@ -158,23 +130,30 @@ class NeighbourCopies:
         return weights
 
 
+def _name_in(form: Form) -> str:
+    """Name the copy that a message changes; '' for a whole message."""
+    return form.name if isinstance(form, ChangesOfCopy) else ""
+
+
 class _MeanOfCopies(Mean):
-    """The `GroupMean` of a peer and its neighbours. `models` has the copy of each message's sender,
-    this peer's first."""
+    """The `JointMean` of a peer and its neighbours. This peer's copy is the first."""
 
     is_of_changes = True
 
     def __init__(
         self,
-        messages: Sequence[Message | None],
-        weights: Sequence[float],
-        models: Sequence[Tensor | None],
+        messages: Mapping[str, Message | None],
+        weights: Mapping[str, float],
+        copies: Mapping[str, _Copy],
+        *,
+        me: str,
+        code: MessageCode,
     ) -> None:
-        super().__init__(messages, weights, own=0)
+        super().__init__(messages, weights, me=me, code=code)
         self._models = [
-            (share, model)
-            for share, model in zip(self.shares, models, strict=True)
-            if share and model is not None
+            (self.shares[sender], copy.weights)
+            for sender, copy in copies.items()
+            if self.shares[sender]
         ]
 
     def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:

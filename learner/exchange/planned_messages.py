@@ -22,8 +22,7 @@ Rules kept here:
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 
@@ -34,13 +33,15 @@ from torch import Tensor
 
 from learner.aggregation.pieces import Computed, Vector, shifted
 from learner.algorithms.joint import JointRound, JointScaffoldRound
+from learner.algorithms.round import SCALAR
 from learner.exchange.codecs import is_finite
+from learner.exchange.interface import Arrival
 from learner.exchange.sparse_code import Coded, Decoded, Floats, Integers, SparseCode
 from learner.exchange.wire_format import WireFormat
-from learner.job.fields import MEAN_GRADIENT
+from learner.job.fields import HAS_GRADIENT, MEAN_GRADIENT, Field
+from learner.job.forms import Compressed, MixingRow
 from learner.protocol.channel import Buffer
 
-HAS_TRACKER = -2  # the index of the scalar "has a tracker" among the exact values
 TRACKER_SHARE = 1 / 3  # the fraction of a message's bits that the tracker gets
 
 
@@ -87,6 +88,7 @@ class MessageCode:
         weight_count = round.weight_count
         self.sparse = SparseCode(_tensor_sizes(round))  # compresses changes and trackers
         self._round = round
+        self._spans = dict(layout.spans())
         # Reads whole messages.
         self._wire = WireFormat("fp32", layout, seed=algorithm.settings.seed)
         self._has_trackers = MEAN_GRADIENT in algorithm.settings.message_fields
@@ -113,7 +115,11 @@ class MessageCode:
         exact = self._exact_of(message)
         tracker = None
         # A run's last message needs no tracker, because no steps follow it.
-        if isinstance(self._round, JointScaffoldRound) and exact[HAS_TRACKER] and not is_last:
+        if (
+            isinstance(self._round, JointScaffoldRound)
+            and self.exact_field(exact, HAS_GRADIENT)
+            and not is_last
+        ):
             tracker = self.sparse.encode(Computed(self._round.tracker), TRACKER_SHARE * bits)
             bits *= 1 - TRACKER_SHARE
         change = Computed(lambda part: message[part] - base(part))
@@ -121,9 +127,14 @@ class MessageCode:
         bounds = self.sparse.bounds(message).tobytes() if is_last else b""
         return msgspec.msgpack.encode(Changes(exact.numpy().tobytes(), weights, tracker, bounds))
 
-    def read(self, payload: Buffer, *, are_changes: bool) -> Message | None:
-        """Decode a payload. Return None if it is invalid."""
-        return self._read_changes(payload) if are_changes else self._read_whole(payload)
+    def read(self, arrival: Arrival) -> Message | None:
+        """Decode a message. Return None if it is invalid."""
+        read = self._read_changes if isinstance(arrival.form, Compressed) else self._read_whole
+        return read(arrival.payload)
+
+    def exact_field(self, exact: Tensor, field: Field) -> Tensor:
+        """Return one field of a message's buffers and scalars."""
+        return exact[shifted(self._spans[field], -self._exact.start)]
 
     def _read_whole(self, payload: Buffer) -> Message | None:
         """Decode an uncompressed message. Return None for a wrong size, NaN or infinity."""
@@ -133,7 +144,7 @@ class MessageCode:
         if not is_finite(message, self._round.algorithm.message_values):
             return None
         exact = self._exact_of(message)
-        if not (self._has_trackers and exact[HAS_TRACKER]):
+        if not (self._has_trackers and self.exact_field(exact, HAS_GRADIENT)):
             return Message(message, exact, None)
         tracker = Computed(lambda part: message[shifted(part, self._exact.stop)])
         return Message(message, exact, tracker)
@@ -162,48 +173,52 @@ class MessageCode:
 
 class Mean:
     """The weighted mean of the buffers, scalars and trackers in a round's messages. Subclasses add
-    the mean of the model's weights, and are then a `GroupMean`, which the algorithm applies.
+    the mean of the model's weights, and are then a `JointMean`, which the algorithm applies.
 
     `shares` has the normalised mixing weight of each message, `terms` the pairs (share, message)
-    that count, and `rejected` the indices of invalid messages.
+    that count, and `rejected` the senders of invalid messages.
     """
 
     def __init__(
-        self, messages: Sequence[Message | None], weights: Sequence[float], *, own: int
+        self,
+        messages: Mapping[str, Message | None],
+        weights: Mapping[str, float],
+        *,
+        me: str,
+        code: MessageCode,
     ) -> None:
-        """`messages` has None for an invalid message, and `weights` has each message's mixing
-        weight. `own` is the index of this peer's message.
-        """
-        own_message = messages[own]
-        assert own_message is not None, "the trainer has checked its model"
-        self.own = own_message
-        self.rejected = tuple(index for index, message in enumerate(messages) if message is None)
+        """`messages` and their mixing `weights` are by sender. An invalid message is None."""
+        self._code = code
+        self.valid = {sender: message for sender, message in messages.items() if message}
+        self.own = self.valid[me]  # the trainer has checked its model
+        self.rejected = tuple(sender for sender in messages if sender not in self.valid)
         # Invalid messages get no weight. If no weight remains, this peer keeps its own message.
-        weights = [0.0 if index in self.rejected else value for index, value in enumerate(weights)]
-        if not any(weights):
-            weights[own] = 1.0
-        total = math.fsum(weights)
-        self.shares = tuple(weight / total for weight in weights)
+        row = MixingRow(
+            weights[me], {sender: weights[sender] for sender in weights if sender != me}
+        )
+        row = row.mean_of(self.valid, with_own=True)
+        self.shares_of_others = row.weights
+        self.shares = {me: row.own_weight, **row.weights}
         self.terms = [
-            (share, message)
-            for share, message in zip(self.shares, messages, strict=True)
-            if share and message is not None
+            (self.shares[sender], message)
+            for sender, message in self.valid.items()
+            if self.shares[sender]
         ]
         # A peer whose own message does not count has no new steps, and follows the others.
-        self.is_own_counted = self.shares[own] > 0
-        self.exact = weighted_sum((share, message.exact) for share, message in self.terms)
+        self.is_own_counted = row.own_weight > 0
+        self._exact = weighted_sum((share, message.exact) for share, message in self.terms)
         # The pairs (share, tracker) of the counted messages that have a tracker.
         self._trackers = [
             (share, message.tracker) for share, message in self.terms if message.tracker is not None
         ]
         self.gradient_count = len(self._trackers)
-        self.has_own_tracker = own_message.tracker is not None
+        self.has_own_tracker = self.own.tracker is not None
 
-    def tracker(self, part: slice) -> Tensor:
-        """Return the slice `part` of the weighted sum of the trackers. A message without a tracker
-        adds nothing.
-        """
-        return weighted_sum((share, tracker[part]) for share, tracker in self._trackers)
+    def read(self, field: Field, part: slice = SCALAR) -> Tensor:
+        """See `GroupMean`. A message without a tracker adds nothing to the mean tracker."""
+        if field == MEAN_GRADIENT:
+            return weighted_sum((share, tracker[part]) for share, tracker in self._trackers)[None]
+        return self._code.exact_field(self._exact, field)[None, part]
 
     def own_tracker(self, part: slice) -> Tensor:
         """Return the slice `part` of this peer's tracker, as its receivers decode it."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from learner.job.algorithms import SCAFFOLD
-from learner.job.planning import MAX_STEPS, Plan
+from learner.job.planning import MAX_STEPS, Plan, Workload
 from learner.job.settings import Gossip, Job
 from learner.schema import Problem
 
@@ -36,6 +36,10 @@ class Turn:
 
     span: int = 1  # the number of rounds whose steps come before the exchange
     overlap: int = 0  # the number of further steps that are taken while the exchange runs
+    is_planned: bool = True  # whether the partners agree on the form of their messages after it
+
+
+UNPLANNED = Turn(is_planned=False)  # every turn of a job without a plan
 
 
 def why_no_plan(job: Job) -> str:
@@ -75,6 +79,19 @@ def has_joint_model(job: Job, owners: int) -> bool:
 def can_overlap(job: Job) -> bool:
     """Whether a plan may choose the rounds between two exchanges, and the steps during one."""
     return job.trains_script and not job.training.round_s and not job.training.delay
+
+
+def workload_of(job: Job, weights: int, whole_bytes: int) -> Workload:
+    """Describe a job to `plan_exchange`. A whole message of `weights` weights has `whole_bytes`."""
+    training = job.training
+    return Workload(
+        weights,
+        whole_bytes,
+        training.local_steps,
+        training.rounds,
+        can_overlap=can_overlap(job),
+        counts_steps=not (training.round_s or training.local_epochs),
+    )
 
 
 def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:

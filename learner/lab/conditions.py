@@ -180,9 +180,12 @@ class Faults:
 
     def without_failed(self, weights: Round, *, push: bool, round: int = 1) -> Round:
         """Return a round's weights without the exchanges that fail. `push` is true for push-sum."""
+        return weights.without(self.failed(weights, round), push=push)
+
+    def failed(self, weights: Round, round: int) -> set[tuple[int, int]]:
+        """Draw the transfers of a round that fail, as (receiver, sender)."""
         conditions = self._conditions
-        # The failed transfers, as (receiver, sender). A transfer crosses a cut if exactly one of
-        # its two peers is among those that are cut off (`apart`).
+        # A transfer crosses a cut if exactly one of its two peers is cut off (`apart`).
         missing: set[tuple[int, int]] = set()
         for first, last, *apart in conditions.cuts:
             if first <= round <= last:
@@ -202,7 +205,7 @@ class Faults:
             links = sorted(_pairs(weights))
             lost = self._toss(conditions.one_way_loss, len(links)).tolist()
             missing |= {link for link, fails in zip(links, lost, strict=True) if fails}
-        return weights.without(missing, push=push)
+        return missing
 
     def _toss(self, chance: float, count: int) -> torch.Tensor:
         """Draw `count` independent events with this probability, as a mask."""

@@ -34,9 +34,9 @@ from learner.job.settings import Job
 from learner.job.wires import chosen, with_wire
 from learner.lab.clock import Asynchronous
 from learner.lab.conditions import Conditions
+from learner.lab.exchanges import RealExchanges
 from learner.lab.federated import Federated, Federation
 from learner.lab.liars import Liars
-from learner.lab.planned import PlannedPeers
 from learner.lab.rounds import Lockstep, distance
 from learner.lab.sums import MaskedSums, check_simulated
 from learner.lab.weights import Mixing, NoMixing, Weights
@@ -232,7 +232,7 @@ def complete(
     sent = peers.round * peers.vectors_sent
     # With `gossip.fragments`, a gossip message has only one fragment of the model.
     outcome.models_sent = math.ceil(sent / job.gossip.fragments) if is_gossip else sent
-    if isinstance(peers, MaskedSums | PlannedPeers):
+    if isinstance(peers, MaskedSums | RealExchanges):
         outcome.bytes_sent = max(peers.bytes_sent)
     if not outcome.error:
         _finish(peers, outcome)
@@ -391,9 +391,7 @@ def mixing_peers(
             "training.round_s needs the speeds of the simulated peers; give conditions.work"
             " the seconds of a step for each peer, as in [0.01, 0.01, 0.04]",
         )
-    # The first class that fits is used: MaskedSums for secure aggregation, PlannedPeers for a fixed
-    # plan, Asynchronous for an async job, and otherwise Lockstep. Conditions that a class cannot
-    # simulate are refused before it.
+    # Conditions that a class cannot simulate are refused before it.
     if job.privacy.secure_aggregation and kind == "gossip":
         check_simulated(conditions, liars)
         return MaskedSums(job, dataset, parts, conditions=conditions, device=device)
@@ -405,26 +403,19 @@ def mixing_peers(
         added = liars.each if liars.active else 0
         weights = Weights(job, len(parts), seed=str(job.seed), extra_neighbours=added)
     _check_liars(job, liars)
-    if kind == "gossip" and job.plan.is_fixed and len(parts) > 1:
-        if liars.active or conditions.slow:
-            raise LearnerError(
-                "job", "a fixed plan is not simulated with liars or slow lines; leave one out"
-            )
-        return PlannedPeers(
-            job,
-            dataset,
-            parts,
-            weights=weights,
-            conditions=conditions,
-            device=device,
-            trainers=trainers,
+    has_plan = kind == "gossip" and job.plan.is_fixed and len(parts) > 1
+    needs_matrix = liars.active or conditions.slow
+    if has_plan and needs_matrix:
+        raise LearnerError(
+            "job", "a fixed plan is not simulated with liars or slow lines; leave one out"
         )
+    has_real_exchanges = has_plan or (kind == "gossip" and job.trains_script and not needs_matrix)
     _check_liars_on_slow_lines(job, conditions, liars)
     if job.training.mode == "async" and kind == "gossip":
         _check_async_conditions(conditions)
         work = conditions.work
         return Asynchronous(job, dataset, parts, weights=weights, work=work, device=device)
-    return Lockstep(
+    return (RealExchanges if has_real_exchanges else Lockstep)(
         job,
         dataset,
         parts,
@@ -432,6 +423,7 @@ def mixing_peers(
         conditions=conditions,
         liars=liars,
         alone=alone,
+        singly=has_real_exchanges,
         device=device,
         trainers=trainers,
     )

@@ -31,7 +31,7 @@ from learner.job.edges import parse_edge, peer_names
 from learner.job.settings import Job
 from learner.job.sizes import records_around, weights_by_masses, weights_by_records
 from overlay.topology.mixing_graph import Choice, NamedEdge, Topology, exact, make
-from overlay.topology.mixing_matrix import metropolis_row, push_row, uniform_row
+from overlay.topology.mixing_matrix import mixing_row
 from overlay.topology.rings import Rings
 
 # A matrix is stored sparse if it has more than DENSE_PEERS rows, and less than the fraction
@@ -296,14 +296,17 @@ class Weights:
             out_degrees = [degree + self._extra_neighbours for degree in out_degrees]
         if self._sizes:
             return self._by_records(graph_rows)
-        rows = [
-            self._weighed(row, len(row) + self._extra_neighbours, out_degrees) for row in graph_rows
-        ]
-        # With push-sum, a peer splits its message equally among itself and its receivers. With the
-        # other rules, its own weight is what its row lacks to 1.
-        if self._rule == "push":
-            return Round(rows, [1 / (1 + degree) for degree in out_degrees])
-        return Round(rows, [1.0 - sum(row.values()) for row in rows])
+        matrix = Round([], [])
+        for peer, row in enumerate(graph_rows):
+            # With push-sum, a peer splits its message among its receivers, so their number counts.
+            degree = (
+                out_degrees[peer] if self._rule == "push" else len(row) + self._extra_neighbours
+            )
+            degrees = {other: out_degrees[other] for other in row}
+            own_weight, weights = mixing_row(self._rule, degree, degrees, row)
+            matrix.rows.append(weights)
+            matrix.own.append(own_weight)
+        return matrix
 
     def _by_records(self, graph_rows: list[dict[int, float | None]]) -> Round:
         """Build the matrix that weighs each peer by its number of records (`learner.job.sizes`).
@@ -341,21 +344,3 @@ class Weights:
                 "job", "this graph has its own weights, so liars cannot be added to it; use another"
                 " topology, or list liars among its peers (liars.peers)",
             )  # fmt: skip
-
-    def _weighed(
-        self, graph_row: dict[int, float | None], degree: int, out_degrees: list[int]
-    ) -> Row:
-        """Compute one peer's weights for its `degree` neighbours by the job's rule.
-
-        A neighbour with the out-degree k gets 1 / (1 + max(degree, k)) with Metropolis weights,
-        1 / (1 + degree) with uniform weights, and 1 / (1 + k) with push-sum. Except with push-sum,
-        a weight that the graph prescribes takes precedence.
-        """
-        degrees = {other: out_degrees[other] for other in graph_row}
-        if self._rule == "push":
-            return push_row(degree, degrees)
-        rule = metropolis_row if self._rule == "metropolis" else uniform_row
-        row = rule(degree, degrees)
-        return {
-            other: row[other] if weight is None else weight for other, weight in graph_row.items()
-        }

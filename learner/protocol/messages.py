@@ -22,6 +22,8 @@ import msgpack
 import msgspec
 
 from gossipd.messages import Message as OwnerMessage
+from learner.job.forms import Form
+from learner.job.plans import Turn
 from learner.protocol.configuration import Configure, Configured
 from learner.protocol.ending import Finish, Finished, Merge, Merged, MergeOffered, OfferMerge
 from learner.protocol.evaluation import (
@@ -46,6 +48,7 @@ from learner.protocol.privacy import (
 )
 from learner.protocol.records import CompareRecords, Difference, RecordsCompared
 from learner.protocol.rounds import (
+    Contribution,
     Encode,
     Encoded,
     LocalDone,
@@ -192,13 +195,16 @@ LOOKS = (Snapshot, Evaluate, Export, HashModel, SaveCheckpoint, TellScript, Desc
 
 _KINDS: dict[str, type[Any]] = {cls.__name__: cls for cls in get_args(Message)}
 # The fields that hold dataclasses, which msgpack delivers as maps, and their types.
-_NESTED: dict[type[Any], tuple[str, Any]] = {
-    **dict.fromkeys((MaskValues, ReduceShares, OpenMean), ("group", tuple[Term, ...])),
-    Failed: ("message", OwnerMessage),
-    Configured: ("device_warning", OwnerMessage),
-    LocalDone: ("outlier", OwnerMessage),
-    PrivacyPlanned: ("reason", OwnerMessage),
-    RecordsCompared: ("differences", tuple[Difference | None, ...]),
+_NESTED: dict[type[Any], dict[str, Any]] = {
+    **{kind: {"group": tuple[Term, ...]} for kind in (MaskValues, ReduceShares, OpenMean)},
+    Failed: {"message": OwnerMessage},
+    Configured: {"device_warning": OwnerMessage},
+    LocalDone: {"outlier": OwnerMessage},
+    PrivacyPlanned: {"reason": OwnerMessage},
+    RecordsCompared: {"differences": tuple[Difference | None, ...]},
+    RunLocal: {"turn": Turn},
+    **{kind: {"form": Form} for kind in (Encode, Encoded)},
+    Mix: {"own": Contribution, "others": tuple[Contribution, ...]},
 }
 
 
@@ -225,8 +231,7 @@ def decode(data: bytes) -> Message:
         raise ValueError(f"unknown learner message {kind!r}")
     try:
         message_type = _KINDS[kind]
-        if message_type in _NESTED:
-            name, field_type = _NESTED[message_type]
+        for name, field_type in _NESTED.get(message_type, {}).items():
             place = message_type.__match_args__.index(name)
             if place < len(fields):
                 fields[place] = msgspec.convert(fields[place], field_type)

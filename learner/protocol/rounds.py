@@ -17,12 +17,15 @@ Further terms:
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
-
-OWN_COPY = ""  # stands for this peer among the senders whose copies it keeps
+from learner.job.forms import Form, MixingRow, Unweighted, Whole
+from learner.job.plans import UNPLANNED, Turn
+from learner.protocol.shared_memory import Payload
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,9 +43,8 @@ class RunLocal:
     # With training.round_s, peers take different numbers of steps, and each scales its change as if
     # it had taken this number. 0 if the number is not known.
     effective_steps: int = 0
-    is_planned: bool = False  # true with a plan; then LocalDone has no payload, and Encode follows
-    span: int = 1  # with a plan: the script takes the steps of this many rounds, up to `round`
-    overlap: int = 0  # with a plan: the steps that a script takes during the exchange
+    # The turn ends with `round`. If it is planned, LocalDone has no payload, and Encode follows.
+    turn: Turn = UNPLANNED
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +53,7 @@ class LocalDone:
 
     Payload: float32 [1 + len(lie_to), values], the true message and then an attacker's forged
     messages. With gossip.wire topk, the payload is the changes since the last message, or at first
-    the whole copy (see Mix). Async jobs have no payload here, because their message follows the
+    the whole copy. Async jobs have no payload here, because their message follows the
     mixing.
     """
 
@@ -81,19 +83,17 @@ class Encode:
     """Encode the message of a planned round. Answered by Encoded."""
 
     round: int
-    # Send changes of the joint model, with about this many bits for each weight. With 0, send the
-    # uncompressed message.
-    bits: float = 0.0
+    form: Form = field(default_factory=Whole)
+    bits: float = 0.0  # about how many bits each weight gets in compressed changes
     is_last: bool = False  # whether it is the run's last message
-    # If set, send changes of this peer's copy with that name (`learner.exchange.neighbour_copies`).
-    copy: str = ""
+    sender: str = ""  # this peer, as `Mix.own` will name it
 
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
     """The reply to Encode. Payload: the message."""
 
-    base: str  # the digest of the base to which the changes refer; '' for an uncompressed message
+    form: Form  # a whole one if the learner lacks the weights to which the changes would refer
     seconds: float
 
 
@@ -110,41 +110,66 @@ class RanAhead:
 
 
 @dataclass(frozen=True, slots=True)
+class Contribution:
+    """One message of a round."""
+
+    sender: str
+    weight: float
+    form: Form = field(default_factory=Whole)
+    size_bytes: int | None = None  # None for the size of the job's whole messages
+
+
+@dataclass(frozen=True, slots=True)
 class Mix:
     """Average this peer's message with the neighbours' messages, and update the model.
 
-    Payload: float32 [len(weights) + added, values]. Answered by Mixed. Three cases differ:
-    - In async jobs, each received message was exchanged for an earlier message of this peer. These
-      own messages follow the received messages in the payload, in equal number. The reply's payload
-      is this peer's new message, as in LocalDone.
-    - In sync jobs, the last senders may be *idle*: they have taken no steps, so averaging with them
-      would undo training. Each adds weight · (its message − an earlier message of this peer)
-      instead, and its weight is not part of the sum of 1. These earlier messages follow the
-      received ones, and have further entries in `sizes`.
-    - With gossip.wire topk, each sender's part of the payload is either its whole copy (float32
-      [values] and the last changes), or the changes of the last rounds, `message_bytes` each.
+    Payload: the messages of `others`, and then this peer's earlier message for each of them that is
+    `MinusOwnEarlier`. Answered by Mixed. In an async job, the reply's payload is this peer's new
+    message, as in LocalDone.
     """
 
     round: int
-    own_weight: float  # the weight of this peer's message; with all `weights`, the sum is 1
-    weights: tuple[float, ...]  # one for each received message
-    # The number of vectors at the end of the payload that are added to the model without a weight
-    # (`exchange.older_pairs`).
-    added: int = 0
-    # The peer behind each weight; needed for attackers and for copies.
-    senders: tuple[str, ...] = ()
-    sizes: tuple[int, ...] = ()  # the size of each message in the payload, in bytes
+    own: Contribution
+    others: tuple[Contribution, ...]
     copies: tuple[str, ...] = ()  # with gossip.wire topk: other neighbours whose copies stay kept
     # True if the round is complete. False if this peer is cut off from the others, and will do the
     # round's work again.
     counts: bool = True
     judged: str = ""  # the sender whose message a following Judge is about; '' for none
-    # If set, the mean is the next joint model (`learner.exchange.joint_model`). All messages then
-    # have the same form as this peer's message, which is inserted at this index among the senders.
-    own_place: int | None = None
-    # If set, the learner keeps copies of its neighbours' weights. For each message, this names the
-    # copy to which its changes refer, or has '' for an uncompressed message.
-    bases: tuple[str, ...] | None = None
+
+    @classmethod
+    def of_whole(
+        cls,
+        round: int,
+        own_weight: float,
+        weights: Sequence[float],
+        senders: Sequence[str] = (),
+        **fields: Any,
+    ) -> Mix:
+        """Mix whole messages. Without `senders`, they are named by their positions."""
+        others = map(Contribution, senders or map(str, range(len(weights))), weights)
+        return cls(round, Contribution("", own_weight), tuple(others), **fields)
+
+    @classmethod
+    def of_row(
+        cls,
+        round: int,
+        row: MixingRow,
+        messages: Mapping[str, Payload],
+        *,
+        me: str,
+        unweighted: Sequence[Payload] = (),
+        **fields: Any,
+    ) -> tuple[Mix, list[Payload]]:
+        """Return the command that mixes the senders' `messages` by a row, and its payload."""
+        others = [
+            Contribution(sender, row.weights[sender], row.form_of(sender), memoryview(data).nbytes)
+            for sender, data in messages.items()
+        ]
+        others += [Contribution("", 1.0, Unweighted()) for _ in unweighted]
+        earlier = [row.earlier[sender] for sender in messages if sender in row.earlier]
+        own = Contribution(me, row.own_weight, row.own_form)
+        return cls(round, own, tuple(others), **fields), [*messages.values(), *unweighted, *earlier]
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,10 +183,10 @@ class Mixed:
     # The estimated relative consensus distance, sqrt(mean over self and inbox of ||x_j - x̄||²) /
     # ||x̄||. None if the inbox was empty.
     distance: float | None
-    # The final weight of each vector in the inbox, 0 if the robust rule rejected it. None for rules
+    # The final weight of each sender, 0 if the robust rule rejected it. None for rules
     # that work coordinate by coordinate.
-    weights: tuple[float, ...] | None
-    rejected: tuple[int, ...]  # the indices of vectors with NaN or infinity
+    weights: Mapping[str, float] | None
+    rejected: tuple[str, ...]  # the senders of invalid messages, as with NaN or infinity
     base: str = ""  # the digest of the base of the next changes; '' without a joint model
     # The names of the kept copies, by sender.
     copy_names: dict[str, str] = field(default_factory=dict)

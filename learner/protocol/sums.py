@@ -8,10 +8,10 @@ leaves the learner unmasked, so LocalDone has no payload.
 Each of n members adds random *masks* to its update, and cuts it into n *shares*. Member j adds the
 j-th share of all members, where the masks cancel. The result is its *slice*, and the n slices
 together are the sum. A round has these commands: RunLocal, OfferSum, Mask, AddShares, OpenSum, and
-`Mix(round, 1.0, (), counts=True)`.
+a Mix with `counts=True`.
 
 Rules kept here:
-- `Mix(round, 1.0, (), counts=False)` may follow at any point after RunLocal. It discards the update
+- a Mix with `counts=False` may follow at any point after RunLocal. It discards the update
   and returns to the joint model; the next RunLocal trains on new batches. Mix has no payload;
 - bad data from other members never cause the reply Failed. The reply has a `problem` instead, a
   sentence for the owner. After a problem, only the discarding Mix is allowed;

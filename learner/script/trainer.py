@@ -52,10 +52,10 @@ from gossipd.script.tensors import distance
 from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
+from learner.job.plans import UNPLANNED
 from learner.job.settings import Job
 from learner.model.fragments import Ranges, put
 from learner.model.vector import ANOTHER_MODEL, Layout
-from learner.protocol.rounds import RunLocal
 from learner.script.answers import evaluation_of, finite_metrics
 from learner.script.attachment import NOT_FINITE, AttachedScript
 from learner.script.by_clock import Scaling, TurnClock
@@ -122,7 +122,7 @@ class ScriptTrainer:
         self.between_steps: Callable[[], None] = lambda: None
         self._job = job
         self._round = 0  # the first round of the turn
-        self._command = RunLocal(0)  # the last command, with the turn's span and overlap
+        self.turn = UNPLANNED  # the caller sets it before `begin`
         self._norm = 0.0  # the norm of the parameters before the turn, for the guard
         # The norm of the parameters as `check` has computed it, which saves computing it again for
         # the next turn. None if `x` may have changed since.
@@ -224,7 +224,7 @@ class ScriptTrainer:
         if self.clock is not None:
             # The turn ends by the clock, so expect at least one more step than is done.
             return max(self.steps_done + 1, self.clock.usual_steps)
-        return self._job.training.local_steps * self._command.span
+        return self._job.training.local_steps * self.turn.span
 
     @property
     def steps_done(self) -> int:
@@ -275,15 +275,11 @@ class ScriptTrainer:
         """The rounds of the turn that a checkpoint has kept; 1 without one."""
         return 1 if self._unmixed is None else self._unmixed.span
 
-    def follow_plan(self, command: RunLocal) -> None:
-        """Give the next turn the command's span and overlap."""
-        self._command = command
-
     def begin(self, round: int, *, rests: bool = False) -> None:
         """Start the turn that ends with round `round`. If it `rests`, the script waits."""
         if rests and not self._rests and not self._script.has_ended:
             self.tell("say", ONLY_MIXING)
-        self._round = round - self._command.span + 1
+        self._round = round - self.turn.span + 1
         self._rests = rests
         self._requested_steps = 0
         self._finished_steps = 0
@@ -352,7 +348,7 @@ class ScriptTrainer:
         # turn must be repeated.
         if done["steps"] and not self._script.has_ended and not self.model.is_joint:
             self._unmixed = UnmixedTurn(
-                self._round, self._progress, self._drawn, span=self._command.span
+                self._round, self._progress, self._drawn, span=self.turn.span
             )
 
     def _resume_turn(self) -> bool:
@@ -405,14 +401,13 @@ class ScriptTrainer:
 
     def _extent_of_turn(self) -> tuple[int, int, int]:
         """Return the first round that the script trains, the turn's span, and its overlap."""
-        command = self._command
         # A private script takes no steps during the exchange.
         fixed_overlap = 0 if self._is_private else self._job.training.delay
-        if command.is_planned and self.follows_plans and not fixed_overlap:
-            return self._round, command.span, command.overlap
-        # Without a plan, the script trains one round. The command may still span several, if the
+        if self.turn.is_planned and self.follows_plans and not fixed_overlap:
+            return self._round, self.turn.span, self.turn.overlap
+        # Without a plan, the script trains one round. The turn may still span several, if the
         # script has replaced one that followed a plan. It then trains only the last of them.
-        last_round = self._round + command.span - 1
+        last_round = self._round + self.turn.span - 1
         return last_round, NO_PLAN, fixed_overlap
 
     def _check_turn(self, done: Message, counted_steps: int) -> None:

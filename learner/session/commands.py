@@ -43,14 +43,13 @@ from learner.algorithms.scaffold import Scaffold
 from learner.attacks.live_attacker import Attacker, training_data
 from learner.data.dataset import Dataset
 from learner.data.held_out.records import Records
-from learner.errors import LearnerError, on_error
+from learner.errors import LearnerError
+from learner.exchange.copies import Copies
 from learner.exchange.influence import Influence
 from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
 from learner.exchange.merging import Merging
 from learner.exchange.peer import GossipExchange
-from learner.exchange.planned import PlannedExchange
 from learner.job.byzantine.attacks import why_cannot_act
-from learner.job.plans import may_have_plan
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.model import checkpoint
@@ -68,13 +67,13 @@ from learner.session.figures import why_not_chosen
 from learner.session.files import ModelFiles
 from learner.session.held_out import RunData
 from learner.session.joining import Joining
-from learner.session.local_model import LocalModel, accuracy_and_loss
+from learner.session.local_model import LocalModel, accuracy_and_loss, take_steps
 from learner.session.pauses import Pause, Pauses
 from learner.sums.exchange import SumExchange
 from learner.training import assembly
 from learner.training.device import missing_gpu
 from learner.training.leaks import Leaks
-from learner.training.local_training import FollowsSites, LocalTraining, Progress
+from learner.training.local_training import LocalTraining, Progress
 from learner.training.outliers import BatchGuard
 from learner.training.private_plan import choose_noise
 
@@ -133,7 +132,7 @@ class Session:
         self._model = LocalModel(
             self._job, self._data, self._trainer, self._algorithm, self._exchange
         )
-        self._joining = Joining(self._model, self._exchange, folder)
+        self._joining = Joining(self._model, self._copies, folder)
         self._files = ModelFiles(
             self._model, folder, command.posted or command.job, command.least_records
         )
@@ -182,21 +181,24 @@ class Session:
                 self._marks = restored_marks
 
     def _new_exchange(self, command: messages.Configure, attacker: Attacker | None) -> Exchange:
-        """Build the kind of exchange that the job needs: secure aggregation, gossip with a plan, or
-        plain gossip.
-        """
+        """Build the kind of exchange that the job needs: secure aggregation or gossip."""
         job = self._job
         algorithm = self._algorithm
         pool = self._pool
         if job.privacy.secure_aggregation:
             return SumExchange(job, algorithm, folder=Path(command.checkpoint_dir), pool=pool)
-        exchange_class = PlannedExchange if may_have_plan(job) else GossipExchange
-        return exchange_class(job, algorithm, part=command.part, pool=pool, attacker=attacker)
+        return GossipExchange(algorithm, part=command.part, pool=pool, attacker=attacker)
 
     @property
-    def _planned(self) -> PlannedExchange | None:
-        """The exchange if this job can have a plan, else None."""
-        return self._exchange if isinstance(self._exchange, PlannedExchange) else None
+    def _gossip(self) -> GossipExchange | None:
+        """The exchange, unless the job has secure aggregation."""
+        return self._exchange if isinstance(self._exchange, GossipExchange) else None
+
+    @property
+    def _copies(self) -> Copies | None:
+        """The public copies, in a job with top-k compression."""
+        way = self._gossip and self._gossip.gossip
+        return way if isinstance(way, Copies) else None
 
     def serving(self, command: messages.Message) -> AbstractContextManager[None]:
         """Return the context in which a command must run (`Exchange.serving`). Raises
@@ -244,7 +246,7 @@ class Session:
             facts=tensors.digest(self._facts),
             notes=self._run_data.notes,
             merge_bytes=self._merging.message_bytes,
-            start="" if self._exchange.copies is None else self._exchange.copies.start_digest,
+            start=self._copies.start_digest if self._copies else "",
             depends_on_preparation=self._data.depends_on_preparation,
             has_converted_colours=self._data.has_converted_colours,
             fingerprint=self._data.fingerprint,
@@ -292,21 +294,7 @@ class Session:
         clock = self._algorithm.clock if self._script is None else self._script.clock
         if clock is not None:
             clock.effective = command.effective_steps
-        # Take the local steps. `begin_round` returns the function that undoes them after an error.
-        with on_error(self._exchange.begin_round()):
-            if command.restart:
-                self._algorithm.restart()
-            # The learning rate and the length of a round may depend on the number of peers that
-            # train (`sites`), and on their total of records.
-            if command.sites and isinstance(self._trainer, FollowsSites):
-                self._trainer.use_sites(command.records, command.sites)
-            if self._planned is not None:
-                self._planned.prepare(command)
-            if self._script is not None:
-                self._script.follow_plan(command)
-            self._trainer.begin(command.round, rests=command.rests)
-            message = self._exchange.snapshot(command.round)
-            self._trainer.check()
+        message = take_steps(command, self._algorithm, self._exchange)
         progress, loss = self._take_progress()
         # Encode the message, and report the round. Its time includes the steps that were taken
         # early.
@@ -337,23 +325,23 @@ class Session:
 
     def encode(self, command: messages.Encode, payload: Received) -> Answer:
         """Encode the round's message as the command asks, in a job that can have a plan."""
-        if self._planned is None:
+        if self._gossip is None:
             raise LearnerError("job", "Encode needs a job that can have a plan")
         self._pauses.begin_work()
-        base, message = self._planned.encode(command)
-        return messages.Encoded(base, self._pauses.worked_s), message
+        form, message = self._gossip.encode(command)
+        return messages.Encoded(form, self._pauses.worked_s), message
 
     @property
     def _base(self) -> str:
         """With a plan, a message has only the changes from a *base*, weights that the receivers
         have too. This is the hash of the next base if all peers share one; else ''.
         """
-        return "" if self._planned is None else self._planned.base
+        return "" if self._gossip is None else self._gossip.joint.digest
 
     @property
     def _copy_names(self) -> dict[str, str]:
         """With a plan, the names of the kept copies of the neighbours' weights, by sender."""
-        return {} if self._planned is None else self._planned.copy_names
+        return {} if self._gossip is None else self._gossip.neighbours.names
 
     def run_ahead(self, command: messages.RunAhead, payload: Received) -> Answer:
         """Take the first steps of the next round while this round's messages travel."""
@@ -441,7 +429,7 @@ class Session:
         self._run_data.write()  # other processes evaluate this model on the same split
         # With a plan, leave out local steps that are not mixed yet. If a joining peer started with
         # them, the average would count them twice.
-        weights = None if self._planned is None else self._planned.weights_before_turn
+        weights = None if self._gossip is None else self._gossip.weights_before_turn
         return self._joining.snapshot(command, weights)
 
     def evaluate(self, command: messages.Evaluate, payload: Received) -> Answer:

@@ -17,7 +17,7 @@ from torch import Tensor
 from learner.aggregation.mean import finite_rows
 from learner.aggregation.rules import average_of
 from learner.errors import LearnerError
-from learner.exchange.interface import Exchange
+from learner.exchange.copies import Copies
 from learner.exchange.wire_format import inbox_view, split
 from learner.job.settings import Robust
 from learner.model import fragments
@@ -33,10 +33,10 @@ logger = logging.getLogger("learner")
 class Joining:
     """Answers the daemon's commands Snapshot, at a donor, and Bootstrap, at a joining peer."""
 
-    def __init__(self, model: LocalModel, exchange: Exchange, folder: Path) -> None:
+    def __init__(self, model: LocalModel, copies: Copies | None, folder: Path) -> None:
         """`folder` is where a temporary copy of the model may be stored."""
         self._model = model
-        self._exchange = exchange
+        self._copies = copies
         self._folder = folder
         # A model in fragments is fetched while training goes on. The copy keeps the fragments
         # consistent: all are of the same round.
@@ -79,9 +79,9 @@ class Joining:
             trained = tuple(part for part in ranges if part.start < model.layout.trained)
             x = fragments.replaced(x, trained, weights)
         if command.sent:
-            if (copies := self._exchange.copies) is None:
+            if self._copies is None:
                 raise LearnerError("job", "neighbours hold no copies in this job")
-            round, copy = copies.own()
+            round, copy = self._copies.own()
             return messages.SnapshotTaken(round), _bytes(copy)
         if not command.fragment:
             return messages.SnapshotTaken(model.round), copy_to_give(_bytes(x[0]))

@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager
 from torch import Tensor
 
 from learner.aggregation.mean import exact_sum
+from learner.aggregation.pieces import Vector
 from learner.algorithms.base import Algorithm
 from learner.data.dataset import Dataset
 from learner.errors import on_error
@@ -20,11 +21,11 @@ from learner.exchange.interface import Exchange
 from learner.job.settings import Job
 from learner.metadata.model_figures import Figures
 from learner.model import fragments
-from learner.protocol.messages import Scores
+from learner.protocol.messages import RunLocal, Scores
 from learner.script.trainer import ScriptTrainer
 from learner.session.figures import figures_of, last_chosen_on
 from learner.training.evaluation import Evaluation, scored, scoring_of, with_dead_units
-from learner.training.local_training import LocalTraining
+from learner.training.local_training import FollowsSites, LocalTraining
 
 
 class LocalModel:
@@ -154,6 +155,24 @@ class LocalModel:
     def checksum(self) -> float:
         """A number that changes with the weights."""
         return exact_sum(self.trainer.x[0])
+
+
+def take_steps(command: RunLocal, algorithm: Algorithm, exchange: Exchange) -> Vector:
+    """Take the local steps of a turn, and return the message. An error undoes them."""
+    trainer = algorithm.trainer
+    with on_error(exchange.begin_round(command)):
+        if command.restart:
+            algorithm.restart()
+        # The learning rate and the length of a round may depend on the number of peers that train
+        # (`sites`), and on their total of records.
+        if command.sites and isinstance(trainer, FollowsSites):
+            trainer.use_sites(command.records, command.sites)
+        if isinstance(trainer, ScriptTrainer):
+            trainer.turn = command.turn
+        trainer.begin(command.round, rests=command.rests)
+        message = exchange.snapshot(command.round)
+        trainer.check()
+    return message
 
 
 def accuracy_and_loss(evaluation: Evaluation | None) -> tuple[float | None, float | None]:

@@ -48,7 +48,6 @@ from learner.aggregation.pieces import Vector, dense
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm, Memory
 from learner.errors import LearnerError, on_error
-from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD, Answer, Completed
 from learner.job.secure_sums import MAX_MEMBERS
 from learner.job.settings import Job
@@ -116,8 +115,6 @@ class _Round:
 class SumExchange:
     """One peer's part in the masked sums. See `learner.exchange.interface.Exchange`."""
 
-    copies: Copies | None = None  # this kind of exchange keeps no copies of neighbours' models
-
     def __init__(
         self, job: Job, algorithm: Algorithm, *, folder: Path, pool: Pool | None = None
     ) -> None:
@@ -154,7 +151,7 @@ class SumExchange:
         self._algorithm.memory = round.memory
         self._trainer.discard_steps()
 
-    def begin_round(self) -> Callable[[], None]:
+    def begin_round(self, command: messages.RunLocal) -> Callable[[], None]:
         """Copy the joint model before the local steps. Return the function that discards the round,
         which the caller uses if the steps fail.
         """

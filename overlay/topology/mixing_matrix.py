@@ -73,6 +73,31 @@ class Analysis:
     spectral_gap: float | None
 
 
+def mixing_row(
+    rule: str,
+    own_degree: int,
+    degrees: Mapping[Peer, int],
+    stated_weights: Mapping[Peer, float | None],
+) -> tuple[float, dict[Peer, float]]:
+    """Return this peer's own weight, and the weights of the peers whose models arrived.
+
+    - `rule`: "metropolis", "uniform" or "push".
+    - `own_degree`, `degrees`: the number of partners of this peer, and of each sender.
+    - `stated_weights`: the weights that the graph itself states. The rule computes the others.
+
+    The own weight makes the sum 1. With the rule `push`, it is the fraction that this peer did not
+    send away.
+    """
+    # With `push`, each peer splits its model equally among itself and its partners.
+    if rule == "push":
+        return 1.0 / (1 + own_degree), push_row(own_degree, degrees)
+    row = (uniform_row if rule == "uniform" else metropolis_row)(own_degree, degrees)
+    for peer in row:
+        if (weight := stated_weights.get(peer)) is not None:
+            row[peer] = weight
+    return 1.0 - sum(row.values()), row
+
+
 def metropolis_row(own_degree: int, degrees: Mapping[Peer, int]) -> dict[Peer, float]:
     """Weights of the neighbours: 1 / (1 + max(own degree, neighbour's degree)); the peer's own
     vector has the remaining weight.

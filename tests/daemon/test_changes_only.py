@@ -24,9 +24,10 @@ def sizes(peer, sender):
     """The sizes of what the peer mixed from a sender, round by round."""
     commands = [command for command in peer.learner.commands if isinstance(command, Mix)]
     return [
-        dict(zip(command.senders, command.sizes, strict=True))[sender.id]
+        other.size_bytes
         for command in commands
-        if sender.id in command.senders
+        for other in command.others
+        if other.sender == sender.id
     ]
 
 

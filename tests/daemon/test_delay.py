@@ -229,7 +229,7 @@ async def test_a_round_that_does_not_count_takes_no_steps_of_the_next(peers, job
         start.cut_off("a")
         await a.until(lambda: sum(not mix.counts for mix in commands(a, Mix)) >= 3)
         start.cut_off()
-        await a.until(lambda: commands(a, Mix)[-1].senders == (b.id,))
+        await a.until(lambda: [other.sender for other in commands(a, Mix)[-1].others] == [b.id])
         order = commands(a, (RunLocal, RunAhead, Mix))
     for before, one in pairwise(order):
         if isinstance(one, Mix):
@@ -275,7 +275,7 @@ def test_snapshots_evaluations_and_checkpoints_have_the_rounds_model(job, tmp_pa
     assert ask(learner, messages.Snapshot())[1] == sent
     assert ask(learner, messages.Evaluate())[0].test_loss == loss
 
-    assert ask(learner, Mix(1, 0.5, (0.5,)), bytes(len(sent)))[0].loss is None
+    assert ask(learner, Mix.of_whole(1, 0.5, (0.5,)), bytes(len(sent)))[0].loss is None
     halved = torch.frombuffer(bytearray(sent), dtype=torch.float32) / 2
     assert ask(learner, messages.Snapshot())[1] == halved.numpy().tobytes()
     ask(learner, messages.SaveCheckpoint())

@@ -10,7 +10,7 @@ from learner.job.reading import job_from_table
 from learner.job.sections.plan import PlanSettings
 from learner.job.settings import ALGORITHMS, Job, Partition, Privacy, Robust
 from learner.lab import Conditions, Weights, run
-from learner.lab.planned import PlannedPeers
+from learner.lab.exchanges import RealExchanges
 from learner.lab.rounds import Lockstep
 from learner.lab.run import peer_samples
 from learner.training.assembly import one_peer
@@ -61,8 +61,13 @@ def initial_model(job):
 def in_the_lab(job, names, network, *, merges=False):
     dataset = load(job.data, "", "", job.seed)
     weights = Weights(job, 4, names=names, seed=network)
-    lab = (PlannedPeers if job.plan.bits else Lockstep)(
-        job, dataset, peer_samples(job, dataset), weights=weights, conditions=Conditions()
+    lab = (RealExchanges if job.plan.bits else Lockstep)(
+        job,
+        dataset,
+        peer_samples(job, dataset),
+        weights=weights,
+        conditions=Conditions(),
+        singly=job.plan.is_fixed,
     )
     for _ in range(ROUNDS):
         lab.step()

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 import gossipd
-from daemon.job.exchange import planned
+from daemon.job.exchange import planner
 from daemon.job.state.messages import Announce, Conditions
 from learner.job.reading import job_from_table
 from learner.protocol.messages import Encoded, LocalDone, Mixed, RunLocal, Working
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.gate, pytest.mark.usefixtures("seldom_heartbeats")]
 @pytest.fixture(autouse=True)
 def small_model(monkeypatch):
     """The model is far smaller than a real one, and so are the rates of the lines."""
-    monkeypatch.setattr(planned, "MIN_RATE", 1000)
+    monkeypatch.setattr(planner, "MIN_RATE", 1000)
 
 
 class Script(unreliable_peers.Script):
@@ -77,8 +77,8 @@ class Owner(unreliable_peers.Owner):
                 self._command = command
             reply, data = await inner_call(command, answer, payload, between)
             if isinstance(reply, LocalDone):
-                self._overlap = command.overlap
-                self._overlap_ends_at = trio.current_time() + command.overlap * STEP_S
+                self._overlap = command.turn.overlap
+                self._overlap_ends_at = trio.current_time() + command.turn.overlap * STEP_S
                 reply = dataclasses.replace(reply, step_s=STEP_S, steps_s=reply.steps * STEP_S)
             elif isinstance(reply, (Encoded, Mixed)):
                 reply = dataclasses.replace(reply, seconds=0.0)
@@ -96,7 +96,7 @@ class Owner(unreliable_peers.Owner):
         if min(self.hangs, default=math.inf) <= round:
             await self._hang(self.hangs.pop(min(self.hangs)), round, between)
         await trio.sleep_until(self._overlap_ends_at)
-        steps = self._command.span * STEPS - self._overlap
+        steps = self._command.turn.span * STEPS - self._overlap
         await trio.sleep(max(0, steps) * STEP_S)
         await between(Working(round, steps, steps))
 
@@ -304,14 +304,14 @@ async def test_a_blocked_member_gets_no_message(peers):
 @pytest.mark.quick
 async def test_a_partner_that_plans_nothing_is_mixed_in_every_round(peers, monkeypatch):
     network = Network(lines_of("abc"), rounds=5)
-    create = planned.PlannedExchange.__init__
+    create = planner.Planner.__init__
 
-    def without_plan_at_c(exchange, setup):
+    def without_plan_at_c(exchange, setup, gathering):
         if setup.local.overlay.my_id == network.owners[2].peer.id:
             setup = dataclasses.replace(setup, has_plan=lambda: False)
-        create(exchange, setup)
+        create(exchange, setup, gathering)
 
-    monkeypatch.setattr(planned.PlannedExchange, "__init__", without_plan_at_c)
+    monkeypatch.setattr(planner.Planner, "__init__", without_plan_at_c)
     async with peers() as start:
         await network.train(start)
         for owner in network.owners:

@@ -91,7 +91,7 @@ class LearnerThread:
         if isinstance(done, Failed):
             return done, None
         weights, payload = ((0.5,), theirs.numpy().tobytes()) if theirs is not None else ((), b"")
-        reply, _ = self.ask(Mix(number, 1 - sum(weights), weights), payload)
+        reply, _ = self.ask(Mix.of_whole(number, 1 - sum(weights), weights), payload)
         assert not isinstance(reply, Failed), reply
         return done, sent
 

@@ -217,7 +217,7 @@ def _round(learners, number):
     weights = [is_active / sum(active) for is_active in active]
     for own, learner in enumerate(learners):
         others = [other for other in range(len(learners)) if other != own and active[other]]
-        mix = Mix(number, weights[own], tuple(weights[other] for other in others))
+        mix = Mix.of_whole(number, weights[own], tuple(weights[other] for other in others))
         reply, _ = learner.ask(mix, b"".join(messages[other] for other in others))
         assert not isinstance(reply, Failed), reply
     return replies

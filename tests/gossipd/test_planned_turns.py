@@ -10,6 +10,7 @@ import torch
 from torch import nn
 
 import gossipd
+from learner.job.plans import Turn
 from learner.protocol.messages import AwaitScript, Encode, Failed, Mix, RunLocal, SaveCheckpoint
 from tests.gossipd.conftest import LIMIT_S, LearnerThread
 
@@ -18,12 +19,12 @@ pytestmark = pytest.mark.quick
 
 def planned_round(learner, number, *, theirs=None, mixes=True, **turn):
     """Run a turn that ends with round `number`, and mix its whole message with `theirs`."""
-    done, _ = learner.ask(RunLocal(number, is_planned=True, **turn))
+    done, _ = learner.ask(RunLocal(number, turn=Turn(**turn)))
     assert not isinstance(done, Failed), done
     _, sent = learner.ask(Encode(number))
     if mixes:
         payload = (sent if theirs is None else theirs(sent.clone())).numpy().tobytes()
-        reply, _ = learner.ask(Mix(number, 0.5, (0.5,)), payload)
+        reply, _ = learner.ask(Mix.of_whole(number, 0.5, (0.5,)), payload)
         assert not isinstance(reply, Failed), reply
     return done, sent
 
@@ -78,7 +79,7 @@ def test_the_steps_of_an_overlap_count_when_layers_are_unfrozen(learner, trainin
     options = {"local_steps": 4, "rounds": 2, "algorithm": "dpsgd", "guard": False}
     learner.configure(**options)
     planned_round(learner, 1, overlap=3)
-    assert isinstance(learner.ask(RunLocal(2, is_planned=True))[0], Failed)
+    assert isinstance(learner.ask(RunLocal(2, turn=Turn()))[0], Failed)
     assert learner.ask(AwaitScript())[0].kind == "anew"
     following = LearnerThread(folder)
     following.configure(resume=True, **options)

@@ -15,8 +15,8 @@ pytestmark = pytest.mark.quick
     [
         (None, 2, 6),  # the round goes on with its exchange
         (None, 3, 4),  # a partner has completed the round
-        (Mix(2, 1.0, ()), 3, 4),
-        (Mix(2, 1.0, (), counts=False), 2, 4),  # a peer that is cut off repeats its round
+        (Mix.of_whole(2, 1.0, ()), 3, 4),
+        (Mix.of_whole(2, 1.0, (), counts=False), 2, 4),  # a peer that is cut off repeats its round
     ],
 )
 def test_a_resumed_run_repeats_no_turn_of_its_checkpoint(

@@ -45,7 +45,7 @@ def add_up(learner, round, offered, change=0.0):
     slices = [masked_sum.add_shares([one[at] for one in shares], at, words) for at in (1, 2)]
     learner.ask(sums.AddShares(round), b"".join(one[0].tobytes() for one in shares[1:]))
     assert learner.ask(sums.OpenSum(round), b"".join(map(bytes, slices)))[0] == sums.SumOpened()
-    assert not isinstance(learner.ask(Mix(round, 1.0, ()))[0], Failed)
+    assert not isinstance(learner.ask(Mix.of_whole(round, 1.0, ()))[0], Failed)
 
 
 def two_layers():
@@ -87,7 +87,7 @@ def test_a_discarded_turn_leaves_neither_weights_nor_momentum(learner, training)
     )
     learner.configure(secure=True)
     offer(learner, 1)
-    learner.ask(Mix(1, 1.0, (), counts=False))
+    learner.ask(Mix.of_whole(1, 1.0, (), counts=False))
     offer(learner, 1)
     learner.finish()
     running.ended()
@@ -100,7 +100,7 @@ def test_a_script_that_replaces_another_does_not_repeat_its_update_for_other_mem
     first = script(steps=2)
     learner.configure(secure=True)
     assert mask(learner, 1, offer(learner, 1), names=("b", "c", "d"))[0] == sums.Masked()
-    learner.ask(Mix(1, 1.0, (), counts=False))
+    learner.ask(Mix.of_whole(1, 1.0, (), counts=False))
     assert learner.ask(RunLocal(1))[0].kind == "script"
     first.ended()
     second = script({"w": torch.full((4,), 77.0)}, has_trained=True)  # its weights are replaced
@@ -146,7 +146,7 @@ def test_the_joint_model_keeps_its_bits_beside_a_script_in_bfloat16(learner, scr
     assert not torch.equal(joint, joint.bfloat16().float())
     assert offer(learner, 2).digest == digest
     learner.ask(SaveCheckpoint(evaluates=True))
-    learner.ask(Mix(2, 1.0, (), counts=False))
+    learner.ask(Mix.of_whole(2, 1.0, (), counts=False))
     assert torch.equal(joint_of(learner), joint)
     learner.finish()
     assert torch.equal(running.ended().model["w"], joint.bfloat16())

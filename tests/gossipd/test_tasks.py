@@ -119,7 +119,7 @@ def trained(job, folder, source=""):
     ask(messages.Configure(job.to_json(), source, "", 0, run, False, 1))
     for number in range(1, job.training.rounds + 1):
         ask(messages.RunLocal(number))
-        ask(messages.Mix(number, 1.0, ()))
+        ask(messages.Mix.of_whole(number, 1.0, ()))
     ask(messages.Export(str(folder / "model")))
     return ask
 

@@ -48,7 +48,7 @@ def rounds(learner, values, numbers):
         reply, payload = learner.answer(messages.RunLocal(number), bytearray())
         assert isinstance(reply, messages.LocalDone), reply
         inbox = theirs if payload else 2 * theirs  # async: exchanged for an equal message
-        mixed, after = learner.answer(messages.Mix(number, 0.5, (0.5,)), bytearray(inbox))
+        mixed, after = learner.answer(messages.Mix.of_whole(number, 0.5, (0.5,)), bytearray(inbox))
         sent.append(bytes(payload or after))
         assert isinstance(mixed, messages.Mixed), mixed
     sent.append(learner.answer(messages.Snapshot(), bytearray())[1])
@@ -71,7 +71,7 @@ def test_scaffold_works_on_a_device(small_job, configure):
         for number in (1, 2, 3):
             sent = [peer.answer(messages.RunLocal(number), bytearray())[1] for peer in learners]
             for learner, theirs in zip(learners, map(bytearray, reversed(sent)), strict=True):
-                mixed, _ = learner.answer(messages.Mix(number, 0.5, (0.5,)), theirs)
+                mixed, _ = learner.answer(messages.Mix.of_whole(number, 0.5, (0.5,)), theirs)
                 assert isinstance(mixed, messages.Mixed), mixed
         models.append(learners[0]._session._trainer.x.cpu())
     torch.testing.assert_close(*models, rtol=0, atol=1e-2)
@@ -143,7 +143,7 @@ def test_the_device_holds_few_copies_of_the_model(configure, gpu, algorithm, mod
     for number in (1, 2):
         sent = do(messages.RunLocal(number))
         do(messages.RunAhead() if job.training.delay else messages.Evaluate(is_brief=True))
-        do(messages.Mix(number, 0.5, (0.5,)), sent)
+        do(messages.Mix.of_whole(number, 0.5, (0.5,)), sent)
     do(messages.SaveCheckpoint())
     do(messages.Merge(1, 0.5, (0.5,), ("b",)), do(messages.OfferMerge(1)))
     assert 3 <= (gpu.peak_bytes - earlier_bytes) / (4 * ready.dimension) <= models

@@ -157,7 +157,7 @@ def test_a_resumed_round_has_the_rest_of_its_time_and_the_same_result(ready, sma
     job, shown = timed_job(small_job, name), []
     straight = ready(job)
     local(straight)  # so that the next round has a momentum, and shorter steps
-    straight.answer(messages.Mix(1, 1.0, ()), bytearray())
+    straight.answer(messages.Mix.of_whole(1, 1.0, ()), bytearray())
 
     def save_once(working):
         shown.append((working.done, working.steps))

@@ -54,7 +54,7 @@ def local(learner, round, restart=False):
 
 
 def mix(learner, round, own_weight, weights, inbox):
-    command = messages.Mix(round, own_weight, tuple(weights))
+    command = messages.Mix.of_whole(round, own_weight, tuple(weights))
     return ask(learner, command, raw(inbox))[0]
 
 
@@ -690,8 +690,8 @@ def test_a_robust_mix_reports_rejected_messages_and_zero_weights(ready, small_jo
     inbox = steps_from(sent, 0.1, 100.0, 0.0, 0.3)
     inbox[2, 7] = poison
     reply = mix(learner, 1, 0.3, [0.1, 0.2, 0.3, 0.1], inbox)
-    assert reply.weights == (0.1, 0.0, 0.0, 0.1)
-    assert reply.rejected == (2,)
+    assert tuple(reply.weights.values()) == (0.1, 0.0, 0.0, 0.1)
+    assert reply.rejected == ("2",)
     assert "1 of 4 vectors hold NaN" in caplog.text
     torch.testing.assert_close(model_of(learner), sent + 0.01 + 0.03)
 
@@ -717,7 +717,7 @@ def test_a_learner_uses_the_jobs_rule(ready, small_job, rule, weights, moved):
     if weights is None:
         assert reply.weights is None
     else:
-        assert reply.weights == pytest.approx(weights, rel=1e-4)
+        assert (reply.weights and tuple(reply.weights.values())) == pytest.approx(weights, rel=1e-4)
 
 
 def test_the_bound_of_balance_shrinks_with_the_rounds(ready, small_job):
@@ -727,7 +727,7 @@ def test_the_bound_of_balance_shrinks_with_the_rounds(ready, small_job):
     for round, accepted in ((1, True), (2, False)):
         sent = local(learner, round)
         near = sent + 0.25 * sent.norm() / len(sent) ** 0.5  # e⁻¹ > 0.25 > e⁻²
-        assert mix(learner, round, 0.5, [0.5], near[None]).weights == (0.5 * accepted,)
+        assert mix(learner, round, 0.5, [0.5], near[None]).weights == {"0": 0.5 * accepted}
 
 
 def test_with_too_few_neighbours_a_robust_rule_keeps_the_own_model(ready, small_job):
@@ -735,7 +735,7 @@ def test_with_too_few_neighbours_a_robust_rule_keeps_the_own_model(ready, small_
         learner = ready(robust(small_job, 2, rule))
         sent = local(learner, 1)
         reply = mix(learner, 1, 0.5, [0.25, 0.25], steps_from(sent, 1.0, 2.0))
-        assert reply.weights == (0, 0)
+        assert reply.weights == {"0": 0, "1": 0}
         assert torch.equal(model_of(learner), sent)
         sent = local(learner, 2)
         nan = torch.full((3, 650), float("nan"))
@@ -750,11 +750,11 @@ def test_without_liars_the_reported_weights_are_those_of_the_command(ready, smal
     inbox = steps_from(sent, 1.0, 2.0, 3.0)
     inbox[1] = float("nan")
     reply = mix(learner, 1, 0.4, [0.1, 0.2, 0.3], inbox)
-    assert (reply.weights, reply.rejected) == ((0.1, 0, 0.3), (1,))
+    assert (reply.weights, reply.rejected) == ({"0": 0.1, "1": 0, "2": 0.3}, ("1",))
     aged = ready(with_algorithm("gossip-learning", small_job))
     sent = local(aged, 1)
     other = torch.cat([sent[:-1] + 1, torch.tensor([6.0])])
-    assert mix(aged, 1, 0.5, [0.5], other[None]).weights == pytest.approx((0.75,))
+    assert mix(aged, 1, 0.5, [0.5], other[None]).weights == pytest.approx({"0": 0.75})
 
 
 def test_a_robust_bootstrap_ignores_the_claimed_weights(ready, small_job):
@@ -812,7 +812,7 @@ def test_an_attacker_trains_like_an_honest_peer_and_sends_forged_messages(ready,
     torch.testing.assert_close(sent[1:3], -3 * sent[:1].expand(2, -1))  # no messages received yet
     assert torch.equal(sent[3], sent[0])
     inbox = steps_from(sent[0], 1.0, 2.0, 60.0)
-    command = messages.Mix(1, 0.4, (0.2, 0.2, 0.2), 0, ("a", "b", "c"))
+    command = messages.Mix.of_whole(1, 0.4, (0.2, 0.2, 0.2), ("a", "b", "c"))
     assert isinstance(ask(attacker, command, raw(inbox))[0], messages.Mixed)
     mix(twin, 1, 0.4, [0.2] * 3, inbox)
     assert torch.equal(model_of(attacker), model_of(twin))
@@ -827,7 +827,7 @@ def test_dissensus_sends_each_neighbour_another_message(ready, small_job):
     attacker = ready(small_job, lie="Dissensus:epsilon=1")
     first = messages_of(attacker, 1, "a", "b")
     inbox = steps_from(first[0], 1.0, 3.0)
-    ask(attacker, messages.Mix(1, 0.5, (0.25, 0.25), 0, ("a", "b")), raw(inbox))
+    ask(attacker, messages.Mix.of_whole(1, 0.5, (0.25, 0.25), ("a", "b")), raw(inbox))
     forged = messages_of(attacker, 2, "b", "a")[1:]
     # With equal weights for the other neighbour and the attacker, no neighbour's model changes.
     torch.testing.assert_close(forged, torch.stack([inbox[1] + 2, inbox[0] - 2]))

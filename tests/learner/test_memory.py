@@ -37,7 +37,9 @@ def test_with_fragments_looking_at_a_model_does_not_copy_it(ready, small_job, co
         assert not isinstance(reply, messages.Failed), reply
         return sent
 
-    ask(messages.Mix(1, 0.5, (0.5,), senders=("b",), judged="b"), ask(messages.RunLocal(1)))
+    ask(
+        messages.Mix.of_whole(1, 0.5, (0.5,), senders=("b",), judged="b"), ask(messages.RunLocal(1))
+    )
     assert largest_tensor(lambda: ask(command)) < 2 * VALUES
 
 
@@ -53,7 +55,7 @@ def test_an_exchange_makes_no_tensor_and_no_segment_of_a_models_size(ready, smal
         return bytearray(sent)
 
     def mix(round):
-        reply, _ = learner.answer(messages.Mix(round, 0.5, (0.5,)), theirs)
+        reply, _ = learner.answer(messages.Mix.of_whole(round, 0.5, (0.5,)), theirs)
         assert isinstance(reply, messages.Mixed), reply
 
     with learner.pool.opened():
@@ -71,7 +73,7 @@ def test_scaffold_mixes_without_a_tensor_of_a_models_size(ready, small_job):
     learner = ready(replace(small_job, model=model, algorithm=Algorithm("scaffold")))
 
     def mix(round):
-        reply, _ = learner.answer(messages.Mix(round, 0.5, (0.5,)), theirs)
+        reply, _ = learner.answer(messages.Mix.of_whole(round, 0.5, (0.5,)), theirs)
         assert isinstance(reply, messages.Mixed), reply
 
     theirs = bytearray(learner.answer(messages.RunLocal(1), b"")[1])
@@ -92,14 +94,14 @@ def test_a_mixing_in_place_that_fails_leaves_the_model_as_it_was(
     size, before = len(learner.answer(messages.RunLocal(1), b"")[1]), model()
     with monkeypatch.context() as patched:
         patched.setattr(Trainer, "check", lambda self: 1 / 0)
-        reply, _ = learner.answer(messages.Mix(1, 0.5, (0.5,)), bytearray(size))
+        reply, _ = learner.answer(messages.Mix.of_whole(1, 0.5, (0.5,)), bytearray(size))
     assert isinstance(reply, messages.Failed)
     assert model() == before
 
     invalid = torch.full((650,), math.nan).to(torch.float32 if wire == "fp32" else torch.bfloat16)
     payload = bytearray(invalid.view(torch.uint8).numpy())
-    reply, _ = learner.answer(messages.Mix(1, 0.5, (0.5,)), payload)
-    assert reply.rejected == (0,)
+    reply, _ = learner.answer(messages.Mix.of_whole(1, 0.5, (0.5,)), payload)
+    assert reply.rejected == ("0",)
     assert model() == before
 
 

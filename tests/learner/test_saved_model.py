@@ -35,7 +35,7 @@ def trained(ready, tmp_path):
     def train(job):
         learner = ready(job)
         learner.answer(messages.RunLocal(1), b"")
-        learner.answer(messages.Mix(1, 1.0, ()), b"")
+        learner.answer(messages.Mix.of_whole(1, 1.0, ()), b"")
         learner.answer(messages.SaveCheckpoint(), b"")
         return learner, SavedModel(str(tmp_path / "peer-0"), job.to_json())
 

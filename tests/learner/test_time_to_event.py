@@ -63,7 +63,7 @@ def test_a_drafted_job_trains_and_its_file_answers_with_risks(tmp_path):
         messages.Configure(job.to_json(), f"csv:{table}", "", 0, run, False, 1, site="Bonn")
     ]
     for number in range(1, 9):
-        commands += [messages.RunLocal(number), messages.Mix(number, 1.0, ())]
+        commands += [messages.RunLocal(number), messages.Mix.of_whole(number, 1.0, ())]
     for command in [*commands, messages.Export(str(file))]:
         reply, _ = learner.answer(command, bytearray())
         assert not isinstance(reply, messages.Failed), reply
@@ -185,7 +185,7 @@ def test_a_neighbour_is_judged_by_the_events(sign, events, verdict):
         data = Dataset(*training, x_test, y_test, classes=1)
         algorithm = algorithms.build(assembly.one_peer_on(job, data, 0), job)
         peers.append(
-            (algorithm, GossipExchange(job, algorithm, part=0), Influence(job, algorithm, data))
+            (algorithm, GossipExchange(algorithm, part=0), Influence(job, algorithm, data))
         )
     for number in range(1, 11):
         sent = []
@@ -194,7 +194,7 @@ def test_a_neighbour_is_judged_by_the_events(sign, events, verdict):
             algorithm.trainer.begin(number)
             sent.append(exchange.send(algorithm.message(number), number, ()))
         for (_, exchange, influence), theirs in zip(peers, sent[::-1], strict=True):
-            mix = messages.Mix(number, 0.5, (0.5,), senders=("other",), judged="other")
+            mix = messages.Mix.of_whole(number, 0.5, (0.5,), senders=("other",), judged="other")
             outcome = exchange.apply(mix, memoryview(theirs))
             influence.keep("other", outcome.judged)
         found = peers[0][2].judge()

@@ -43,7 +43,7 @@ def test_a_worker_process_trains_and_mixes_and_exits_when_its_channel_closes(
     assert configured.dimension == 650
     done, payload = ask(sock, messages.RunLocal(1))
     assert (done.round, len(payload)) == (1, 4 * 650)
-    mixed, _ = ask(sock, messages.Mix(1, 0.5, (0.5,)), payload)
+    mixed, _ = ask(sock, messages.Mix.of_whole(1, 0.5, (0.5,)), payload)
     assert (mixed.round, mixed.distance) == (1, 0.0)
     _, after = ask(sock, messages.Snapshot())
     assert torch.equal(

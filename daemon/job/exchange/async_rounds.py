@@ -39,7 +39,7 @@ import trio
 from daemon.job.exchange.edges import ANSWER, ASK, Edges
 from daemon.job.exchange.idle_async import AsyncLags
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Received
-from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
+from daemon.job.exchange.interface import Averaged, Mixer, NoPlan, Setup, Trained
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.older_pairs import MODEL_TO_AVERAGE, OlderPairs
 from daemon.job.exchange.outbox import UNFORGED, Outbox, Outgoing
@@ -47,6 +47,7 @@ from daemon.job.exchange.rounds import MERGING
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import HALF, MIX, NOTHING, Announce, Have, Note, Paired
 from daemon.job.state.neighbours import tolerated_lead
+from learner.job.forms import MixingRow
 from learner.job.sizes import weighs_records
 from overlay.topology.mixing_graph import Row
 from overlay.transfer.data_link import Blob
@@ -62,6 +63,7 @@ MAX_OPEN = 64
 class AsyncExchange:
     """The `Exchange` of async jobs."""
 
+    planner = NoPlan()
     lockstep: ClassVar[bool] = False  # neighbours may be in different rounds
     is_joint: ClassVar[bool] = False  # each peer has its own model, and not one that all share
     # The streams and notes that this exchange uses. `state.gate` allows only these and `ANY_JOB`.
@@ -191,7 +193,7 @@ class AsyncExchange:
         if trained.is_cut_off:
             self.on_model_replaced()  # no neighbour gets the message of this round
             return await mix(Gathered(), counts=False)
-        averaged = await mix(self._weighed(await self._gather(trained)), counts=True)
+        averaged = await mix(await self._gather(trained), counts=True)
         if averaged.message is not None:
             self._offer(trained.round, averaged.message)
         return averaged
@@ -237,29 +239,28 @@ class AsyncExchange:
         weights = {exchanged.peer: exchanged.weight for exchanged in completed}
         # This peer's own weight is the remainder to 1. `earlier` has the own message that was
         # swapped in each exchange, and `ages` says how many rounds old that message is.
+        earlier = {exchanged.peer: exchanged.own_message for exchanged in completed}
         return Gathered(
             received,
-            weights,
-            1.0 - math.fsum(weights.values()),
+            self._weighed(MixingRow(1.0 - math.fsum(weights.values()), weights, earlier=earlier)),
             self._partners,
             waited_s=trio.current_time() - began,
             exchange_s=max(self._edges.duration_s(), *map(view.work_s, training), 0.0),
-            earlier=tuple(exchanged.own_message for exchanged in completed),
             ages={exchanged.peer: number - 1 - exchanged.sent for exchanged in completed},
-            steps=self._older_pairs.take(),
+            unweighted=self._older_pairs.take(),
         )
 
-    def _weighed(self, gathered: Gathered) -> Gathered:
+    def _weighed(self, row: MixingRow) -> MixingRow:
         """Change the weights where this peer or a sender is idle."""
         if self._lags.is_idle and (newest := self._outbox.newest(UNFORGED)) is not None:
             # `follow` replaces an idle peer's model by the mean of the senders' messages, if a
             # sender has a smaller lag. It needs new weights, because an active peer may have
             # proposed the weight 0 for its edge to this idle peer.
-            weights = {peer: self._weight(peer) for peer in gathered.received}
-            if followed := self._lags.follow(replace(gathered, weights=weights), newest.data):
+            weights = {peer: self._weight(peer) for peer in row.weights}
+            if followed := self._lags.follow(replace(row, weights=weights), newest.data):
                 return followed
         # Otherwise only the steps towards idle senders change, so that they undo no training.
-        return self._lags.weigh(gathered, self._round_s)
+        return self._lags.weigh(row, self._round_s)
 
     def _offer(self, number: int, outgoing: Outgoing) -> None:
         """Publish this peer's new message after the mixing, and open exchanges with the neighbours

@@ -39,7 +39,7 @@ import trio
 
 from daemon.job.exchange.edges import Exchanged
 from daemon.job.exchange.inbox import Received, check_fit
-from daemon.job.exchange.outbox import TakeModel
+from daemon.job.exchange.outbox import Outbox, Outgoing, TakeModel
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import Configured
 from overlay.transfer.data_link import Blob, FetchFailed
@@ -51,9 +51,12 @@ CHANGES = "changes"
 
 
 class Copies:
-    """Serves the copy of this peer's model, and tracks the copies of its neighbours' models."""
+    """Serves the copy of this peer's model, and tracks the copies of its neighbours' models.
+    `WholeMessages` has the same methods."""
 
-    def __init__(self, configured: Configured, take_model: TakeModel) -> None:
+    def __init__(self, configured: Configured, take_model: TakeModel, outbox: Outbox) -> None:
+        """`outbox` serves the model itself."""
+        self._outbox = outbox
         self._layout = configured.layout
         self._samples = configured.samples
         self._take_model = take_model
@@ -83,10 +86,11 @@ class Copies:
         self._is_from_start = False
         self._holders: set[str] = set()  # neighbours that have fetched from this series
 
-    def put(self, round: int, message: Buffer) -> None:
+    def put(self, round: int, outgoing: Outgoing) -> None:
         """Make a round's message available. It holds the round's changes, or the whole copy if the
         learner has no earlier copy that changes could continue.
         """
+        message = outgoing.message
         is_whole = len(message) == self._copy_bytes
         has_earlier = self._newest_round > 0 or self._is_from_start
         # Changes continue the series only if they follow its newest round directly. Any other
@@ -109,8 +113,10 @@ class Copies:
             with suppress(FetchFailed):  # a neighbour's request will then fail too
                 await self.take()
 
-    async def find(self, peer: str, want: Want) -> Blob:
+    async def find(self, peer: str, want: Want, *, completed: int, has_ended: bool) -> Blob:
         """Return the changes that a neighbour lacks, or else the whole copy. Raises FetchFailed."""
+        if not want.stream.startswith(CHANGES):
+            return await self._outbox.find(peer, want, completed=completed, has_ended=has_ended)
         held_round = self._round_held(want.stream)
         blob = None
         # For example, a neighbour that holds the copy of round 5 and wants round 8 gets the changes
@@ -147,7 +153,7 @@ class Copies:
                 self._copy = self._blob(copy, round)
             return self._copy
 
-    def taken(self) -> Blob | None:
+    def newest(self, peer: str) -> Blob | None:
         """Return the whole copy after the newest round, or None if `take` has not fetched it."""
         return self._copy
 
@@ -215,12 +221,15 @@ class Copies:
         messages = max(neighbours, round - exchanged.offer.version)
         return exchanged.duration_s * messages * self._changes_bytes / self._copy_bytes
 
-    def on_mixed(self, received: Mapping[str, Received], links: Collection[str]) -> None:
-        """Record that the learner has added these messages to its copies of the
-        neighbours' models.
-        """
+    def on_mixed(
+        self, received: Mapping[str, Received], rejected: Collection[str], links: Collection[str]
+    ) -> None:
+        """Record that the learner has added these messages to its copies of the neighbours' models,
+        unless it has `rejected` them."""
         for peer, message in received.items():
-            if peer in links:  # a peer that has left meanwhile would never be forgotten
+            if peer in rejected:
+                self.forget(peer)
+            elif peer in links:  # a peer that has left meanwhile would never be forgotten
                 self._held[peer] = _series(message), message.version
 
     def forget(self, peer: str) -> None:

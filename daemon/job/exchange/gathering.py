@@ -78,7 +78,7 @@ class Gathering:
         self._late_rounds = Counter[str]()
         # The longest duration of a transfer that is not too slow for a round.
         self.max_duration_s = math.inf
-        # Set in jobs with a plan for slow connections (`planned`), whose rounds wait for every
+        # Set in jobs with a plan for slow connections (`planner`), whose rounds wait for every
         # transfer above a minimum rate.
         self.waits_for_all: WaitsForAll | None = None
 

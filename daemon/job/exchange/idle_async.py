@@ -3,7 +3,7 @@ are *idle*. An idle peer takes no training steps, for example because its traini
 but still averages.
 
 An idle peer's model lacks the newest steps, so plain averaging with it would undo progress
-(`idle_peers` has the theory). Therefore each peer announces its *lag*: 0 if it trains (it is
+(`learner.job.lags` has the theory). Therefore each peer announces its *lag*: 0 if it trains (it is
 *active*), and positive if it is idle. A *message* is the model that a peer sends to a *partner*, a
 neighbour with which it averages.
 
@@ -29,18 +29,12 @@ from dataclasses import replace
 
 import trio
 
-from daemon.job.exchange.idle_peers import (
-    MAX_COMPARED,
-    capped,
-    heeds_lags,
-    is_complete,
-    mean_of,
-    newest_lag,
-)
-from daemon.job.exchange.inbox import Gathered
+from daemon.job.exchange.idle_peers import is_complete, newest_lag
 from daemon.job.exchange.interface import Trained
 from daemon.job.life import State
 from daemon.job.state.local_peer import LocalPeer
+from learner.job.forms import MixingRow
+from learner.job.lags import MAX_COMPARED, capped, heeds_lags
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Payload
 
@@ -121,29 +115,29 @@ class AsyncLags:
             with trio.move_on_after(max(left_s, CHECK_S)):
                 await local.changed()
 
-    def follow(self, gathered: Gathered, newest: Payload) -> Gathered | None:
-        """Return `gathered` with the weights for an idle peer: the mean of the senders' messages,
+    def follow(self, row: MixingRow, newest: Payload) -> MixingRow | None:
+        """Return `row` with the weights for an idle peer: the mean of the senders' messages,
         without its own model.
 
         `newest` is this peer's last message. Returns None if no sender has a smaller lag than this
         peer.
         """
-        senders = [peer for peer in gathered.received if peer not in self.ignored]
+        senders = [peer for peer in row.weights if peer not in self.ignored]
         if not any(self._lags.get(peer, 0) < self.own for peer in senders):
             return None
         # The learner adds weight × (message − `earlier`). With this peer's newest message as
         # `earlier`, and weights that add up to 1, the result is the senders' mean.
-        gathered = replace(gathered, earlier=(newest,) * len(gathered.received))
-        return mean_of(gathered, senders, with_own=False)
+        row = replace(row, earlier=dict.fromkeys(row.weights, newest))
+        return row.mean_of(senders, with_own=False)
 
-    def weigh(self, gathered: Gathered, round_s: float) -> Gathered:
-        """Return `gathered` with changed weights for the idle senders. `round_s` is the duration of
+    def weigh(self, row: MixingRow, round_s: float) -> MixingRow:
+        """Return `row` with changed weights for the idle senders. `round_s` is the duration of
         this peer's round.
         """
-        weights = dict(gathered.weights)
-        own_messages = dict(zip(gathered.received, gathered.earlier, strict=True))
+        weights = dict(row.weights)
+        own_messages = dict(row.earlier)
         difference_weights = {}
-        for peer in gathered.received:
+        for peer in row.weights:
             if peer in self.ignored:
                 weights[peer] = 0.0
             # This peer is active, and the sender is idle. Its message lacks this peer's newest
@@ -160,8 +154,8 @@ class AsyncLags:
                     difference_weights[peer] = weights[peer]
         weights |= capped(difference_weights, MAX_COMPARED)
         return replace(
-            gathered,
+            row,
             weights=weights,
             own_weight=1.0 - math.fsum(weights.values()),
-            earlier=tuple(own_messages.values()),
+            earlier=own_messages,
         )

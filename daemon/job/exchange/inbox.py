@@ -36,8 +36,8 @@ from daemon.job.state.group import Group
 from daemon.job.state.trust import LAYOUT, SIZE, WRONG_ROUND
 from daemon.job.state.waiting import Transfer
 from gossipd.api.metrics import ExchangePlan
+from learner.job.forms import MixingRow
 from learner.protocol.channel import Buffer
-from learner.protocol.shared_memory import Payload
 from overlay.identity.ids import short
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer
@@ -129,13 +129,10 @@ class Incoming:
 
 @dataclass(frozen=True, slots=True)
 class Gathered:
-    """What a round has collected for mixing: the partners' messages and their weights by peer id,
-    and the weight of this peer's own model.
-    """
+    """What a round has collected for mixing: the partners' messages by peer id, and their row."""
 
     received: dict[str, Received] = field(default_factory=dict)
-    weights: dict[str, float] = field(default_factory=dict)
-    own_weight: float = 1.0
+    row: MixingRow = field(default_factory=MixingRow)
     partners: tuple[str, ...] = ()
     missing: int = 0  # how many partners' messages this peer continues without
     waited_s: float = 0.0  # how long the round has waited for its partners
@@ -143,14 +140,10 @@ class Gathered:
     # How much earlier than this peer half of the partners finished their training.
     early_s: float = 0.0
     exchange_s: float = 0.0  # duration of an exchange that the round did not wait for
-    # This peer's own messages, which the learner subtracts from received messages. In an async job,
-    # there is one for each entry of `received`, and `ages` has their ages in this peer's rounds. In
-    # a sync job, they belong to the last entries of `received`, and the weights of these
-    # differences do not count towards the sum of 1 (`idle_peers`).
-    earlier: tuple[Payload, ...] = ()
+    # In an async job: the age of each own message in `row.earlier`, in this peer's rounds.
     ages: Mapping[str, int] = field(default_factory=dict)
     # Vectors to add to the model, from pairwise averaging with older peers (`older_pairs`).
-    steps: tuple[Buffer, ...] = ()
+    unweighted: tuple[Buffer, ...] = ()
     # The neighbours of whose models the learner has to keep copies (`copies`).
     copies: tuple[str, ...] = ()
     exchanged: tuple[str, ...] = ()  # peers whose exchanges over several rounds were just added
@@ -160,22 +153,23 @@ class Gathered:
     idle_s: float = 0.0
     # The plan of this exchange; None if it is the same as without a plan.
     plan: ExchangePlan | None = None
-    # If the mean becomes the joint model: this peer's position among the senders, by id.
-    own_place: int | None = None
-    # If copies of the neighbours' models are mixed: the name of the copy that each message changes.
-    bases: tuple[str, ...] | None = None
 
     @property
     def models(self) -> int:
         """How many models of other peers the round mixes in."""
-        return len(self.received) + len(self.steps) + len(self.exchanged) + len(self.summed)
+        return len(self.received) + len(self.unweighted) + len(self.exchanged) + len(self.summed)
 
     def without_messages(self) -> Gathered:
         """Return a copy without the messages' bytes, to free their memory after the mixing."""
         received = {
             peer: replace(message, vectors=bytearray()) for peer, message in self.received.items()
         }
-        return replace(self, received=received, earlier=(), steps=(bytearray(),) * len(self.steps))
+        return replace(
+            self,
+            received=received,
+            row=replace(self.row, earlier={}),
+            unweighted=(bytearray(),) * len(self.unweighted),
+        )
 
 
 class Inbox:
@@ -187,20 +181,17 @@ class Inbox:
         nursery: trio.Nursery,
         *,
         run: str,
-        layout: str,
-        size_bytes: int,
         changed: Callable[[], None],
         refuse: Refuse,
-        check: Callable[[str, Offer], None] | None = None,
+        check: Callable[[str, Offer], None],
     ) -> None:
-        """`check(stream, offer)` replaces the comparison of an offer with `layout` and `size_bytes`
-        (see `copies`)."""
+        """`check(stream, offer)` raises Unfit for a message that cannot be used."""
         self._overlay = overlay
         self._nursery = nursery
         self._run = run
         self._changed = changed  # wakes the round when a message has arrived or failed
         self._refuse = refuse
-        self._check = check or (lambda stream, offer: check_fit(offer, layout, size_bytes))
+        self._check = check
         self._from: defaultdict[str, Incoming] = defaultdict(Incoming)  # by neighbour
 
     def ask(self, peer: str, version: int, stream: str = STREAM) -> None:

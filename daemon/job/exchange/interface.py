@@ -46,7 +46,7 @@ from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
-from learner.job.plans import Turn
+from learner.job.plans import UNPLANNED, Turn
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import Configured, LocalDone, Mixed
@@ -66,7 +66,7 @@ class Setup:
     configured: Configured  # the learner's reply to Configure
     # Copies the current model from the learner.
     take_model: TakeModel
-    # Returns whether the run compresses its exchanges by a plan (`planned`). The job's author may
+    # Returns whether the run compresses its exchanges by a plan (`planner`). The job's author may
     # announce that after the run has begun.
     has_plan: Callable[[], bool] = lambda: False
 
@@ -85,7 +85,7 @@ class Trained:
     is_cut_off: bool
     # Whether the run would end now. An exchange that can wait without a limit then gives up.
     is_run_over: Callable[[], bool] = lambda: False
-    is_idle: bool = False  # True if the round has taken no training step (`idle_peers`)
+    is_idle: bool = False  # True if the round has taken no training step (`learner.job.lags`)
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,19 +129,23 @@ class SpansRounds(Protocol):
         Raises LearnerFailed, LearnerDied."""
 
 
-@runtime_checkable
 class PlansTurns(Protocol):
-    """An exchange that chooses the length of each *turn* (the local training between two
-    exchanges), and how its message is encoded.
-    """
+    """Chooses the length of each turn, and the form of its message."""
 
-    turn: Turn | None
-    """The current turn, set by `before_training`. None for an ordinary round, whose local training
-    returns the message itself.
-    """
+    turn: Turn  # the current one, set by `Exchange.before_training`
 
-    async def encode(self, done: LocalDone) -> Buffer:
-        """After the steps of a `turn`, return its message. Raises LearnerFailed, LearnerDied."""
+    async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
+        """Return the message to send, from the learner's reply to the turn. Raises LearnerFailed,
+        LearnerDied."""
+
+
+class NoPlan:
+    """The constant plan: turns of one round, whose messages are sent as they are."""
+
+    turn = UNPLANNED
+
+    async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
+        return message
 
 
 class Exchange(Protocol):
@@ -158,6 +162,9 @@ class Exchange(Protocol):
     epoch: int  # a digest of the participating peers, set by `before_training`
 
     def __init__(self, setup: Setup) -> None: ...
+
+    @property
+    def planner(self) -> PlansTurns: ...
 
     @property
     def lead(self) -> int:

@@ -1,7 +1,7 @@
 """Measures the rate, in bytes per second, at which each partner's messages arrive.
 
 A *partner* is a peer with which this peer averages models. Its *message* is its *whole*
-(uncompressed) model, or compressed *changes*. A *line* is a peer's internet connection. `planned`
+(uncompressed) model, or compressed *changes*. A *line* is a peer's internet connection. `planner`
 uses the rates to choose how strongly to compress; that choice is the *plan*.
 
 Rules kept here:
@@ -25,11 +25,14 @@ from statistics import median
 import trio
 
 from daemon.job.exchange.inbox import NEWEST
+from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.group import Group
+from daemon.job.state.messages import Conditions
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer
 
 PROBE = "probe"  # a probe is requested under the stream name "probe SIZE", with its size in bytes
+PLANNING = AllowedMessages(streams=(PROBE,), notes=(Conditions,))  # what a plan adds to a job
 KEPT = 3  # the number of transfers whose median is the rate
 # The first probe has FIRST_PROBE_BYTES. Each further probe is GROWTH times as large, until a probe
 # takes at least PROBE_S, which is long enough to tell the rate. A probe is given up after

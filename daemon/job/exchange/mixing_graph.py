@@ -14,13 +14,13 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from daemon.job.state.group import Graph, Group
 from learner.job.edges import parse_edge
 from learner.job.settings import Gossip
 from overlay.topology.mixing_graph import Choice, NamedEdge, Row
-from overlay.topology.mixing_matrix import metropolis_row, push_row, uniform_row
+from overlay.topology.mixing_matrix import mixing_row
 
 Rows = Mapping[str, Row]
 
@@ -66,16 +66,10 @@ def weighted_rows(rows: Rows, rule: str) -> list[dict[int, float]]:
     index = {peer: number for number, peer in enumerate(rows)}
     # For each peer: in how many rows it appears, that is, how many peers mix its model.
     out_degrees = Counter(other for row in rows.values() for other in row)
-    by_rule = uniform_row if rule == "uniform" else metropolis_row
     weighted = []
     for row in rows.values():
-        computed = by_rule(len(row), {other: out_degrees[other] for other in row})
-        weighted.append(
-            {
-                index[other]: computed[other] if weight is None else weight
-                for other, weight in row.items()
-            }
-        )
+        _, weights = mixing_row(rule, len(row), {other: out_degrees[other] for other in row}, row)
+        weighted.append({index[other]: weight for other, weight in weights.items()})
     return weighted
 
 
@@ -90,36 +84,3 @@ def participants(overlay: Group) -> int:
     )
     digest = hashlib.blake2b("\n".join(peers).encode(), digest_size=6).digest()
     return 1 + int.from_bytes(digest)
-
-
-Rule = Callable[[int, Mapping[str, int]], dict[str, float]]
-ROWS: dict[str, Rule] = {
-    "metropolis": metropolis_row,
-    "uniform": uniform_row,
-    "push": push_row,
-}
-
-
-def mixing_row(
-    rule: str,
-    own_degree: int,
-    degrees: Mapping[str, int],
-    stated_weights: Mapping[str, float | None],
-) -> tuple[float, dict[str, float]]:
-    """Return this peer's own weight, and the weights of the peers whose models arrived.
-
-    - `rule`: a key of ROWS.
-    - `own_degree`, `degrees`: the number of partners of this peer, and of each sender.
-    - `stated_weights`: the weights that the graph itself states. The rule computes the others.
-
-    The own weight makes the sum 1. With the rule `push`, it is the fraction that this peer did not
-    send away.
-    """
-    row = ROWS[rule](own_degree, degrees)
-    # With `push`, each peer splits its model equally among itself and its partners.
-    if rule == "push":
-        return 1.0 / (1 + own_degree), row
-    for peer in row:
-        if (weight := stated_weights.get(peer)) is not None:
-            row[peer] = weight
-    return 1.0 - sum(row.values()), row

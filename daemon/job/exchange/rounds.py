@@ -51,13 +51,16 @@ import trio
 from daemon.job.exchange.copies import CHANGES, Copies
 from daemon.job.exchange.edges import ANSWER, ASK
 from daemon.job.exchange.gathering import Gathering
-from daemon.job.exchange.idle_peers import LockstepLags
+from daemon.job.exchange.idle_peers import is_complete, keep_pace
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Inbox, check_fit
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
-from daemon.job.exchange.mixing_graph import mixing_row, participants, row_and_receivers
+from daemon.job.exchange.line_rates import PROBE
+from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.outbox import Outbox, Receivers
+from daemon.job.exchange.planner import Planner, form_in, text_of
 from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.exchange.slow_exchanges import SlowExchanges
+from daemon.job.exchange.whole_messages import WholeMessages
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import (
     MIX,
@@ -65,6 +68,7 @@ from daemon.job.state.messages import (
     RECEIPTS_SINCE,
     SLOW,
     Announce,
+    Conditions,
     Fetched,
     Have,
     MergeStep,
@@ -72,11 +76,14 @@ from daemon.job.state.messages import (
     Passed,
     Receipt,
 )
-from daemon.job.state.neighbours import tolerated_lead
 from daemon.job.state.topics import MERGE
 from learner.job.algorithms import SCAFFOLD
+from learner.job.forms import Compressed, JointForm, MixingRow
+from learner.job.lags import Lags
 from learner.job.sizes import weighs_records
+from learner.protocol.channel import Buffer
 from overlay.topology.mixing_graph import Row
+from overlay.topology.mixing_matrix import mixing_row
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import AT_ONCE_SINCE, CHUNK_BYTES, Offer, Want
 
@@ -87,6 +94,9 @@ EARLY_BYTES = CHUNK_BYTES
 # Messages of at least this size are confirmed. Keeping a smaller message for longer hardly adds to
 # a peer's memory.
 RECEIPT_BYTES = 4 << 20
+# Compressed changes are smaller than a whole message, unless a tiny model has many tensors. They
+# may exceed its size by this much.
+MAX_EXTRA_BYTES = 1 << 16
 # The messages of the *merge*, the averaging after the last round (`daemon.job.merging`).
 MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE.name,))
 
@@ -103,11 +113,9 @@ class RoundExchange:
 
     def __init__(self, setup: Setup) -> None:
         local = setup.local
-        nursery = setup.nursery
         run = setup.run
         job = setup.job
         configured = setup.configured
-        take_model = setup.take_model
         self._local = local
         self._run = run
         self._job = job
@@ -125,17 +133,13 @@ class RoundExchange:
         # For each recent round: the neighbours that are to fetch this peer's message.
         self._receivers = Receivers()
         # Handles idle peers, whose messages have no new training steps, for example in the weights.
-        self._lags = LockstepLags(local, job)
-        # None unless `gossip.wire` is topk or sparse, whose messages are changes of copies.
-        self._copies = Copies(configured, take_model) if job.gossip.sends_changes else None
+        self._lags = Lags(job)
         # `_inbox` downloads the partners' messages, `_gathering` decides how long to wait for them,
         # and `_outbox` keeps this peer's messages for the partners to fetch.
         self._inbox = Inbox(
             local.overlay,
-            nursery,
+            setup.nursery,
             run=run,
-            layout=configured.layout,
-            size_bytes=configured.message_bytes,
             changed=local.touch_round,
             refuse=local.trust.refuse,
             check=self._check_offer,
@@ -152,26 +156,30 @@ class RoundExchange:
         self._outbox = Outbox(
             layout=configured.layout,
             samples=configured.samples,
-            take_model=take_model,
+            take_model=setup.take_model,
             rounds=lambda: self.lead + 1,
         )
+        self._store: WholeMessages | Copies = (
+            Copies(configured, setup.take_model, self._outbox)
+            if job.gossip.sends_changes
+            else WholeMessages(configured, self._outbox)
+        )
+        self.planner = Planner(setup, self._gathering)
         # Runs the background exchanges; `_edges` holds those that are open.
         self._background = SlowExchanges(
             setup,
             inbox=self._inbox,
             slow=self._slow,
             gathering=self._gathering,
-            copies=self._copies,
+            store=self._store,
             newest=self._newest,
         )
         self._edges = self._background.edges
 
     @property
     def lead(self) -> int:
-        """How many rounds neighbours may be apart. That is 1 on a fixed graph. It is more if the
-        graph changes from round to round, and repeats after a `period`.
-        """
-        return tolerated_lead(self._local.overlay.graph.topology.period)
+        """How many rounds neighbours may be apart."""
+        return self.planner.lead
 
     def leaders(self) -> tuple[str, ...]:
         """Return the neighbours whose model this peer must take before its next round. There are
@@ -190,7 +198,7 @@ class RoundExchange:
         match note:
             case Announce():
                 self._background.speeds.on_announced(peer, note.line_s)
-                if note.round == self._next_number:
+                if note.round == max(completed + 1, self.planner.exchange_round):
                     self._pull(peer, note)
             case Passed():  # the neighbour did not mix this peer's message
                 # Mixing must be mutual, so do not mix its message either. Ignore notes about rounds
@@ -199,6 +207,8 @@ class RoundExchange:
                     self._inbox.give_up(peer, note.round)
             case Receipt():
                 self._on_receipt(peer, note.round)
+            case Conditions():
+                self.planner.on_conditions(peer, note)
             case Have():
                 self._edges.on_have(peer, note)
 
@@ -206,6 +216,8 @@ class RoundExchange:
         """Repeat over a new link the notes that the neighbour may have missed while it
         had no link.
         """
+        # The conditions come first, or the neighbour would conclude that this peer has no plan.
+        self.planner.send_conditions([peer])
         for note in self._last_notes[peer].values():
             self._local.send(peer, note)
         if self._announced is not None and peer not in self._announced_to:
@@ -221,10 +233,9 @@ class RoundExchange:
         """
         self._last_notes.pop(peer, None)
         self._gathering.forget(peer)
-        self._inbox.forget(peer)
-        self._edges.forget(peer)
-        if self._copies is not None:
-            self._copies.forget(peer)
+        self._store.forget(peer)
+        self.planner.rates.forget(peer)
+        self.on_restarted(peer)
 
     def on_restarted(self, peer: str) -> None:
         """Discard the messages and the open exchange of a neighbour whose learner has restarted. It
@@ -232,11 +243,13 @@ class RoundExchange:
         """
         self._inbox.forget(peer)
         self._edges.forget(peer)
-        if self._copies is not None:
-            self._copies.on_restarted(peer)
+        self._store.on_restarted(peer)
+        self.planner.forget(peer)
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
+        if want.stream.startswith(PROBE):
+            return self.planner.rates.provide(want.stream)
         # These two streams belong to background exchanges.
         if want.stream in (ASK, ANSWER):
             self._check_partner(peer, self._local.overlay.graph.learners())
@@ -247,11 +260,9 @@ class RoundExchange:
             await self._receivers.wait_for(peer, want.version)
         if want.stream == STREAM:
             self._check_partner(peer, self._receivers.of(want.version))
-        if want.stream.startswith(CHANGES) and self._copies is not None:
-            return await self._copies.find(peer, want)
         progress = self._local.progress
         has_ended = progress.state.is_finished
-        return await self._outbox.find(
+        return await self._store.find(
             peer, want, completed=progress.position.round, has_ended=has_ended
         )
 
@@ -265,6 +276,8 @@ class RoundExchange:
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
         round. The messages of faster neighbours are fetched while this peer trains."""
+        await self.planner.begin(number)
+        number += self.planner.turn.span - 1  # an exchange has the number of its turn's last round
         # Step 1: add the completed background exchanges, and review which connections are slow.
         self._exchanged = await self.add_completed()
         self._slow.retry(number)
@@ -297,8 +310,8 @@ class RoundExchange:
         replaced.
         """
         self._outbox.on_model_replaced()
-        if self._copies is not None:
-            self._copies.on_model_replaced()
+        self._store.on_model_replaced()
+        self.planner.begin_anew()
         self._edges.on_model_replaced()
         self._lags.forget_messages()
 
@@ -308,38 +321,46 @@ class RoundExchange:
         """
         self._withdraw_messages()
         self._slow.postpone(rounds)
+        self.planner.begin_anew()
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
         """Offer this peer's message, and wait for the partners' messages. Then call `mix`, which
         lets the learner average them into the model, and return its result.
         """
         number = trained.round
-        copies = self._copies
-        self._lags.on_trained(trained)
+        planner = self.planner
+        assert trained.message is not None
+        if not trained.is_idle:
+            self._lags.on_steps(number)
         self._background.is_idle = trained.is_idle
         # Step 1: exchange the messages. A peer that is cut off from the others exchanges nothing,
         # and its round does not count.
         if trained.is_cut_off:
-            self._withdraw_messages()  # no neighbour gets the message of this round
             gathered = Gathered()
         else:
-            if trained.message is not None and copies is not None:
-                copies.put(number, trained.message.message)
-            elif trained.message is not None:
-                self._outbox.put(number, trained.message)
-            await self._lags.keep_pace(trained, self.lead)
+            self._store.put(number, trained.message)
+            if self._lags.own(number):
+                await keep_pace(self._local, trained, self.lead)
             gathered = await self._exchange(number, trained.local_s)
-            gathered = self._weigh(trained, gathered)
+        gathered = replace(
+            gathered,
+            row=self._weigh(number, gathered.row, trained.message.message),
+            copies=self._store.held,
+            exchanged=self._exchanged,
+            waited_s=gathered.waited_s + planner.waited_s,
+            plan=planner.metrics(),
+        )
+        if trained.is_cut_off:
+            self._withdraw_messages()  # no neighbour gets the message of this round
+        for peer, message in gathered.received.items():
+            if planner.turn.is_planned and (transfer := self._inbox.transfer(peer)) is not None:
+                planner.rates.add(
+                    peer, len(message.vectors), transfer.duration_s(trio.current_time())
+                )
         # Step 2: let the learner mix the messages into its model.
-        held = () if copies is None else copies.held
-        gathered = replace(gathered, copies=held, exchanged=self._exchanged)
         averaged = await mix(gathered, counts=not trained.is_cut_off)
-        if copies is not None:  # record which copies the learner holds now
-            copies.on_mixed(gathered.received, self._local.overlay.links)
-            # If the learner has rejected a neighbour's changes, its copy of that neighbour's model
-            # is outdated.
-            for index in averaged.mixed.rejected:
-                copies.forget(tuple(gathered.received)[index])
+        self._store.on_mixed(gathered.received, averaged.mixed.rejected, self._local.overlay.links)
+        planner.on_mixed(averaged.mixed)
         # Step 3: free the received messages, unless the round will be repeated.
         if averaged.counts:
             self._local.bytes_received += self._inbox.finish(number)
@@ -380,7 +401,7 @@ class RoundExchange:
         Open background exchanges go on. With copies they end, because a copy needs the changes of
         all later rounds.
         """
-        if self._copies is None:
+        if not self._job.gossip.sends_changes:
             self._outbox.on_model_replaced()
             self._lags.forget_messages()
         else:
@@ -401,10 +422,7 @@ class RoundExchange:
         began = trio.current_time()
         view = self._local.view
         early_s = view.early_s(partners, number, began)
-        if self._copies is not None:
-            await self._copies.prepare(
-                [peer for peer in receivers if not self._gathering.is_slow(peer)]
-            )
+        await self._store.prepare([peer for peer in receivers if not self._gathering.is_slow(peer)])
         await self._background.begin(partners)  # opens exchanges with the slow partners
         received = await self._gathering.gather(number, partners, local_s)
         # Step 3: confirm the messages. If this peer's line is slow, `keep_pace` may prolong the
@@ -412,7 +430,7 @@ class RoundExchange:
         self._send_receipts(number, received)
         await self._background.keep_pace(began - local_s)
         # Measure this peer's line only where a slow line can be skipped. Along one-way edges,
-        # senders do not hear that a line is slow. And a job with a plan (`planned`) waits for each
+        # senders do not hear that a line is slow. And a job with a plan (`planner`) waits for each
         # line.
         is_two_way = partners == receivers
         has_plan = self._gathering.waits_for_all is not None
@@ -433,10 +451,10 @@ class RoundExchange:
             # In push-sum, a sender divides its message among its receivers, so their number counts.
             own_degree = len(receivers) if self._rule == "push" else len(partners)
             own_weight, weights = mixing_row(self._rule, own_degree, degrees, row)
+        forms = {peer: form_in(note.form) for peer, note in notes.items() if note}
         return Gathered(
             received,
-            weights,
-            own_weight,
+            MixingRow(own_weight, weights, forms=forms),
             partners,
             missing=len(partners) - len(received) - len(slow),
             waited_s=trio.current_time() - began,
@@ -447,49 +465,46 @@ class RoundExchange:
 
     def _send_receipts(self, number: int, senders: Collection[str]) -> None:
         """Confirm large messages of round `number`, so that their senders can free them."""
-        if self._copies is None and self._configured.message_bytes >= RECEIPT_BYTES:
+        if not self._job.gossip.sends_changes and self._configured.message_bytes >= RECEIPT_BYTES:
             for peer in senders:
                 if self._local.overlay.version_of(peer) >= RECEIPTS_SINCE:
                     self._local.send(peer, Receipt(self._run, number))
 
     def _newest(self, peer: str) -> Blob | None:
-        """Return this peer's last message for a neighbour, as a whole model and not as changes."""
-        return self._outbox.newest(peer) if self._copies is None else self._copies.taken()
-
-    # Methods that `planned.PlannedExchange` overrides.
-
-    @property
-    def _next_number(self) -> int:
-        """The round whose messages this peer mixes next."""
-        return self._local.progress.position.round + 1
-
-    @property
-    def _form(self) -> str:
-        """How this peer's message is encoded (`Announce.form`); '' for a plain message."""
-        return ""
+        """Return this peer's last message for a background exchange; None if it is compressed."""
+        is_compressed = isinstance(self.planner.decision.form, Compressed)
+        return None if is_compressed else self._store.newest(peer)
 
     def _check_offer(self, stream: str, offer: Offer) -> None:
-        """Raises Unfit for a message that cannot be used."""
-        if self._copies is not None:
-            self._copies.check(stream, offer)
+        """Raise Unfit if an offered message cannot be used. Compressed changes can have any size up
+        to a limit, and only the announcement tells a message's form."""
+        max_bytes = self._configured.message_bytes + MAX_EXTRA_BYTES
+        if self.planner.may_compress and offer.size_bytes <= max_bytes:
+            check_fit(offer, self._configured.layout, offer.size_bytes)
         else:
-            check_fit(offer, self._configured.layout, self._configured.message_bytes)
-
-    def _expected_senders(self, number: int) -> Collection[str]:
-        """Return this peer's neighbours in the mixing graph of round `number`. The graph counts
-        rounds from 0.
-        """
-        graph = self._local.overlay.graph
-        return graph.mixing(graph.me, number - 1).keys()
+            self._store.check(stream, offer)
 
     def _ask_early(self, number: int, partners: Sequence[str]) -> None:
-        """Request the small messages of the round after `number`."""
-        if self._configured.message_bytes <= EARLY_BYTES and number < self._job.training.rounds:
+        """Request the small messages of the round after `number`, if it has an exchange. A link
+        serves two requests of a stream at a time only for successive rounds."""
+        is_next = number < self._job.training.rounds and self.planner.decision.next_turn.span == 1
+        if is_next and self._configured.message_bytes <= EARLY_BYTES:
             self._ask(number + 1, mixing=partners)
 
-    def _weigh(self, trained: Trained, gathered: Gathered) -> Gathered:
-        """Adjust the mixing weights for idle peers."""
-        return self._lags.weigh(trained, gathered)
+    def _weigh(self, number: int, row: MixingRow, message: Buffer) -> MixingRow:
+        """Adjust the graph's row to the plan, and to idle peers."""
+        local = self._local
+        notes = {peer: local.view.announced(peer, number) for peer in row.weights}
+        return self._lags.weigh(
+            number,
+            self.planner.decision.row(
+                self._job, row, me=local.overlay.my_id, records_of=local.sizes.of
+            ),
+            {peer: note.lag if note else 0 for peer, note in notes.items()},
+            message=message,
+            period=local.overlay.graph.topology.period,
+            is_complete=lambda: is_complete(local, number),
+        )
 
     # The partners of a round.
 
@@ -515,11 +530,20 @@ class RoundExchange:
             for peer, notes in self._last_notes.items()
             if isinstance(note := notes.get(Announce), Announce) and note.pair == NOTHING
         ]
-        return (
-            row,
-            view.partners(own_state, row.keys() & linked, lead=self.lead, left_out=left_out),
-            view.partners(own_state, receivers & linked, lead=self.lead, left_out=left_out),
+        senders = view.partners(own_state, row.keys() & linked, lead=self.lead, left_out=left_out)
+        decision = self.planner.decision
+        if decision.partners is None:
+            return (
+                row,
+                senders,
+                view.partners(own_state, receivers & linked, lead=self.lead, left_out=left_out),
+            )
+        # Partners on slow lines took no part in the decision, and exchange in the background.
+        slow = (
+            filter(self._gathering.is_slow, senders) if isinstance(decision.form, JointForm) else ()
         )
+        partners = tuple(sorted({*decision.partners, *slow} & linked))
+        return dict.fromkeys(partners), partners, partners
 
     def _announce(self, number: int, receivers: tuple[str, ...], around: float) -> None:
         """Announce round `number` to all neighbours.
@@ -536,7 +560,15 @@ class RoundExchange:
         def note_of(pair: str) -> Announce:
             degree = len(receivers)
             return Announce(
-                self._run, number, pair, degree, self.epoch, around, line_s, lag, self._form
+                self._run,
+                number,
+                pair,
+                degree,
+                self.epoch,
+                around,
+                line_s,
+                lag,
+                text_of(self.planner.decision.form),
             )
 
         self._announced = note_of(NOTHING)
@@ -560,7 +592,7 @@ class RoundExchange:
     def _pull(self, peer: str, note: Announce) -> None:
         """Fetch a neighbour's message unless one side finds the connection too slow."""
         if note.pair == MIX and peer not in self._slow:
-            self._inbox.pull(peer, note.round, self._stream(peer))
+            self._inbox.pull(peer, note.round, self._store.stream(peer))
 
     def _ask(self, number: int, mixing: Sequence[str] = ()) -> None:
         """Request the messages of round `number` ahead, from the neighbours that will probably be
@@ -570,13 +602,12 @@ class RoundExchange:
         """
         overlay = self._local.overlay
         view = self._local.view
-        copies = self._copies
-        for peer in self._expected_senders(number):
-            stream: str | None = self._stream(peer)
-            # With copies, the stream depends on the copy that this peer will have after the open
-            # round.
-            if copies is not None and peer in mixing:
-                stream = copies.stream_after(peer, number - 1)
+        store = self._store
+        # The members of a joint model, or the neighbours in the graph, which counts rounds from 0.
+        for peer in self.planner.decision.partners or overlay.graph.mixing(
+            overlay.my_id, number - 1
+        ):
+            stream = store.stream_after(peer, number - 1) if peer in mixing else store.stream(peer)
             if stream is None or self._inbox.has_asked(peer, number, stream):
                 continue
             # An older release cannot hold a request until its message exists.
@@ -585,12 +616,19 @@ class RoundExchange:
             if view.may_announce(peer, self._run, number) or view.offers(peer, number):
                 self._inbox.ask(peer, number, stream)
 
-    def _stream(self, peer: str) -> str:
-        return STREAM if self._copies is None else self._copies.stream(peer)
-
     def _must_ignore(self, peer: str, number: int) -> bool:
-        """Whether a partner's message must be ignored, because it is of another epoch: the
-        algorithm keeps a sum over all peers, and the partner's sum is over other peers.
-        """
-        epoch = self._local.view.epoch(peer, number)
-        return self._configured.keeps_sum and epoch not in (None, self.epoch)
+        """Whether a partner's message cannot be mixed in round `number`, or will not come."""
+        view = self._local.view
+        # The algorithm keeps a sum over all peers, and the partner's sum is over other peers.
+        if self._configured.keeps_sum and view.epoch(peer, number) not in (None, self.epoch):
+            return True
+        if (note := view.announced(peer, number)) is None:
+            return self.planner.is_ahead(peer)
+        form = form_in(note.form)
+        if not self.planner.decision.can_mix(peer, form):
+            return True
+        # If a message may be compressed, `_check_offer` cannot check the size of a whole one.
+        message = self._inbox.got(peer, number) if self.planner.may_compress else None
+        if message is None or isinstance(form, Compressed):
+            return False
+        return len(message.vectors) != self._configured.message_bytes

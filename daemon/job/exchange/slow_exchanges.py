@@ -34,12 +34,14 @@ import trio
 from daemon.job.exchange.copies import Copies
 from daemon.job.exchange.edges import Edges, Exchanged
 from daemon.job.exchange.gathering import Gathering
-from daemon.job.exchange.idle_peers import heeds_lags, is_complete, newest_lag
+from daemon.job.exchange.idle_peers import is_complete, newest_lag
 from daemon.job.exchange.inbox import Inbox
 from daemon.job.exchange.interface import Setup
 from daemon.job.exchange.line_speeds import LineSpeeds
 from daemon.job.exchange.slow_connections import SlowConnections
+from daemon.job.exchange.whole_messages import WholeMessages
 from daemon.job.state.trust import NOT_FINITE
+from learner.job.lags import heeds_lags
 from learner.job.references import is_code_reference
 from learner.job.sizes import weighs_records
 from learner.protocol.messages import Meet, Met
@@ -62,7 +64,7 @@ class SlowExchanges:
         inbox: Inbox,
         slow: SlowConnections,
         gathering: Gathering,
-        copies: Copies | None,
+        store: WholeMessages | Copies,
         newest: Callable[[str], Blob | None],
     ) -> None:
         """`newest(peer)` returns this peer's last message for a neighbour, as a whole model."""
@@ -72,7 +74,7 @@ class SlowExchanges:
         self._inbox = inbox
         self._slow = slow  # the connections that this peer has found too slow
         self._gathering = gathering
-        self._copies = copies
+        self._store = store
         self._partners: Sequence[str] = ()  # empty in a job without background exchanges
         self.is_idle = False  # whether this peer's last round has taken no step
         self.speeds = LineSpeeds(setup.local.view.is_blocked)
@@ -87,7 +89,7 @@ class SlowExchanges:
             share=self._share,
             ratio=self._ratio,
             at_once=lambda: AT_ONCE if self._are_several_slow and not slow.is_own_slow else 1,
-            check=None if copies is None else copies.check_whole,
+            check=store.check_whole,
         )
 
     async def provide(self, peer: str, stream: str) -> Blob:
@@ -96,8 +98,8 @@ class SlowExchanges:
         """
         if not self._job.exchanges_over_rounds:
             raise FetchFailed("this job has no exchanges over several rounds")
-        if self._copies is not None and not self.edges.is_busy:
-            await self._copies.take()
+        if not self.edges.is_busy:
+            await self._store.take()
         return self.edges.provide(peer, stream)
 
     # The steps of a round.
@@ -121,9 +123,9 @@ class SlowExchanges:
             return
         self._partners = partners
         slow_partners = [peer for peer in partners if self._gathering.is_slow(peer)]
-        if slow_partners and self._copies is not None and not self.edges.is_busy:
+        if slow_partners and not self.edges.is_busy:
             with suppress(FetchFailed):
-                await self._copies.take()
+                await self._store.take()
         self.edges.begin(slow_partners)
 
     async def keep_pace(self, began_s: float) -> None:
@@ -142,7 +144,9 @@ class SlowExchanges:
         # Without a measurement, the line never counts as slow. That is intended in three cases.
         # With copies, messages differ in size. A user's own algorithm may support only the weight
         # 1/2. And on a graph that changes each round, partners change before an exchange ends.
-        is_plain = self._copies is None and not is_code_reference(self._job.algorithm.name)
+        is_plain = not self._job.gossip.sends_changes and not is_code_reference(
+            self._job.algorithm.name
+        )
         if not is_plain or not self._partners or self._local.overlay.graph.topology.period > 1:
             return
         # For each partner, take the later of two transfers: that of a round, and that of a
@@ -178,8 +182,8 @@ class SlowExchanges:
         """Return the weight of an exchange's step: usually the one that both peers agreed on.
 
         The exception is a complete graph on which one of the two peers is *idle*: it takes no
-        training steps (`idle_peers`). The active peer then uses 0, so that it loses no progress,
-        and the idle peer takes the active peer's model.
+        training steps (`learner.job.lags`). The active peer then uses 0, so that it loses no
+        progress, and the idle peer takes the active peer's model.
         """
         local = self._local
         number = max(1, local.progress.position.round)
@@ -195,14 +199,10 @@ class SlowExchanges:
 
     def _on_completed(self, exchanged: Exchanged) -> None:
         """Check by a completed exchange whether its connection is fast enough for a round again."""
-        # In a round all partners share the connection, so it must be fast enough for all of them.
-        neighbours = len(self._local.view.states())
-        duration_s = exchanged.duration_s * neighbours
-        if self._copies is not None:  # from now on only changes are sent
-            round = self._local.progress.position.round + 1
-            duration_s = self._copies.on_exchanged(exchanged, round, neighbours)
-            if exchanged.peer not in self._local.overlay.links:
-                self._copies.forget(exchanged.peer)
+        round = self._local.progress.position.round + 1
+        duration_s = self._store.on_exchanged(exchanged, round, len(self._local.view.states()))
+        if exchanged.peer not in self._local.overlay.links:
+            self._store.forget(exchanged.peer)
         if duration_s <= self._gathering.max_duration_s:
             self._slow.forget(exchanged.peer)
 

@@ -2,7 +2,7 @@
 that it receives.
 
 There are two kinds of message: whole (uncompressed) models, and compressed changes. Each kind has
-its own `WorkTime`. From these times, `planned` chooses the kind for the next exchange of models.
+its own `WorkTime`. From these times, `planner` chooses the kind for the next exchange of models.
 That choice is the *plan*.
 
 A plan avoids the kind that is slow, and so never measures it again. A single slow measurement would

@@ -37,7 +37,6 @@ from dataclasses import dataclass
 
 import trio
 
-from daemon.job.exchange.mixing_graph import mixing_row
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.merging.exchange import CHECK_S, LINK_S, MergeExchange, Step
 from daemon.job.merging.one_model import OneModel, StartFrom
@@ -63,6 +62,7 @@ from learner.protocol.messages import (
 )
 from learner.protocol.shared_memory import Payload
 from overlay.topology.mixing_graph import Row, Topology
+from overlay.topology.mixing_matrix import mixing_row
 
 
 @dataclass(slots=True)

@@ -21,6 +21,7 @@ import json
 
 import trio
 
+from daemon.job.monitors.monitor import Meter, SideWork
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.algorithms import SCAFFOLD
@@ -32,7 +33,7 @@ MAX_TIME_SHARE = 0.01
 RESULT = "privacy_meter"  # the key in the store
 
 
-class LeakMeter:
+class LeakMeter(Meter):
     """The measurements of one run."""
 
     def __init__(
@@ -49,17 +50,20 @@ class LeakMeter:
         # How long the last measurement took, and when it ended.
         self._cost_s = 0.0
         self._measured_at = trio.current_time()
+        self._is_due = False
 
-    def is_due(self, number: int) -> bool:
-        """Whether to measure round `number`."""
+    def side_work(self, number: int, *, rests: bool) -> SideWork | None:
+        """Decide whether to measure round `number`."""
         since_last_s = trio.current_time() - self._measured_at
-        return (
+        self._is_due = (
             self._is_possible
+            and not rests
             and number % EVERY_ROUNDS == 0
             and since_last_s * MAX_TIME_SHARE >= self._cost_s
         )
+        return self._attack_message if self._is_due else None
 
-    async def begin(self) -> None:
+    async def _attack_message(self) -> None:
         """Attack the message that this peer sends in this round, before it is averaged with the
         neighbours' models.
         """
@@ -67,8 +71,10 @@ class LeakMeter:
         await self._learner.call(Attack(), Attacked)
         self._cost_s = trio.current_time() - began
 
-    async def end(self, number: int) -> None:
+    async def after_mixing(self, number: int) -> None:
         """Attack the averaged model too, and store the result."""
+        if not self._is_due:
+            return
         began = trio.current_time()
         attack, _ = await self._learner.call(Attack(is_mixed=True), Attacked)
         self._measured_at = trio.current_time()

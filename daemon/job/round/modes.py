@@ -1,9 +1,8 @@
 """Selects the class that exchanges models for a job.
 
 An *exchange* is the part of a training round that sends and receives models
-(`daemon.job.exchange.interface`). There are four kinds:
+(`daemon.job.exchange.interface`). There are three kinds:
 - sync gossip, in which each round waits for the neighbours' models;
-- sync gossip with a *plan*, which compresses the models for slow connections;
 - async gossip, in which no peer waits;
 - secure aggregation, in which peers learn only the sum of their updates.
 """
@@ -14,7 +13,6 @@ import functools
 import pkgutil
 from typing import TYPE_CHECKING
 
-from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 
 if TYPE_CHECKING:
@@ -27,19 +25,14 @@ EXCHANGES = {
     "async": "daemon.job.exchange.async_rounds:AsyncExchange",
 }
 SECURE_EXCHANGE = "daemon.job.sums.exchange:SumExchange"
-PLANNED_EXCHANGE = "daemon.job.exchange.planned:PlannedExchange"
 
 _class_named = functools.cache(pkgutil.resolve_name)
 
 
 def exchange_of(job: Job) -> type[Exchange]:
     """Import and return the exchange class for a job."""
-    import_path = (
-        SECURE_EXCHANGE if job.privacy.secure_aggregation else EXCHANGES[job.training.mode]
+    is_secure = job.privacy.secure_aggregation
+    exchange: type[Exchange] = _class_named(
+        SECURE_EXCHANGE if is_secure else EXCHANGES[job.training.mode]
     )
-    # Whether the job really uses a plan is decided later. Without a plan, this class behaves like
-    # plain sync gossip.
-    if may_have_plan(job):
-        import_path = PLANNED_EXCHANGE
-    exchange: type[Exchange] = _class_named(import_path)
     return exchange

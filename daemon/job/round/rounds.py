@@ -31,40 +31,33 @@ The data of a round flow as follows:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from itertools import repeat
 
 import trio
 
-from daemon.job.exchange.idle_peers import newest_lag
 from daemon.job.exchange.inbox import Gathered
 from daemon.job.exchange.interface import (
     Averaged,
     Exchange,
-    PlansTurns,
     Setup,
     SpansRounds,
     Trained,
 )
 from daemon.job.exchange.outbox import Outgoing
 from daemon.job.monitors.evaluator import Evaluator
-from daemon.job.privacy.leak_meter import LeakMeter
+from daemon.job.monitors.monitor import Meter
 from daemon.job.privacy.ledger import Ledger
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.round.counter import RoundCounter
 from daemon.job.round.known_sizes import KnownSizes
 from daemon.job.round.paces import Paces
-from daemon.job.round.spectral_gap import SpectralGap
-from daemon.job.round.twins import TWINS, Twins
 from daemon.job.round.work import Work
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.trust import NOT_FINITE, Trust
-from learner.job.plans import Turn
 from learner.job.settings import Job, Robust
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import LocalDone, Mix, Mixed, RunLocal
-from learner.protocol.shared_memory import Payload
 
 
 class Rounds:
@@ -79,6 +72,7 @@ class Rounds:
         counter: RoundCounter,
         ledger: Ledger,
         paces: Paces,
+        meters: Sequence[Meter],
         lies: bool,
     ) -> None:
         """`work` sends the commands to the learner, and `counter` keeps the round's number.
@@ -86,7 +80,6 @@ class Rounds:
         peer sends forged models, for tests of robustness.
         """
         local = setup.local
-        learner = setup.learner
         job = setup.job
         configured = setup.configured
         self._local = local
@@ -95,18 +88,14 @@ class Rounds:
         self._exchange = exchange
         self._work = work
         self._counter = counter
-        # The same exchange again if it has an extra ability, and otherwise None: `_spanning` runs
-        # exchanges in the background over several rounds, and `_planner` plans turns.
+        # The same exchange again if it runs exchanges in the background, over several rounds.
         self._spanning = exchange if isinstance(exchange, SpansRounds) else None
-        self._planner = exchange if isinstance(exchange, PlansTurns) else None
         self._ledger = ledger
         self._paces = paces  # how many steps each site takes in rounds of a fixed duration
         self._lies = lies
         self._lie_to: tuple[str, ...] = ()  # the neighbours that get a forged model in this round
-        self._leaks = LeakMeter(local, learner, run=setup.run, job=job, configured=configured)
-        self._evaluator = Evaluator(local, learner, job.training, configured)
-        self._spectral_gap = SpectralGap(setup.nursery)
-        self._twins = Twins()  # detects a neighbour whose messages equal this peer's
+        self._meters = meters
+        self._evaluator = Evaluator(local, setup.learner, job.training, configured)
         self._sizes = KnownSizes(local, job)  # the sites' numbers of training records
         # The counters of sent and received bytes at the start of a discarded round. The next result
         # counts from there, so it includes that round's traffic.
@@ -123,73 +112,54 @@ class Rounds:
         LearnerFailed or LearnerDied.
         """
         local = self._local
-        counter = self._counter
-        # Step 1: begin the exchange. If it plans a turn of several rounds, the result gets the
-        # number of the last of these rounds.
         await self._sizes.before_round(self._work)
         started = trio.current_time()
         local.progress.waits.begin_round()
         bytes_before = self._bytes_before_discarded or (local.bytes_sent, local.bytes_received)
+
+        # Train, unless the privacy budget does not allow it.
         have_peers_changed = await self._exchange.before_training(number)
-        # `planner` is None unless this turn has a plan. `Turn()` is a plain turn of one round.
-        planner = self._planner if self._planner and self._planner.turn else None
-        turn = (planner and planner.turn) or Turn()
-        number += turn.span - 1
-        self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
-        # Step 2: train, unless the privacy budget does not allow it.
+        number += self._exchange.planner.turn.span - 1
         rests = await self._ledger.rests(number, has_ended=bool(self._work.ended))
-        done, vectors = await self._train(
-            number, turn, rests=rests, restart=have_peers_changed, is_planned=planner is not None
-        )
-        # Step 3: prepare the message. With a plan, the partners first agree on its compression.
-        if planner is not None:
-            vectors = await planner.encode(done)
-        # A cut-off peer repeats the same round number. Add the repeats, so that evaluations still
-        # become due.
-        self._evaluator.begin(number + counter.repeats, done, span=turn.span)
-        partners = counter.partners()
-        is_cut_off = not counter.counts(partners)
+        done, message = await self._train(number, rests=rests, restart=have_peers_changed)
+
+        # Exchange and mix.
+        partners = self._counter.partners()
+        is_cut_off = not self._counter.counts(partners)
         trained = Trained(
-            number,
-            self._outgoing(vectors),
-            done.seconds,
-            is_cut_off,
-            is_run_over,
-            is_idle=not done.steps,
+            number, message, done.seconds, is_cut_off, is_run_over, is_idle=not done.steps
         )
-        # Step 4: exchange and mix the messages.
-        measures_leaks = not rests and self._leaks.is_due(number)
-        # Two scripts may by mistake train on the same data. Keep the message to compare them.
-        own_message = vectors if self._job.trains_script and done.steps else None
-        runs_ahead = self._job.runs_ahead(number) and not (rests or trained.is_cut_off)
-        averaged = await self._average(
-            trained, own_message, measures_leaks=measures_leaks, runs_ahead=runs_ahead
-        )
-        del vectors, trained, own_message  # a large message needs no memory during the evaluation
-        if measures_leaks:
-            await self._leaks.end(number)
-        # Step 5: evaluate, and collect the result. A discarded round has no result.
+        averaged = await self._average(trained, rests=rests)
+        del message, trained  # a large message needs no memory during the evaluation
+        for meter in self._meters:
+            await meter.after_mixing(number)
         if self._exchange.is_joint and not averaged.counts:
             self._bytes_before_discarded = bytes_before
             return None
         self._bytes_before_discarded = None
         # With secure aggregation, the partners are the members of the sum.
         partners = averaged.gathered.summed or partners
-        counter.update_group_size(partners, trio.current_time() - started)
+        self._counter.update_group_size(partners, trio.current_time() - started)
         averaged = await self._with_completed(averaged)
+
+        # Evaluate.
         await self._evaluator.after_mixing()
-        return self._result(number, done, averaged, started=started, bytes_before=bytes_before)
+        result = self._result(number, done, averaged, started=started, bytes_before=bytes_before)
+        for meter in self._meters:
+            result = meter.report(result)
+        return result
 
     async def _train(
-        self, number: int, turn: Turn, *, rests: bool, restart: bool, is_planned: bool
-    ) -> tuple[LocalDone, Buffer]:
+        self, number: int, *, rests: bool, restart: bool
+    ) -> tuple[LocalDone, Outgoing | None]:
         """Let the learner take the turn that ends with round `number`, and record its steps.
         Returns the learner's reply and this peer's message.
 
-        `restart` tells the algorithm that the participating peers have changed. With `is_planned`,
-        the message is empty, because `planner.encode` makes it afterwards.
+        `restart` tells the algorithm that the participating peers have changed.
         """
         local = self._local
+        turn = self._exchange.planner.turn
+        self._lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         command = RunLocal(
             number,
             restart=restart,
@@ -200,9 +170,7 @@ class Rounds:
             # With `training.round_s`, sites take unequal steps, and scale their updates to this
             # number.
             effective_steps=self._paces.effective_steps(number),
-            is_planned=is_planned,
-            span=turn.span,
-            overlap=turn.overlap,
+            turn=turn,
         )
         done, vectors = await self._work.train(command)
         self._paces.announce(number, done.steps)
@@ -211,7 +179,11 @@ class Rounds:
         if done.steps:
             local.contribution.on_steps(number, local.progress.data.samples, span=turn.span)
             await self._ledger.on_steps()
-        return done, vectors
+        vectors = await self._exchange.planner.encode(done, vectors)
+        # A cut-off peer repeats the same round number. Add the repeats, so that evaluations still
+        # become due.
+        self._evaluator.begin(number + self._counter.repeats, done, span=turn.span)
+        return done, self._outgoing(vectors)
 
     async def finish(self) -> bool:
         """After the last round, complete the open exchanges. Returns whether another peer's model
@@ -235,31 +207,27 @@ class Rounds:
             local.send_state()
             local.touch()
 
-    async def _average(
-        self, trained: Trained, own: Buffer | None, *, measures_leaks: bool, runs_ahead: bool
-    ) -> Averaged:
-        """Run the exchange, and measure the unmixed model meanwhile.
-
-        - `own`: this peer's message, if the neighbours' messages are to be compared with it
-          (`twins`); otherwise None.
-        - `measures_leaks`: whether to measure what the message reveals about the training data.
-        - `runs_ahead`: whether to take the first steps of the next round meanwhile.
-        """
+    async def _average(self, trained: Trained, *, rests: bool) -> Averaged:
+        """Run the exchange. Meanwhile measure the unmixed model, and take the first steps of the
+        next round if the job has a delay."""
+        offered = (meter.side_work(trained.round, rests=rests) for meter in self._meters)
+        side_work = [work for work in offered if work is not None]
+        runs_ahead = self._job.runs_ahead(trained.round) and not (rests or trained.is_cut_off)
         # Two tasks run side by side: `exchange`, which calls `mix` when the partners' messages are
         # here, and `measure`. Mixing changes the model, so `mix` first waits until `measure` is
         # done. If the owner pauses during the next round's steps, the neighbours are told only
         # after `have_messages_arrived` (`Work.run_ahead`).
         is_measured = trio.Event()
         have_messages_arrived = trio.Event()
-        has_side_work = measures_leaks or runs_ahead or self._evaluator.is_due
+        has_side_work = side_work or runs_ahead or self._evaluator.is_due
         # An error in the next round's steps. `mix` raises it.
         error_ahead: LearnerFailed | LearnerDied | None = None
 
         async def measure() -> None:
             nonlocal error_ahead
             async with trio.open_nursery() as nursery:
-                if measures_leaks:
-                    nursery.start_soon(self._leaks.begin)
+                for work in side_work:
+                    nursery.start_soon(work)
                 nursery.start_soon(self._evaluator.before_mixing)
             try:
                 if runs_ahead:
@@ -274,8 +242,8 @@ class Rounds:
                 await is_measured.wait()
             if error_ahead is not None:
                 raise error_ahead
-            if own is not None:
-                await self._look_for_twins(own, gathered)
+            for meter in self._meters:
+                await meter.before_mixing(trained, gathered)
             return await self._mix(trained.round, gathered, counts=counts)
 
         async def exchange() -> Averaged:
@@ -306,29 +274,16 @@ class Rounds:
 
     async def _mix(self, number: int, gathered: Gathered, *, counts: bool) -> Averaged:
         """Let the learner mix the gathered messages into its model."""
-        payload: list[Payload] = [message.vectors for message in gathered.received.values()]
-        # In an async job, and for an idle partner, the learner mixes in the difference between a
-        # received message and an earlier message of this peer. So it needs those messages too.
-        payload += gathered.earlier
-        # `judged` names a sender whose effect on this peer's model is measured afterwards.
-        # `copies`, `own_place` and `bases` tell the learner what compressed messages refer to.
-        command = Mix(
+        command, payload = Mix.of_row(
             number,
-            # A secure sum already has its weights.
-            1.0 if gathered.summed else gathered.own_weight,
-            tuple(gathered.weights[peer] for peer in gathered.received),
-            len(gathered.steps),
-            senders=tuple(gathered.received),
-            sizes=tuple(memoryview(vectors).nbytes for vectors in payload),
+            gathered.row,
+            {peer: message.vectors for peer, message in gathered.received.items()},
+            me=self._local.overlay.my_id,
+            unweighted=gathered.unweighted,
             copies=gathered.copies,
             counts=counts,
             judged=self._evaluator.whom_to_judge(gathered.received),
-            own_place=gathered.own_place,
-            bases=gathered.bases,
         )
-        # These are not training steps. They are vectors from pairwise averaging with peers of older
-        # releases, and are added to the model without a weight.
-        payload += gathered.steps
         mixed, vectors = await self._work.call(command, Mixed, payload)
         return Averaged(gathered.without_messages(), mixed, counts, self._outgoing(vectors))
 
@@ -337,21 +292,6 @@ class Rounds:
         are no bytes.
         """
         return Outgoing.split(vectors, self._size_bytes, self._lie_to) if vectors else None
-
-    async def _look_for_twins(self, vectors: Buffer, gathered: Gathered) -> None:
-        """Warn the owner if a neighbour's message equals this peer's own (`twins`)."""
-        # In a sync job, compare all received messages with this round's own message. In an async
-        # job, compare each with the own message that was swapped for it.
-        own_messages = repeat(vectors) if self._exchange.lockstep else gathered.earlier
-        pairs = [
-            (own_message, (peer, received.vectors))
-            for own_message, (peer, received) in zip(
-                own_messages, gathered.received.items(), strict=False
-            )
-            if not newest_lag(self._local, peer)  # an idle peer may return this peer's message
-        ]
-        if (twin := self._twins.compare(pairs)) is not None:
-            await self._work.warn("twins", TWINS.format(self._local.name_of(twin)))
 
     def _result(
         self,
@@ -374,7 +314,6 @@ class Rounds:
         before, after = self._evaluator.results  # the evaluations before and after the mixing
         own_weight, weights = final_weights(job, gathered, mixed)
         ages = gathered.ages.values()
-        graph = local.overlay.graph
         sent_before, received_before = bytes_before
         return RoundResult(
             number,
@@ -395,7 +334,6 @@ class Rounds:
             change=mixed.change,
             dropped=update_trust(local.trust, job.robust, gathered, mixed),
             exchanged=list(gathered.exchanged),
-            spectral_gap=self._spectral_gap.newest(graph, job.gossip.mixing, self._exchange.epoch),
             local_s=done.seconds,
             mix_s=mixed.seconds,
             round_s=trio.current_time() - started - gathered.idle_s,
@@ -414,7 +352,7 @@ class Rounds:
         ).with_halves(job.training.best_by)
 
 
-def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, dict[str, float]]:
+def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, Mapping[str, float]]:
     """Return this peer's own mixing weight and its partners' weights, as the learner has used them.
 
     A Byzantine-robust rule, or an algorithm that weights by age or by loss, may have changed the
@@ -423,10 +361,9 @@ def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, di
     # Keep the planned weights if the learner reports none, for a secure sum (`summed`), and for an
     # algorithm that `pushes` (push-sum).
     if mixed.weights is None or gathered.summed or job.traits.pushes:
-        return gathered.own_weight, gathered.weights
-    used = dict(zip(gathered.received, mixed.weights, strict=True))
+        return gathered.row.own_weight, gathered.row.weights
     # The weights add up to 1, so this peer's own weight is the remainder.
-    return max(0.0, 1.0 - sum(used.values())), used
+    return max(0.0, 1.0 - sum(mixed.weights.values())), mixed.weights
 
 
 def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed) -> int | None:
@@ -435,18 +372,17 @@ def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed)
 
     Returns how many messages the rule rejected; None if no rule rejects whole messages.
     """
-    senders = tuple(gathered.received)
-    refused = [senders[index] for index in mixed.rejected]
-    for peer in refused:
+    for peer in mixed.rejected:
         trust.refuse(peer, NOT_FINITE, f"in round {mixed.round}")
     if not robust.active:
         return None
     trust.check_tolerance(len(gathered.partners), robust.liars)
     if mixed.weights is None:
         return None
-    used = dict(zip(senders, mixed.weights, strict=True))
-    trust.add_round(
-        {sender: gathered.weights[sender] for sender in used if sender not in refused}, used
-    )
+    used = mixed.weights
+    planned = {
+        sender: gathered.row.weights[sender] for sender in used if sender not in mixed.rejected
+    }
+    trust.add_round(planned, used)
     # The rule has rejected the messages to which it gave the weight 0.
     return sum(not weight for weight in used.values())

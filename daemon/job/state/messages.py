@@ -285,8 +285,8 @@ class Announce(Packed, frozen=True, tag="round"):
     - `line_s`: the seconds that a message takes over the sender's internet connection; 0 if unknown
       (`exchange.line_speeds`).
     - `lag`: how many of the last rounds added no training step to the message; 0 unless the sender
-      is idle (`exchange.idle_peers`).
-    - `form`: how the message is encoded, in a job with a plan (`exchange.group_plan`).
+      is idle (`learner.job.lags`).
+    - `form`: how the message is encoded, in a job with a plan (`exchange.planner`).
     """
 
     run: str
@@ -337,7 +337,7 @@ class Receipt(Packed, frozen=True, tag="receipt"):
 
 class Conditions(Packed, frozen=True, tag="conditions"):
     """The sender's measurements and state, from which the peers compute the plan for exchange
-    number `round` (`exchange.planned`). Since PLANS_SINCE.
+    number `round` (`exchange.planner`). Since PLANS_SINCE.
 
     A *turn* is the local training between two exchanges.
 

@@ -39,7 +39,7 @@ from typing import ClassVar, TypeVar
 import trio
 
 from daemon.job.exchange.inbox import MODEL, Gathered
-from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
+from daemon.job.exchange.interface import Averaged, Mixer, NoPlan, Setup, Trained
 from daemon.job.exchange.outbox import Outbox
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.messages import Note
@@ -50,6 +50,7 @@ from daemon.job.sums.events import Cause, Mask, Waiting
 from daemon.job.sums.reporting import SumReporter
 from daemon.job.sums.transfers import SHARE, SLICE, Incoming, Served, all_reduce
 from daemon.storage.store import StoreFailed
+from learner.job.forms import MixingRow
 from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 from learner.job.sizes import weighs_records
 from learner.protocol import sums as commands
@@ -80,6 +81,7 @@ class SumExchange:
     round. Each round calls `before_training`, trains, and calls `average`. `finish_run` comes last.
     """
 
+    planner = NoPlan()
     lockstep: ClassVar[bool] = True  # all members train the same round, and wait for each other
     is_joint: ClassVar[bool] = True  # all members have the same model after each round
     # The only kinds of payload and of small message (*note*) that this exchange may send.
@@ -348,8 +350,7 @@ class SumExchange:
         own_weight = weights.pop(me)
         others = tuple(weights)
         gathered = Gathered(
-            weights=weights,
-            own_weight=own_weight,
+            row=MixingRow(own_weight, weights),
             partners=others,
             waited_s=trio.current_time() - began - self._reporter.idle_s,
             idle_s=self._reporter.idle_s,

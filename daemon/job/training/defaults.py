@@ -4,7 +4,7 @@ that gossipd made this choice. This applies only to jobs that users' own trainin
 
 The choice is between scaffold, which corrects the drift between sites, and plain dpsgd. If the job
 does not say how to send its models either, it gets a *plan*: automatic compression for slow
-connections (`daemon.job.exchange.planned`).
+connections (`daemon.job.exchange.planner`).
 
 `learner.job.defaults` has the rule. A *posted* (submitted) job always names its algorithm, so that
 a member with an older release can read the job if it uses dpsgd. The job's author sends the rest

@@ -39,8 +39,11 @@ from daemon.job.merging.merge import MergeAtEnd
 from daemon.job.merging.one_model import OneModel
 from daemon.job.monitors.best_model import BestModel
 from daemon.job.monitors.monitors import Monitors
+from daemon.job.monitors.spectral_gap import SpectralGap
 from daemon.job.monitors.status_metrics import add_round, evaluate_last
+from daemon.job.monitors.twins import Twins
 from daemon.job.posting.final_models import FinalModels
+from daemon.job.privacy.leak_meter import LeakMeter
 from daemon.job.privacy.ledger import Ledger
 from daemon.job.processes.learner_process import (
     LearnerFailed,
@@ -166,8 +169,21 @@ class Loop:
         self._ending = Ending(
             setup, exchange, counter=counter, monitors=self._monitors, final_models=final_models
         )
+        meters = [
+            LeakMeter(local, learner, run=setup.run, job=job, configured=setup.configured),
+            SpectralGap(setup, exchange),
+        ]
+        if job.trains_script:  # two scripts may by mistake train on the same data
+            meters.append(Twins(local, work.warn))
         self._rounds = Rounds(
-            setup, exchange, work=work, counter=counter, ledger=ledger, paces=paces, lies=start.lies
+            setup,
+            exchange,
+            work=work,
+            counter=counter,
+            ledger=ledger,
+            paces=paces,
+            meters=meters,
+            lies=start.lies,
         )
         # The parts that get this peer a model: `FirstWeights` for the initial weights,
         # `Bootstrapper` for fetching the neighbours' models, and `_catch_up` for following the

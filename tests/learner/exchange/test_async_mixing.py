@@ -7,6 +7,7 @@ import torch
 
 from learner import algorithms
 from learner.exchange.peer import GossipExchange
+from learner.job.forms import MixingRow
 from learner.job.settings import Algorithm, Gossip, Job, Robust, Training
 from learner.protocol.messages import Mix, RunLocal
 
@@ -17,13 +18,17 @@ JOB = Job(algorithm=Algorithm("dpsgd"), training=Training(mode="async"))
 def mixed(job, trainer, message, theirs, mine, steps=()):
     """The mixture of a round, and the message that is then sent, both float32 [m]."""
     algorithm = algorithms.build(trainer, job)
-    exchange = GossipExchange(job, algorithm, part=0)
-    command = Mix(1, 1 - sum(WEIGHTS), WEIGHTS, len(steps), senders=("a", "b"))
-    payload = torch.cat([theirs, mine, *(step[None] for step in steps)])
+    exchange = GossipExchange(algorithm, part=0)
+    weights = dict(zip("ab", WEIGHTS, strict=True))
+    row = MixingRow(1 - sum(WEIGHTS), weights, earlier=dict(zip("ab", mine.numpy(), strict=True)))
+    messages = dict(zip("ab", theirs.numpy(), strict=True))
+    command, payload = Mix.of_row(
+        1, row, messages, me="", unweighted=[step.numpy() for step in steps]
+    )
     received = []
     algorithm.mix = received.append
     exchange.hand_over(message, RunLocal(1), steps=1)
-    done = exchange.apply(command, bytearray(payload.numpy().tobytes()))
+    done = exchange.apply(command, bytearray().join(payload))
     return received[0][0], torch.frombuffer(done.payload, dtype=torch.float32), algorithm.part(1)
 
 
@@ -74,12 +79,13 @@ def test_steps_of_older_neighbours_are_added_whole(make_trainer):
 def test_shortened_messages_lose_nothing_of_the_own_model(make_trainer):
     job, trainer = dataclasses.replace(JOB, gossip=Gossip(wire="int8")), make_trainer()
     algorithm = algorithms.build(trainer, job)
-    exchange = GossipExchange(job, algorithm, part=0)
+    exchange = GossipExchange(algorithm, part=0)
     own = algorithm.part(1).take(random(1, trainer.layout.dimension))
     exchange.hand_over(own, RunLocal(1), steps=1)
-    message = bytearray(exchange.apply(Mix(1, 1.0, ()), bytearray()).payload)
+    message = bytearray(exchange.apply(Mix.of_whole(1, 1.0, ()), bytearray()).payload)
     assert torch.equal(trainer.x, own)
     assert len(message) == exchange.message_bytes < own.nbytes
     exchange.hand_over(own, RunLocal(2), steps=1)
-    exchange.apply(Mix(2, 0.5, (0.5,), senders=("a",)), message + message)
+    row = MixingRow(0.5, {"a": 0.5}, earlier={"a": message})
+    exchange.apply(Mix.of_row(2, row, {"a": message}, me="")[0], message + message)
     torch.testing.assert_close(trainer.x, own)

@@ -7,10 +7,19 @@ import pytest
 import torch
 from torch import nn
 
+from learner.job.forms import MixingRow, TopKChanges
 from learner.job.settings import Gossip, Model, Optimizer
 from learner.protocol import messages
 
 NAMES = "abc"
+
+
+def mix_of(round, received, weight, kept):
+    forms = dict.fromkeys(received, TopKChanges())
+    row = MixingRow(
+        1 - weight * len(received), dict.fromkeys(received, weight), TopKChanges(), forms
+    )
+    return messages.Mix.of_row(round, row, received, me="", copies=tuple(kept))[0]
 
 
 class Peers:
@@ -65,10 +74,7 @@ class Peers:
                 other for other in NAMES if other != name and {name, other} not in map(set, without)
             )
             parts = [self.arrives(name, sender) for sender in senders]
-            command = messages.Mix(
-                self.round, 1 - len(senders) / 3, (1 / 3,) * len(senders), 0, senders,
-                tuple(map(len, parts)), tuple(NAMES),
-            )  # fmt: skip
+            command = mix_of(self.round, dict(zip(senders, parts, strict=True)), 1 / 3, NAMES)
             replies[name], _ = self.ask(name, command, b"".join(parts))
         return replies
 
@@ -119,10 +125,10 @@ def test_a_sparse_job_begins_without_whole_copies(ready, small_job):
     one.answer(messages.RunLocal(2), bytearray())
     payload = bytearray(b"".join(changes))  # of both rounds: this peer had no link in the first
     assert len(payload) < 0.05 * 4 * 650 * 2
-    command = messages.Mix(2, 0.5, (0.5,), 0, ("b",), (len(payload),), ("b",))
+    command = mix_of(2, {"b": payload}, 0.5, "b")
     reply, _ = one.answer(command, payload)
     assert reply.rejected == ()
-    copies = [learner._session._exchange.copies for learner in (one, other)]
+    copies = [learner._session._copies for learner in (one, other)]
     assert copies[0].start_digest == copies[1].start_digest
     assert torch.equal(copies[0]._theirs["b"][1].values, copies[1]._own.values)
 
@@ -131,12 +137,12 @@ def test_a_round_that_is_repeated_does_not_add_changes_twice(three):
     three.play()
     three.ask("a", messages.RunLocal(2))
     _, changes = three.ask("b", messages.RunLocal(2))
-    command = messages.Mix(2, 0.5, (0.5,), 0, ("b",), (len(changes),), ("b",))
+    command = mix_of(2, {"b": changes}, 0.5, "b")
     three.ask("a", command, changes)
-    once = three.learners["a"]._session._exchange.copies._theirs["b"][1].values.clone()
+    once = three.learners["a"]._session._copies._theirs["b"][1].values.clone()
     three.ask("a", messages.RunLocal(2))
     three.ask("a", command, changes)
-    assert torch.equal(three.learners["a"]._session._exchange.copies._theirs["b"][1].values, once)
+    assert torch.equal(three.learners["a"]._session._copies._theirs["b"][1].values, once)
 
 
 @pytest.mark.parametrize("what", ["nan", "places", "no copy"])
@@ -147,18 +153,18 @@ def test_invalid_changes_are_left_out_and_the_copy_is_deleted(three, what):
     changes[-4:] = {"nan": b"\xff" * 4, "places": bytes(4), "no copy": changes[-4:]}[what]
     sender = "x" if what == "no copy" else "b"
     before = three.model("a")
-    command = messages.Mix(2, 0.5, (0.5,), 0, (sender,), (len(changes),), ("b",))
+    command = mix_of(2, {sender: changes}, 0.5, "b")
     reply, _ = three.ask("a", command, changes)
-    assert reply.rejected == (0,)
+    assert reply.rejected == (sender,)
     assert torch.allclose(three.model("a"), before, atol=1e-6)
-    assert sender not in three.learners["a"]._session._exchange.copies._theirs
+    assert sender not in three.learners["a"]._session._copies._theirs
 
 
 def test_copies_of_lost_neighbours_are_deleted(three):
     three.play()
     three.ask("a", messages.RunLocal(2))
-    three.ask("a", messages.Mix(2, 1.0, (), 0, (), (), ("c",)))
-    assert list(three.learners["a"]._session._exchange.copies._theirs) == ["c"]
+    three.ask("a", mix_of(2, {}, 0.0, "c"))
+    assert list(three.learners["a"]._session._copies._theirs) == ["c"]
 
 
 def test_before_the_first_message_there_is_no_copy(three):

@@ -41,7 +41,7 @@ def peer(job, training, held_out):
     return (
         trainer,
         algorithm,
-        GossipExchange(job, algorithm, part=0),
+        GossipExchange(algorithm, part=0),
         Influence(job, algorithm, dataset),
     )
 
@@ -61,7 +61,7 @@ def judged(labels, *, gossip=PLAIN, algorithm="dpsgd", rounds=10, samples=500):
             trainer.begin(number)
             sent.append(exchange.send(algorithm.message(number), number, ()))
         for (_, _, exchange, influence), theirs in zip((one, other), reversed(sent), strict=True):
-            mix = Mix(number, 0.5, (0.5,), senders=("other",), judged="other")
+            mix = Mix.of_whole(number, 0.5, (0.5,), senders=("other",), judged="other")
             outcome = exchange.apply(mix, memoryview(theirs))
             influence.keep("other", outcome.judged)
         before = one[0].x.clone()

@@ -50,7 +50,7 @@ def test_a_restart_neither_loses_nor_repeats_the_call(ready, small_job):
     assert not ask(learner, messages.Finish()).was_called  # it has trained no round
     for round in (1, 2):  # the second one continues a finished run
         ask(learner, messages.RunLocal(round))
-        ask(learner, messages.Mix(round, 1.0, ()))
+        ask(learner, messages.Mix.of_whole(round, 1.0, ()))
         before = model(learner)
         for is_first in (True, False):
             ask(learner, messages.SaveCheckpoint())

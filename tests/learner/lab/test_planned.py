@@ -10,13 +10,17 @@ from learner.aggregation.pieces import first_row
 from learner.algorithms.joint import START
 from learner.algorithms.scaffold_evidence import update_sparse_gain
 from learner.errors import LearnerError
+from learner.exchange.interface import Arrival
 from learner.exchange.joint_model import JointModel
-from learner.exchange.neighbour_copies import NeighbourCopies, Sent
-from learner.exchange.planned import PlannedExchange
+from learner.exchange.neighbour_copies import NeighbourCopies
+from learner.exchange.peer import GossipExchange
 from learner.exchange.planned_messages import Changes
+from learner.job.forms import ChangesOfCopy, ChangesOfJoint, MixingRow, WholeForJoint
+from learner.job.plans import Turn
 from learner.lab import Conditions, build, run
 from learner.protocol.messages import OfferMerge
-from learner.protocol.rounds import OWN_COPY, Encode, Mix, RunLocal
+from learner.protocol.rounds import Encode, Mix, RunLocal
+from learner.session.local_model import take_steps
 
 pytestmark = pytest.mark.quick
 
@@ -145,12 +149,22 @@ def messages_of(peers, edit=lambda x: None):
     models = [JointModel(group) for group in peers.groups]
     messages = []
     for model, group in zip(models, peers.groups, strict=True):
+        model.before_steps(is_planned=True)
         group.trainer.begin(1)
         message = first_row(model.round.snapshot(1))[:].clone()
         edit(message)
         group.trainer.put(message[None], (slice(0, WEIGHTS),))
         messages.append(message)
     return models, messages
+
+
+def changes_of(models, messages, bits, *, is_last=False):
+    """Return each peer's message as changes of the joint model, with the weight 1."""
+    command = Encode(1, ChangesOfJoint(models[0].digest), bits, is_last)
+    return [
+        Arrival(sender, 1, command.form, model.encode(message, command))
+        for sender, model, message in zip("abcd", models, messages, strict=True)
+    ]
 
 
 def test_zeros_and_bounds_hold_in_the_last_model(planned):
@@ -160,11 +174,8 @@ def test_zeros_and_bounds_hold_in_the_last_model(planned):
 
     peers = build(planned())
     models, messages = messages_of(peers, prune_and_clamp)
-    payloads = [
-        model.encode(message, 8, is_last=True)
-        for model, message in zip(models, messages, strict=True)
-    ]
-    models[0].apply(payloads, [1, 2, 3, 4], round=1, own=0, are_changes=True)
+    own, *others = changes_of(models, messages, 8, is_last=True)
+    models[0].take_in(models[0].mean(own, others).mean, 1)
     assert not peers.x[0, 100:200].any()
     assert peers.x[0].abs().max() == pytest.approx(0.05)
     assert peers.x[0].abs().max() <= torch.tensor(0.05)
@@ -188,67 +199,56 @@ def with_deep_nesting(payload):
 def test_a_damaged_message_is_left_out(planned, damage):
     peers = build(planned())
     models, messages = messages_of(peers)
-    payloads = [model.encode(message, 4) for model, message in zip(models, messages, strict=True)]
-    payloads[2] = damage(payloads[2])
-    done = models[0].apply(payloads, [1] * 4, round=1, own=0, are_changes=True)
-    assert (done.rejected, done.weights) == ((2,), (1 / 3, 1 / 3, 0, 1 / 3))
+    own, *others = changes_of(models, messages, 4)
+    others[1] = dataclasses.replace(others[1], payload=damage(others[1].payload))
+    average = models[0].mean(own, others)
+    models[0].take_in(average.mean, 1)
+    assert (average.rejected, average.weights) == (("c",), {"b": 1 / 3, "c": 0, "d": 1 / 3})
     assert peers.x.isfinite().all()
 
 
 def test_changes_of_a_copy_that_is_not_here_get_no_weight(planned):
     peers = build(planned("ring"))
     models, messages = messages_of(peers)
-    base = models[0].digest
-    own, known, unknown = (models[peer].encode(messages[peer], 4) for peer in range(3))
+    names = models[0].digest, models[0].digest, "old"
+    own, *others = (
+        dataclasses.replace(arrival, form=ChangesOfCopy(name))
+        for arrival, name in zip(changes_of(models, messages, 4), names, strict=False)
+    )
     copies = NeighbourCopies(models[0])
-    sent = [Sent(OWN_COPY, own, base, 1), Sent("b", known, base, 1), Sent("c", unknown, "old", 1)]
-    done = copies.apply(sent, round=1, joint_base=base)
-    assert (done.rejected, done.weights) == ((), (0.5, 0.5, 0))
-    assert copies.names.keys() == {OWN_COPY, "b"}
+    average = copies.mean(own, others)
+    assert (average.rejected, average.weights) == ((), {"b": 0.5, "c": 0})
+    assert copies.names.keys() == {"a", "b"}
 
 
-def after_steps(job, *, is_last=False):
-    """Return an exchange that has encoded changes of its copy, and its mixing with their echo."""
-    algorithm = build(job).groups[0]
-    exchange = PlannedExchange(job, algorithm, part=0)
-    command = RunLocal(1, is_planned=True)
-    exchange.prepare(command)
-    algorithm.trainer.begin(1)
-    exchange.hand_over(exchange.snapshot(1), command, 1)
-    base, payload = exchange.encode(Encode(1, 2.0, is_last, exchange.base))
-    mix = Mix(1, 0.5, (0.5,), senders=("b",), sizes=(len(payload),), bases=(base,))
-    return exchange, mix, payload
+def after_steps(algorithm):
+    """Return an exchange whose first planned turn awaits its encoding."""
+    exchange = GossipExchange(algorithm, part=0)
+    command = RunLocal(1, turn=Turn())
+    exchange.hand_over(take_steps(command, algorithm, exchange), command, 1)
+    return exchange
 
 
 def test_each_message_of_a_joint_round_gets_its_senders_weight(planned):
-    job = planned(partition={"parts": 2})
-    algorithms = build(job).groups
-    exchanges = [PlannedExchange(job, algorithm, part=0) for algorithm in algorithms]
-    payloads = []
-    for algorithm, exchange in zip(algorithms, exchanges, strict=True):
-        command = RunLocal(1, is_planned=True)
-        exchange.prepare(command)
-        algorithm.trainer.begin(1)
-        exchange.hand_over(exchange.snapshot(1), command, 1)
-        payloads.append(bytearray(exchange.encode(Encode(1))[1]))
+    algorithms = build(planned(partition={"parts": 2})).groups
+    exchanges = [after_steps(algorithm) for algorithm in algorithms]
+    payloads = [bytearray(each.encode(Encode(1, WholeForJoint()))[1]) for each in exchanges]
     expected = 0.2 * algorithms[0].x + 0.8 * algorithms[1].x
-    for place, weight in enumerate((0.2, 0.8)):
-        theirs = payloads[1 - place]
-        mix = Mix(1, weight, (1 - weight,), senders=("b",), sizes=(len(theirs),), own_place=place)
-        exchanges[place].apply(mix, (theirs,))
+    for place, (me, other, weight) in enumerate([("a", "b", 0.2), ("b", "a", 0.8)]):
+        row = MixingRow(weight, {other: 1 - weight}, WholeForJoint())
+        mix, payload = Mix.of_row(1, row, {other: payloads[1 - place]}, me=me)
+        exchanges[place].apply(mix, tuple(payload))
         torch.testing.assert_close(algorithms[place].x, expected)
-
-
-def test_a_message_without_a_sender_is_refused(planned):
-    exchange, mix, payload = after_steps(planned("ring"))
-    with pytest.raises(LearnerError, match="one message for each sender"):
-        exchange.apply(dataclasses.replace(mix, sizes=2 * mix.sizes), (payload, payload))
 
 
 @pytest.mark.parametrize("is_last", [False, True])
 def test_the_last_round_or_the_merge_frees_the_copies(planned, is_last):
-    exchange, mix, payload = after_steps(planned("ring"), is_last=is_last)
-    exchange.apply(mix, (payload,))
-    assert bool(exchange.copy_names) != is_last
+    exchange = after_steps(build(planned("ring")).groups[0])
+    form, echo = exchange.encode(Encode(1, ChangesOfCopy(exchange.joint.digest), 2.0, is_last, "a"))
+    mix, _ = Mix.of_row(1, MixingRow(0.5, {"b": 0.5}, form, {"b": form}), {"b": echo}, me="a")
+    with pytest.raises(LearnerError, match="bytes arrived where"):
+        exchange.apply(mix, (echo, echo))
+    exchange.apply(mix, (echo,))
+    assert bool(exchange.neighbours.names) != is_last
     with exchange.serving(OfferMerge(0)):
-        assert not exchange.copy_names
+        assert not exchange.neighbours.names

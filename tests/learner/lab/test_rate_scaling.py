@@ -39,7 +39,7 @@ def test_the_rate_follows_a_new_peer_and_outlasts_a_restart(ready, small_job):
     for round, sites in ((1, 2), (2, 3)):
         learner.answer(messages.RunLocal(round, records=512 * sites, sites=sites), bytearray())
         assert learner._session._trainer.lr == pytest.approx(0.01 * sites)
-        learner.answer(messages.Mix(round, 1.0, ()), bytearray())
+        learner.answer(messages.Mix.of_whole(round, 1.0, ()), bytearray())
     learner.answer(messages.SaveCheckpoint(), bytearray())
     assert ready(job, resume=True)._session._trainer.lr == pytest.approx(0.03)
 

@@ -4,12 +4,11 @@ import numpy
 import pytest
 import torch
 
-from daemon.job.exchange.mixing_graph import mixing_row
 from learner.job.settings import TOPOLOGIES, Gossip, Job
 from learner.lab import weights as weights_module
 from learner.lab.weights import NoMixing, Round, Weights
 from overlay.topology.mixing_graph import Choice, graph
-from overlay.topology.mixing_matrix import mixing_matrix
+from overlay.topology.mixing_matrix import mixing_matrix, mixing_row
 from overlay.topology.rings import Rings
 
 NAMED = [name for name in TOPOLOGIES if name != "static"]

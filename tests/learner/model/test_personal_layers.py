@@ -93,7 +93,7 @@ def learner(small_job, configure):
     learner = Learner()
     ready, _ = learner.answer(configure(dataclasses.replace(small_job, model=model)), b"")
     ask(messages.RunLocal(1))
-    ask(messages.Mix(1, 1.0, ()))
+    ask(messages.Mix.of_whole(1, 1.0, ()))
     learner.ask, learner.ready = ask, ready
     return learner
 

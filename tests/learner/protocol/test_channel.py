@@ -52,7 +52,7 @@ def open_files():
 
 @given(st.lists(st.binary(max_size=1000), max_size=3), st.lists(st.floats(0, 1), max_size=20))
 def test_a_frame_arrives_as_it_was_sent(parts, weights):
-    message = Mix(3, 0.5, tuple(weights), True)
+    message = Mix.of_whole(3, 0.5, weights)
     left, right = socket.socketpair()
     with left, right:
         Channel(left).send(message, *parts)

@@ -1,5 +1,6 @@
 import dataclasses
 import typing
+from collections.abc import Mapping
 
 import msgpack
 import pytest
@@ -7,8 +8,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossipd.messages import Message, Remedy
+from learner.job.forms import Form
+from learner.job.plans import Turn
 from learner.protocol import means, messages, sums
 from learner.protocol.records import Difference, NearTotal
+from learner.protocol.rounds import Contribution
 
 CLASSES = [*typing.get_args(messages.Command), *typing.get_args(messages.Reply)]
 TEXT = st.text(max_size=40)
@@ -51,6 +55,13 @@ BY_TYPE[NearTotal | None] = st.none() | instances(NearTotal)
 BY_TYPE[tuple[Difference | None, ...]] = st.lists(st.none() | instances(Difference)).map(tuple)
 BY_TYPE[messages.Scores | None] = st.none() | instances(messages.Scores)
 BY_TYPE[tuple[sums.Term, ...]] = st.lists(instances(sums.Term), max_size=3).map(tuple)
+BY_TYPE[Turn] = instances(Turn)
+BY_TYPE[Form] = st.one_of(
+    [st.builds(form, *[TEXT for _ in form.__struct_fields__]) for form in typing.get_args(Form)]
+)
+BY_TYPE[Contribution] = instances(Contribution)
+BY_TYPE[tuple[Contribution, ...]] = st.lists(instances(Contribution), max_size=3).map(tuple)
+BY_TYPE[Mapping[str, float] | None] = st.none() | BY_TYPE[dict[str, float]]
 BY_TYPE[Message] = st.builds(Message, TEXT, instances(Remedy), page=TEXT)
 BY_TYPE[tuple[tuple[int, int], ...]] = st.lists(BY_TYPE[tuple[int, int]], max_size=3).map(tuple)
 BY_TYPE[tuple[tuple[int, ...], ...]] = st.lists(BY_TYPE[tuple[int, ...]], max_size=3).map(tuple)

@@ -29,7 +29,7 @@ def model_after(folder, *commands):
 def test_only_an_untrained_checkpoint_gives_way_to_a_changed_body(
     tmp_path, monkeypatch, is_trained
 ):
-    round = [messages.RunLocal(1), messages.Mix(1, 1.0, ())] if is_trained else []
+    round = [messages.RunLocal(1), messages.Mix.of_whole(1, 1.0, ())] if is_trained else []
     saved = model_after(tmp_path / "1-a", *round, messages.SaveCheckpoint())
     monkeypatch.setitem(own_bodies.LOADED, "change", 1e-3)
     expected = saved if is_trained else model_after(tmp_path / "2-b")

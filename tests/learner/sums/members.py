@@ -85,7 +85,7 @@ class Member:
         return [self.sent[at : at + size] for at in range(0, len(self.sent), size)]
 
     def discard(self, round):
-        return self.ask(messages.Mix(round, 1.0, (), counts=False))
+        return self.ask(messages.Mix.of_whole(round, 1.0, (), counts=False))
 
 
 def but(parts, at):
@@ -101,7 +101,7 @@ def add_up(members, round, group):
         slices.append(member.sent)
     for at, member in enumerate(members):
         assert member.ask(sums.OpenSum(round), *but(slices, at)) == sums.SumOpened()
-        assert member.ask(messages.Mix(round, 1.0, ())).distance == 0
+        assert member.ask(messages.Mix.of_whole(round, 1.0, ())).distance == 0
 
 
 def run_round(members, round, weights=None, **options):

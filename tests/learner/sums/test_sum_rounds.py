@@ -44,7 +44,7 @@ def test_the_joint_model_is_that_of_unmasked_averaging(members, name):
         sent = [member.call(messages.RunLocal(round))[1] for member in plain]
         for at, member in enumerate(plain):
             others = tuple(weight / 8 for weight in but(weights, at))
-            member.ask(messages.Mix(round, weights[at] / 8, others), *but(sent, at))
+            member.ask(messages.Mix.of_whole(round, weights[at] / 8, others), *but(sent, at))
         assert all(torch.equal(member.x, secure[0].x) for member in secure)
         torch.testing.assert_close(secure[0].x, plain[0].x, atol=1e-5, rtol=1e-4)
 
@@ -228,7 +228,7 @@ def test_a_bad_term_fails_the_round_and_the_next_one_works(members, change, prob
     reply, sent = group[0].call(sums.Mask(1, "run", bad))
     assert (problem in reply.problem, sent) == (True, b"")
     assert "masked before" in group[0].ask(sums.Mask(1, "run", tuple(terms))).problem
-    assert isinstance(group[0].call(messages.Mix(1, 1.0, ()))[0], messages.Failed)
+    assert isinstance(group[0].call(messages.Mix.of_whole(1, 1.0, ()))[0], messages.Failed)
     group[0].discard(1)
     assert torch.equal(group[0].x, start)
     run_round(group, 1)
@@ -253,7 +253,7 @@ def test_a_slice_that_does_not_end_with_zeros_fails_the_round(members):
     shares = [member.mask(1, terms)[0] for member in group]
     group[0].ask(sums.AddShares(1), b"".join(shares[1:]))  # small parts arrive as one
     assert "do not cancel" in group[0].ask(sums.OpenSum(1), *shares[1:]).problem
-    assert isinstance(group[0].call(messages.Mix(1, 1.0, ()))[0], messages.Failed)
+    assert isinstance(group[0].call(messages.Mix.of_whole(1, 1.0, ()))[0], messages.Failed)
 
 
 def test_an_ordinary_job_has_no_sums(members):

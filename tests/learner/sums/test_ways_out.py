@@ -121,7 +121,7 @@ def test_a_run_continues_from_a_joint_model_only(members, whole):
     (plain,), group = members(ordinary(job), 1, run="plain"), members(job, run="secure")
     initial = plain.x
     plain.ask(messages.RunLocal(1))
-    plain.ask(messages.Mix(1, 1.0, ()))
+    plain.ask(messages.Mix.of_whole(1, 1.0, ()))
     run_round(group, 1)
     joint = group[0].x
     group[0].train(2)

@@ -114,7 +114,7 @@ def test_a_peer_learns_other_targets(small_job, configure, table, target):
     assert isinstance(learner.answer(configure(job), bytearray())[0], messages.Configured)
     for number in range(1, 9):
         learner.answer(messages.RunLocal(number), bytearray())
-        learner.answer(messages.Mix(number, 1.0, ()), bytearray())
+        learner.answer(messages.Mix.of_whole(number, 1.0, ()), bytearray())
         seen, _ = learner.answer(messages.Evaluate(), bytearray())
         losses.append(seen.test_loss)
     assert losses[-1] < 0.7 * losses[0]

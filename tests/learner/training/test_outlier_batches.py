@@ -81,7 +81,7 @@ def test_a_learner_keeps_its_model_and_tells_the_daemon(
     warnings = 0
     for round in (1, 2, 3):
         warnings += bool(learner.answer(messages.RunLocal(round), b"")[0].outlier)
-        learner.answer(messages.Mix(round, 1.0, ()), bytearray())
+        learner.answer(messages.Mix.of_whole(round, 1.0, ()), bytearray())
     model = bytearray(learner.answer(messages.Snapshot(), b"")[1])
     assert warnings == guard
     assert (torch.frombuffer(model, dtype=torch.float32).norm() < 10) == guard

@@ -72,7 +72,12 @@ def observed(table, file):
             else:
                 for number in (1, 2, 3):
                     ask(learner, messages.RunLocal(number, **EVALUATE))
-                    ask(learner, messages.Mix(number, 1.0, (), **EVALUATE))
+                    ask(
+                        learner,
+                        getattr(messages.Mix, "of_whole", messages.Mix)(
+                            number, 1.0, (), **EVALUATE
+                        ),
+                    )
                 ask(learner, messages.Export(str(file)))
     except (LearnerError, SchemaError) as error:
         return {"refused": str(error)}

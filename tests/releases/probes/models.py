@@ -57,7 +57,7 @@ def trained(name, folder, rounds):
     assert ready.round == rounds[0] - 1
     for number in rounds:
         ask(messages.RunLocal(number))
-        ask(messages.Mix(number, 1.0, ()))
+        ask(getattr(messages.Mix, "of_whole", messages.Mix)(number, 1.0, ()))
     seen, _ = ask(messages.Evaluate())
     values = torch.frombuffer(bytearray(ask(messages.Snapshot())[1]), dtype=torch.float32)
     ask(messages.SaveCheckpoint())

@@ -79,7 +79,10 @@ def trained(name, job, ask, folder):
         found[name][f"round {number}"] = [done.steps, some(sent)]
         found.setdefault(f"{name}: losses", []).append([done.loss, done.figures])
         theirs = 0.9 * torch.frombuffer(bytearray(sent), dtype=torch.float32)
-        ask(messages.Mix(number, 0.5, (0.5,)), theirs.numpy().tobytes())
+        ask(
+            getattr(messages.Mix, "of_whole", messages.Mix)(number, 0.5, (0.5,)),
+            theirs.numpy().tobytes(),
+        )
     found[name]["model"] = some(ask(messages.Snapshot())[1])
     return found
 

@@ -160,4 +160,4 @@ async def test_opposite_steps_are_fetched_and_their_number_is_limited(peers, job
         await one.until(lambda: len(asked) == MAX_STEPS)
         trained = Trained(one.progress.position.round + 1, None, 0.0, is_cut_off=False)
         gathered = await exchange_of(one)._gather(trained)
-        assert gathered.steps == (bytearray(4),) * MAX_STEPS
+        assert gathered.unweighted == (bytearray(4),) * MAX_STEPS

@@ -6,6 +6,7 @@ import pytest
 
 from daemon.job.exchange.copies import Copies
 from daemon.job.exchange.inbox import Received, Unfit
+from daemon.job.exchange.outbox import Outgoing
 from daemon.job.state.trust import LAYOUT, SIZE
 from overlay.transfer.data_link import FetchFailed
 from overlay.wire.messages import Offer, Want
@@ -20,7 +21,7 @@ class Peers:
 
     def __init__(self, *starts):
         both = [SimpleNamespace(**{**vars(READY), "start": start}) for start in starts or ("", "")]
-        self.sender, self.receiver = (Copies(ready, self.take) for ready in both)
+        self.sender, self.receiver = (Copies(ready, self.take, None) for ready in both)
         self.round = self.taken = 0
 
     async def take(self, *, sent=False):
@@ -30,16 +31,16 @@ class Peers:
 
     def send(self, round, message=b""):
         self.round = round
-        self.sender.put(round, message or bytes([round] * 4))
+        self.sender.put(round, Outgoing(message or bytes([round] * 4)))
 
     async def fetch(self, version):
         """The bytes of the message, which the receiver then mixes."""
         want = Want(1, "run", self.receiver.stream(A), version)
-        blob = await self.sender.find(A, want)
+        blob = await self.sender.find(A, want, completed=0, has_ended=False)
         offer = Offer(1, blob.version, blob.layout, len(blob.data), blob.weight, bytes(16))
         self.receiver.check(want.stream, offer)
         received = Received(blob.version, blob.data, blob.layout)
-        self.receiver.on_mixed({A: received}, {A})
+        self.receiver.on_mixed({A: received}, (), {A})
         return bytes(blob.data)
 
 
@@ -116,11 +117,13 @@ async def test_one_copy_serves_all_neighbours_and_only_that_of_the_newest_round(
     assert peers.taken == 1
     for version in (0, 2, -1):
         with pytest.raises(FetchFailed, match="is not served"):
-            await peers.sender.find(A, Want(1, "run", "changes", version))
+            await peers.sender.find(
+                A, Want(1, "run", "changes", version), completed=0, has_ended=False
+            )
     peers.round = 2  # the learner is already in the next round
-    peers.sender.put(3, bytes(4))
+    peers.sender.put(3, Outgoing(bytes(4)))
     with pytest.raises(FetchFailed, match="next round"):
-        await peers.sender.find(A, Want(1, "run", "changes", 3))
+        await peers.sender.find(A, Want(1, "run", "changes", 3), completed=0, has_ended=False)
 
 
 @pytest.mark.parametrize(
@@ -136,7 +139,9 @@ def test_other_offers_are_refused_before_memory_is_allocated(peers, layout, size
 @pytest.mark.parametrize("stream", ["changes", "changes x", "changes x ²", "changes  1 2 3"])
 async def test_requests_may_be_any_text(peers, stream):
     peers.send(1)
-    assert (await peers.sender.find(A, Want(1, "run", stream, 1))).version == 1
+    assert (
+        await peers.sender.find(A, Want(1, "run", stream, 1), completed=0, has_ended=False)
+    ).version == 1
 
 
 async def test_a_new_neighbour_gets_the_copy_although_the_learner_has_gone_on(peers):
@@ -156,10 +161,10 @@ async def test_the_copy_of_a_round_that_ended_during_the_request_is_not_offered(
     """The neighbour would record a wrong round against this peer."""
 
     async def take_after_the_next_round(*, sent):
-        sender.put(2, bytes(4))
+        sender.put(2, Outgoing(bytes(4)))
         return 2, bytearray(WHOLE)
 
-    sender = Copies(READY, take_after_the_next_round)
-    sender.put(1, bytes(4))
+    sender = Copies(READY, take_after_the_next_round, None)
+    sender.put(1, Outgoing(bytes(4)))
     with pytest.raises(FetchFailed):
-        await sender.find(A, Want(1, "run", sender.stream(A), 1))
+        await sender.find(A, Want(1, "run", sender.stream(A), 1), completed=0, has_ended=False)

@@ -4,17 +4,15 @@ A pattern such as "AIIAII" names the active and the idle peers, in the order of 
 round, active peer k adds 1 to value k of its model."""
 
 import dataclasses
-from types import SimpleNamespace
 
 import pytest
 import torch
 
-from daemon.job.exchange.idle_peers import LockstepLags
-from daemon.job.exchange.inbox import Gathered, Received
-from daemon.job.exchange.interface import Trained
-from daemon.job.exchange.outbox import Outgoing
-from daemon.job.state.messages import MIX, Announce
-from learner.exchange.mixing import Difference, Mixture, with_sender
+from learner.exchange.interface import Average
+from learner.exchange.mixing import Difference
+from learner.exchange.plain import with_difference
+from learner.job.forms import MixingRow, Whole, WholeForCopy
+from learner.job.lags import Lags
 from learner.job.reading import job_from_table
 from learner.protocol.messages import LocalDone, RunLocal
 
@@ -150,37 +148,33 @@ async def test_idle_peers_do_not_run_ahead_on_a_changing_graph(peers):
     ],
 )
 def test_a_claim_to_be_idle_changes_nothing_in_other_jobs_and_rounds(sections):
-    claim = Announce("run", LAST, MIX, 3, lag=1)
-    local = SimpleNamespace(view=SimpleNamespace(announced=lambda peer, number: claim))
-    lags = LockstepLags(local, job_of("AAAI", "complete", **sections))
-    gathered = Gathered({"b": Received(LAST, bytearray(4))}, {"b": 0.25}, 0.75)
-    round = Trained(LAST, Outgoing(bytearray(4)), 0.0, is_cut_off=False, is_idle=True)
-    lags.on_trained(round)
+    lags = Lags(job_of("AAAI", "complete", **sections))
+    row = MixingRow(0.75, {"b": 0.25})
     assert lags.own(LAST) == 0
-    assert lags.weigh(round, gathered) is gathered
+    assert beside_an_idle_peer(lags, LAST, row) is row
 
 
-def test_a_message_is_compared_only_between_two_rounds_without_copies(monkeypatch):
-    monkeypatch.setattr("daemon.job.exchange.idle_peers.is_complete", lambda local, number: False)
-    claim = Announce("run", LAST, MIX, 2, lag=1)
-    local = SimpleNamespace(
-        view=SimpleNamespace(announced=lambda peer, number: claim),
-        overlay=SimpleNamespace(graph=SimpleNamespace(topology=SimpleNamespace(period=1))),
+def beside_an_idle_peer(lags, number, row):
+    return lags.weigh(
+        number, row, {"b": 1}, message=bytearray(4), period=1, is_complete=lambda: False
     )
-    lags = LockstepLags(local, job_of("AAAI", "ring"))
+
+
+def test_a_message_is_compared_only_between_two_rounds_without_copies():
+    lags = Lags(job_of("AAAI", "ring"))
     compared = []
-    for number, bases in enumerate([None, None, ("copy",), None, None], 2):
-        gathered = Gathered({"b": Received(number, bytearray(4))}, {"b": 0.25}, 0.75, bases=bases)
-        round = Trained(number, Outgoing(bytearray(4)), 0.0, is_cut_off=False)
-        lags.on_trained(round)
-        compared.append(len(lags.weigh(round, gathered).earlier))
+    for number, form in enumerate([Whole(), Whole(), WholeForCopy(), Whole(), Whole()], 2):
+        lags.on_steps(number)
+        row = beside_an_idle_peer(lags, number, MixingRow(0.75, {"b": 0.25}, form))
+        compared.append(len(row.earlier))
     assert compared == [0, 1, 0, 0, 1]
 
 
 def test_differences_leave_out_buffers_and_messages_that_are_not_finite():
     mine = torch.full((2,), 9.0)
-    mixture = Mixture(torch.ones(2), (0.5,))
-    for theirs in (torch.full((2,), torch.nan), torch.ones(2)):
-        mixture = with_sender(mixture, Difference(theirs, mine, (slice(1, 2),)), 0.25, size=2)
-    assert mixture.vector[0:2].tolist() == [-1, 1]
-    assert (mixture.weights, mixture.rejected) == ((0.5, 0, 0.25), (1,))
+    average = Average(torch.ones(2), {"a": 0.5}, (), None, {}.get)
+    for sender, theirs in {"b": torch.full((2,), torch.nan), "c": torch.ones(2)}.items():
+        difference = Difference(theirs, mine, (slice(1, 2),))
+        average = with_difference(average, sender, difference, 0.25, size=2)
+    assert average.mean[0:2].tolist() == [-1, 1]
+    assert (average.weights, average.rejected) == ({"a": 0.5, "b": 0, "c": 0.25}, ("b",))

@@ -51,7 +51,8 @@ def refused():
 @pytest.fixture
 def make(links, refused):
     def make(nursery):
-        return Inbox(links, nursery, run="1-x", layout="l", size_bytes=8, changed=lambda: None,
+        return Inbox(links, nursery, run="1-x", changed=lambda: None,
+                     check=lambda stream, offer: check_fit(offer, "l", 8),
                      refuse=lambda peer, cause, _: refused.append((peer, cause)))  # fmt: skip
 
     return make

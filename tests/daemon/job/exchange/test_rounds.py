@@ -78,7 +78,7 @@ async def gathered_in(exchange, number):
     """What the exchange gives the learner to mix in round `number`."""
 
     async def mix(gathered, *, counts):
-        return Averaged(gathered, None, counts, None)
+        return Averaged(gathered, SimpleNamespace(rejected=()), counts, None)
 
     trained = Trained(number, Outgoing(bytearray(4 * VALUES)), 0.0, is_cut_off=False)
     return (await exchange.average(trained, mix)).gathered
@@ -113,7 +113,12 @@ def opened(clock):
     @contextlib.asynccontextmanager
     async def opened(liars):
         ready = SimpleNamespace(
-            layout=LAYOUT, message_bytes=4 * VALUES, samples=100, keeps_sum=False
+            layout=LAYOUT,
+            message_bytes=4 * VALUES,
+            samples=100,
+            keeps_sum=False,
+            fragment_values=VALUES,
+            resumed_span=1,
         )
         job, local = Job(robust=Robust(liars=liars)), Local()
         async with trio.open_nursery() as nursery:

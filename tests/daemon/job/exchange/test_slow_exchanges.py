@@ -25,7 +25,14 @@ class Site:
         self.own_s, self.told_s = own_s, dict(zip(PEERS, told_s, strict=True))
         self.local, self.number, self.shares = Local(), 0, []
         self.local.overlay.fetch = self.fetch
-        ready = SimpleNamespace(layout=LAYOUT, message_bytes=4 * VALUES, samples=1, keeps_sum=False)
+        ready = SimpleNamespace(
+            layout=LAYOUT,
+            message_bytes=4 * VALUES,
+            samples=1,
+            keeps_sum=False,
+            fragment_values=VALUES,
+            resumed_span=1,
+        )
         self.exchange = RoundExchange(Setup(self.local, self, nursery, RUN, job, ready, None))
 
     async def call(self, command, answer, payload):

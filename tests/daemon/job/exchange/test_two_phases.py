@@ -7,8 +7,10 @@ import torch
 import trio
 
 from daemon.job.exchange.inbox import Gathered, Received
+from daemon.job.exchange.interface import NoPlan
 from daemon.job.round.modes import EXCHANGES
 from daemon.job.state.gate import AllowedMessages
+from learner.job.forms import MixingRow
 from learner.job.settings import Algorithm, Gossip
 from overlay.transfer.data_link import Blob, FetchFailed
 
@@ -18,6 +20,7 @@ class AllReduce:
     averaged slices (all-gather). It handles no failures."""
 
     lockstep, is_joint, lead, epoch = True, False, 1, 1
+    planner = NoPlan()
     allowed_messages = AllowedMessages(streams=("share", "slice"))
 
     def __init__(self, setup):
@@ -39,7 +42,7 @@ class AllReduce:
         mean = torch.stack(shares).mean(0)
         means = await self.all_to_all("slice", number, dict.fromkeys(members, mean))
         received = {"mean": Received(number, as_bytes(torch.cat(means)))}
-        gathered = Gathered(received, {"mean": 1.0}, 0.0, partners=tuple(overlay.links))
+        gathered = Gathered(received, MixingRow(0.0, {"mean": 1.0}), partners=tuple(overlay.links))
         return await mix(gathered, counts=True)
 
     async def all_to_all(self, stream, number, by_member):

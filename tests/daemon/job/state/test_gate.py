@@ -10,7 +10,7 @@ import trio
 
 import daemon
 from daemon.job.exchange.async_rounds import AsyncExchange
-from daemon.job.exchange.planned import PlannedExchange
+from daemon.job.exchange.line_rates import PLANNING
 from daemon.job.exchange.rounds import RoundExchange
 from daemon.job.state import messages, topics
 from daemon.job.state.gate import ANY_JOB, AllowedMessages, Gate
@@ -23,7 +23,8 @@ from tests.daemon.job.training.test_joint_model import members, secure
 
 DECLARED = (
     ANY_JOB
-    + PlannedExchange.allowed_messages
+    + RoundExchange.allowed_messages
+    + PLANNING
     + AsyncExchange.allowed_messages
     + SumExchange.allowed_messages
     + OF_TOTALS

@@ -4,7 +4,6 @@ import msgspec
 import numpy as np
 import pytest
 
-from daemon.job.exchange.mixing_graph import mixing_row
 from daemon.job.state.messages import MIX, NOTHING, SLOW, STATES, Announce, Passed, TrainState
 from daemon.job.state.neighbours import (
     KEPT_ANNOUNCEMENTS,
@@ -13,6 +12,7 @@ from daemon.job.state.neighbours import (
     tolerated_lead,
 )
 from daemon.job.state.waiting import SILENT_S
+from overlay.topology.mixing_matrix import mixing_row
 
 ME, A, B, C = ("m" * 52, "a" * 52, "b" * 52, "c" * 52)
 RUN, LAYOUT = "1-job", "layout"

@@ -166,7 +166,7 @@ def test_training_from_disk_gives_the_same_model_and_continues(
     def train(learner, numbers):
         for number in numbers:
             learner.answer(messages.RunLocal(number), bytearray())
-            done, _ = learner.answer(messages.Mix(number, 1.0, ()), bytearray())
+            done, _ = learner.answer(messages.Mix.of_whole(number, 1.0, ()), bytearray())
             assert isinstance(done, messages.Mixed), done
         seen, _ = learner.answer(messages.Evaluate(), bytearray())
         return seen.test_loss, bytes(learner.answer(messages.Snapshot(), bytearray())[1])

@@ -8,10 +8,15 @@ learner's row of the mixing matrix.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import trio
 
+from daemon.job.exchange.interface import Exchange, Setup
 from daemon.job.exchange.mixing_graph import rows_of, weighted_rows
+from daemon.job.monitors.monitor import Meter
 from daemon.job.state.group import Graph
+from daemon.job.state.round_result import RoundResult
 from overlay.topology.contraction import estimated_contraction_gap
 
 # For more peers or matrix entries than this, the estimate would take seconds and is skipped.
@@ -19,28 +24,26 @@ MAX_PEERS = 2000
 MAX_ENTRIES = 40_000
 
 
-class SpectralGap:
+class SpectralGap(Meter):
     """Estimates the gap in a thread whenever the members change."""
 
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self._nursery = nursery
-        self._key: object = None
-        self._gap: float | None = None
+    def __init__(self, setup: Setup, exchange: Exchange) -> None:
+        self._setup = setup
+        self._exchange = exchange
+        self._epoch: int | None = None
+        self._gap: float | None = None  # None before the first estimate, and for a large graph
 
-    def newest(self, graph: Graph, rule: str, key: object) -> float | None:
-        """Return the last estimate, and start a new estimate in the background if `key` has
-        changed.
+    def report(self, result: RoundResult) -> RoundResult:
+        """Add the last estimate, and start a new one if the members have changed."""
+        setup = self._setup
+        if self._epoch != self._exchange.epoch:
+            self._epoch = self._exchange.epoch
+            setup.nursery.start_soon(
+                self._estimate, setup.local.overlay.graph, setup.job.gossip.mixing, self._epoch
+            )
+        return replace(result, spectral_gap=self._gap)
 
-        `key` is any value that changes when the members change. `rule` names the rule for the
-        mixing weights. The result is None before the first estimate, and for a graph that is too
-        large.
-        """
-        if key != self._key:
-            self._key = key
-            self._nursery.start_soon(self._estimate, graph, rule, key)
-        return self._gap
-
-    async def _estimate(self, graph: Graph, rule: str, key: object) -> None:
+    async def _estimate(self, graph: Graph, rule: str, epoch: int) -> None:
         """Compute the gap, and keep it unless the members have changed meanwhile."""
         gap = None
         learners = graph.learners()
@@ -56,5 +59,5 @@ class SpectralGap:
                         [weighted_rows(rows, rule) for rows in rows_by_round]
                     )
                 )
-        if key == self._key:
+        if epoch == self._epoch:
             self._gap = gap

@@ -1,0 +1,58 @@
+"""Detects neighbours that by mistake do exactly the same training as this peer: same data, same
+seed, same order. Such a neighbour is called a *twin*.
+
+A twin's weights after local training are equal to this peer's, before they are averaged. The second
+peer then adds nothing, while both users believe that they train together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from daemon.job.exchange.idle_peers import newest_lag
+from daemon.job.exchange.inbox import Gathered
+from daemon.job.exchange.interface import Trained
+from daemon.job.monitors.monitor import Meter
+from daemon.job.state.local_peer import LocalPeer
+from learner.protocol.shared_memory import Payload
+
+# These bytes are compared first, because they already differ at nearly all peers.
+FIRST_BYTES = 4096
+# The weights must be equal in this many successive rounds. One round is not enough, because they
+# are also equal while a learning rate starts at 0.
+ROUNDS = 2
+TWINS = (
+    "this peer and {} do the same training: their weights are equal before they are mixed. Give the"
+    " scripts different data (peer.part and peer.parts), or at least different seeds"
+)
+
+
+class Twins(Meter):
+    """Counts for each neighbour the successive rounds in which its message equalled this peer's."""
+
+    def __init__(self, local: LocalPeer, warn: Callable[[str, str], Awaitable[None]]) -> None:
+        self._local = local
+        self._warn = warn
+        self._rounds: dict[str, int] = {}
+
+    async def before_mixing(self, trained: Trained, gathered: Gathered) -> None:
+        """Compare each received message with this round's own, or in an async job with the own
+        message that was swapped for it."""
+        if trained.is_idle:
+            return
+        own = trained.message
+        self._rounds = {
+            peer: self._rounds.get(peer, 0) + 1
+            for peer, received in gathered.received.items()
+            if not newest_lag(self._local, peer)  # an idle peer may return this peer's message
+            and _are_equal(own.message if own else gathered.row.earlier[peer], received.vectors)
+        }
+        if twins := [peer for peer, rounds in self._rounds.items() if rounds == ROUNDS]:
+            await self._warn("twins", TWINS.format(self._local.name_of(twins[0])))
+
+
+def _are_equal(own_message: Payload, peer_message: Payload) -> bool:
+    own_bytes = memoryview(own_message).cast("B")
+    peer_bytes = memoryview(peer_message).cast("B")
+    begin_alike = own_bytes[:FIRST_BYTES] == peer_bytes[:FIRST_BYTES]
+    return begin_alike and len(own_bytes) == len(peer_bytes) and own_bytes == peer_bytes

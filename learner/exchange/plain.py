@@ -1,0 +1,118 @@
+"""Plain gossip: encodes whole messages, and gives their mean.
+
+A round copies its message only once: it is encoded into the shared memory from which the daemon
+sends it. The neighbours' messages are read where the daemon has received them, and are mixed piece
+by piece as the algorithm reads them. An *attacker*, which exists for tests, sends forged messages
+but mixes like an honest peer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from learner.aggregation.pieces import Vector, dense, first_row
+from learner.algorithms.base import Algorithm
+from learner.attacks.live_attacker import Attacker
+from learner.exchange.codecs import is_finite
+from learner.exchange.interface import Arrival, Average
+from learner.exchange.mixing import Difference, Mixer, Sent, as_if_current, with_step
+from learner.exchange.wire_format import WireFormat
+from learner.job.forms import MinusOwnEarlier, Unweighted
+from learner.protocol.channel import Buffer, Received
+from learner.protocol.rounds import Meet, Mix, RunLocal
+from learner.protocol.shared_memory import Pool
+
+
+class PlainGossip:
+    """One peer's whole messages, of m values each."""
+
+    def __init__(
+        self, algorithm: Algorithm, *, part: int, pool: Pool, attacker: Attacker | None
+    ) -> None:
+        job = algorithm.settings
+        self._layout = algorithm.part(1)  # the same size in all rounds
+        self._size = self._layout.values
+        self._wire = WireFormat(job.gossip.wire, self._layout, seed=job.seed)
+        self._mixer = Mixer(algorithm, self._size)
+        self._is_async = job.training.mode == "async"
+        self._part = part
+        self._pool = pool
+        self._attacker = attacker
+        self.message_bytes = self._wire.size_bytes
+        # Exact bytes that are written right after the steps serve as this peer's own message too.
+        self.needs_copy_of_model = self._is_async or not self._wire.is_exact
+
+    def encode(self, message: Vector, command: RunLocal) -> Sent:
+        """Encode a message, float32 [1, m], followed by the forged ones for `command.lie_to`."""
+        rows = [first_row(message)]
+        if self._attacker is not None:
+            rows.extend(
+                self._attacker.forge(dense(message, self._size), command.lie_to, command.round)
+            )
+        payload = self._pool.allocate(len(rows) * self.message_bytes)
+        self._wire.encode(rows, part=self._part, round=command.round, out=payload)
+        # Read this peer's own message back from the payload, as its receivers will decode it.
+        seen = self._wire.messages(payload, len(rows))[0]
+        return Sent(seen, None, payload) if self._wire.is_exact else Sent(rows[0], seen, payload)
+
+    def mean(self, command: Mix, sent: Sent, others: Sequence[Arrival]) -> Average[Vector]:
+        """Describe the weighted mean of the messages, without computing it."""
+        not_additive = self._layout.not_additive
+        received = {}
+        differences = {}
+        unweighted = []
+        for other in others:
+            message = self._read(other.payload)
+            match other.form:
+                case Unweighted():
+                    unweighted.append(message)
+                    continue
+                case MinusOwnEarlier() if self._is_async:
+                    mine = self._read(other.own_earlier)
+                    message = as_if_current(
+                        message, mine=mine, own=sent.message, not_additive=not_additive
+                    )
+                case MinusOwnEarlier():
+                    difference = Difference(message, self._read(other.own_earlier), not_additive)
+                    differences[other.sender] = other.weight, difference
+            received[other.sender] = message
+
+        averaged = {sender: received[sender] for sender in received if sender not in differences}
+        average = self._mixer.average(command, sent.message, averaged, seen=sent.seen)
+        for sender, (weight, difference) in differences.items():
+            average = with_difference(average, sender, difference, weight, self._size)
+        for vector in unweighted:
+            if is_finite(vector, self._size):
+                average = replace(average, mean=with_step(average.mean, vector))
+        if self._attacker is not None:
+            self._attacker.observe({peer: dense(received[peer], self._size) for peer in received})
+        return self._mixer.with_distance(
+            average, sent.message if sent.seen is None else sent.seen, received
+        )
+
+    def meet(self, command: Meet, payload: Received) -> Sequence[Vector]:
+        """Decode this peer's message and a neighbour's, from an exchange over several rounds."""
+        return self._wire.messages(payload, 2)
+
+    def on_model_replaced(self) -> None:
+        """No-op: no message continues an earlier one."""
+
+    def _read(self, payload: Buffer) -> Vector:
+        return self._wire.messages(payload, 1)[0]
+
+
+def with_difference(
+    average: Average[Vector], sender: str, difference: Vector, weight: float, size: int
+) -> Average[Vector]:
+    """Add the difference to an idle sender (`learner.job.lags`), unless it is not finite."""
+    assert average.weights is not None  # robust rules ignore whether peers are idle
+    if not is_finite(difference, size):
+        return replace(
+            average, weights={**average.weights, sender: 0.0}, rejected=(*average.rejected, sender)
+        )
+    return replace(
+        average,
+        mean=with_step(average.mean, difference, weight),
+        weights={**average.weights, sender: weight},
+    )

@@ -1,0 +1,87 @@
+"""The forms of a round's messages, and the row by which a peer mixes them.
+
+A message's *form* says what its bytes are, and how they enter the mean. The form of a peer's own
+message selects the way of mixing; `docs/architecture.md` has a table of these ways.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+
+import msgspec
+
+
+class _Form(msgspec.Struct, frozen=True, tag=True):
+    """A form travels to the learner with the name of its class."""
+
+
+class Whole(_Form, frozen=True):
+    """The algorithm's whole message, in the job's `gossip.wire`."""
+
+
+class TopKChanges(_Form, frozen=True):
+    """With `gossip.wire` topk or sparse: the sender's public copy, or its last changes."""
+
+
+class WholeForJoint(_Form, frozen=True):
+    """A whole message to all members. The mean of these messages is a new joint model."""
+
+
+class ChangesOfJoint(_Form, frozen=True):
+    """Compressed changes of the joint model with this digest."""
+
+    digest: str
+
+
+class WholeForCopy(_Form, frozen=True):
+    """The whole message of a peer that keeps copies of its own and its neighbours' weights."""
+
+
+class ChangesOfCopy(_Form, frozen=True):
+    """Compressed changes of the sender's copy with this name."""
+
+    name: str
+
+
+class MinusOwnEarlier(_Form, frozen=True):
+    """A whole message that lacks this peer's newest steps. Only its difference from an earlier
+    message of this peer is added. In a sync job, its weight is not part of the sum of 1."""
+
+
+class Unweighted(_Form, frozen=True):
+    """A vector to add to the model, from an async exchange with a peer of an early release."""
+
+
+JointForm = WholeForJoint | ChangesOfJoint
+CopyForm = WholeForCopy | ChangesOfCopy
+Compressed = ChangesOfJoint | ChangesOfCopy
+Form = Whole | TopKChanges | JointForm | CopyForm | MinusOwnEarlier | Unweighted
+
+
+@dataclass(frozen=True, slots=True)
+class MixingRow:
+    """How one peer mixes in one round: the weight and the form of each message, by sender."""
+
+    own_weight: float = 1.0
+    weights: Mapping[str, float] = field(default_factory=dict)
+    own_form: Form = field(default_factory=Whole)
+    forms: Mapping[str, Form] = field(default_factory=dict)  # `Whole` may be left out
+    # The own earlier message for each sender that is mixed as `MinusOwnEarlier`.
+    earlier: Mapping[str, bytes | bytearray | memoryview] = field(default_factory=dict)
+
+    def form_of(self, sender: str) -> Form:
+        """Return the form in which a sender's message is mixed."""
+        return MinusOwnEarlier() if sender in self.earlier else self.forms.get(sender, Whole())
+
+    def mean_of(self, senders: Collection[str], *, with_own: bool) -> MixingRow:
+        """Keep only the weights of `senders`, and the own one if `with_own`, and scale their sum to
+        1. If no weight remains, the peer keeps its own message."""
+        weights = {peer: self.weights[peer] if peer in senders else 0.0 for peer in self.weights}
+        own_weight = self.own_weight if with_own else 0.0
+        total = math.fsum([own_weight, *weights.values()])
+        if not total:
+            return replace(self, weights=weights, own_weight=1.0)
+        weights = {peer: weight / total for peer, weight in weights.items()}
+        return replace(self, weights=weights, own_weight=own_weight / total)
