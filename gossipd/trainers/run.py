@@ -47,7 +47,7 @@ def founding_steps(
     """Return the number of steps for a run that this trainer founds, or 0 to keep the job's own
     length.
 
-    `planner` is the trainer's total number of steps, and `epochs` is the same length in epochs.
+    `planned` is the trainer's total number of steps, and `epochs` is the same length in epochs.
     `resumed_at` is the step of the checkpoint from which it resumes, or 0. `callback` is the class
     name to show in a message.
     """
@@ -65,7 +65,7 @@ def tell_plan(
 ) -> None:
     """Print how the trainer's plan differs from the run's length.
 
-    `planner` is the trainer's total number of steps, or 0 if it has no end. `remedy` tells the user
+    `planned` is the trainer's total number of steps, or 0 if it has no end. `remedy` tells the user
     how to plan more steps, and has `{}` in place of their number.
     """
     if peer.finished:

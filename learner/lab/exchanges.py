@@ -31,7 +31,7 @@ class _Peer:
 
     def __init__(self, number: int, algorithm: Algorithm) -> None:
         self.number = number
-        self.name = f"{number:08}"  # sorts like the number
+        self.name = f"{number:08}"  # sorts like the number, and `int` reads it
         self.algorithm = algorithm
         self.exchange = GossipExchange(algorithm, part=number)
         self.lags = Lags(algorithm.settings)
@@ -96,7 +96,7 @@ class RealExchanges(Lockstep):
             self._rounds_done[peer.number] += peer.turn.span
             peer.message = NO_PAYLOAD
             peer.begin_turn(self.round + 1)
-        self._take_losses()
+        self._take_losses()  # some algorithms take steps after the mixing
 
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
         """A peer that joins or returns has a new daemon and a new learner."""
@@ -108,7 +108,7 @@ class RealExchanges(Lockstep):
     def _train_turn(self, peer: _Peer) -> None:
         """Let a peer take its steps."""
         self._sites.tell(peer.algorithm.trainer)
-        command = RunLocal(self.round, turn=peer.turn)
+        command = RunLocal(self.round, rests=self._job.rests(self.round), turn=peer.turn)
         message = take_steps(command, peer.algorithm, peer.exchange)
         progress = peer.algorithm.take_progress()
         peer.message = peer.exchange.hand_over(message, command, progress.steps)
@@ -144,11 +144,16 @@ class RealExchanges(Lockstep):
 
     def _transfers(self, due: Sequence[_Peer], graph: Round) -> Round:
         """Return the graph of the messages that arrive and fit, and count the bytes."""
-        graph = Round(list(graph.rows), graph.own)
+        graph = Round(list(graph.rows), list(graph.own))
+        side_of = {
+            number: side for side in map(set, self._faults.sides(self.round)) for number in side
+        }
         for peer in due:
-            if peer.decision.partners is not None:  # the decision also sets their weights
+            if peer.decision.partners is not None:  # `Decision.row` gives them their weights
+                graph.own[peer.number] = 1.0
                 graph.rows[peer.number] = dict.fromkeys(map(int, peer.decision.partners), 0.0)
-            self.bytes_sent[peer.number] += len(graph.rows[peer.number]) * len(peer.message)
+            receivers = side_of[peer.number] & graph.rows[peer.number].keys()
+            self.bytes_sent[peer.number] += len(receivers) * len(peer.message)
         missing = self._faults.failed(graph, self.round)
         for peer in due:
             for number in graph.rows[peer.number]:

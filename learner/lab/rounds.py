@@ -401,7 +401,7 @@ class Lockstep:
     def _mixed(self, message: Tensor) -> Tensor:
         """Mix all messages, float32 [n, m], over the exchanges that succeed. Counts the bytes."""
         algorithm = self.groups[0]
-        # `planner` has the weights of all exchanges, and `remaining` of those that take place.
+        # `planned` has the weights of all exchanges, and `remaining` of those that take place.
         planned = self._weights.at(self._matrix_number)
         for peer, row in enumerate(planned.rows):
             self.bytes_sent[peer] += len(row) * self.message_bytes

@@ -31,7 +31,7 @@ from learner.errors import LearnerError
 from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.defaults import PLAIN, ScriptTraits, choose, open_keys
 from learner.job.sections.plan import PlanSettings
-from learner.job.settings import Algorithm, Gossip, Job, Robust
+from learner.job.settings import Algorithm, Gossip, Job, Partition, Robust
 from learner.job.wires import chosen, with_wire
 from learner.lab.conditions import Conditions
 from learner.lab.federated import Federated, Federation
@@ -148,7 +148,8 @@ def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes:
     """
     length = proposal.job["training"]
     training = replace(written.training, rounds=length["rounds"], local_steps=length["local_steps"])
-    job = replace(written, training=training)
+    # Each owner has a part, even if the job splits nothing.
+    job = replace(written, training=training, partition=Partition(parts=written.partition.parts))
     if kind == "gossip":
         return _as_on_a_network(job, script, proposal, notes)
 

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from learner.job.reading import job_from_table
-from learner.lab import Weights
+from learner.lab import Conditions, Weights
 from learner.lab.script_run import run_script
 from learner.lab.scripts.script import Script
 from tests.daemon import fixed_script, unreliable_peers
@@ -78,3 +78,14 @@ async def test_the_laboratory_ends_with_the_model_of_whole_nodes(peers, case, mo
     outcome = run_script(Script(fixed_script.__file__, (trouble,)), job)
     change = (live - outcome.first_weights[0]).norm()
     assert float((outcome.models[0] - live).norm() / change) < 1e-5
+
+
+@pytest.mark.parametrize(
+    "conditions", [Conditions(cuts=((3, 5, 0),)), Conditions(leaves=((3, 1),), joins=((6, 1),))]
+)
+def test_a_simulated_peer_that_returns_within_a_span_gets_the_joint_model(conditions):
+    table = {"model": {"name": "script"}, "partition": {"parts": 3}}
+    table |= {"training": {"rounds": 12, "merge": "never"}, "plan": {"bits": 3.0, "rounds": 3}}
+    job = job_from_table(table, source="test")
+    models = run_script(Script(fixed_script.__file__, ("",)), job, conditions=conditions).models
+    assert (models == models[0]).all()

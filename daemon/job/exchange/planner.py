@@ -208,7 +208,7 @@ class Planner:
             self._steps_s.clear()
         # Step 2: send this peer's conditions if that has not happened yet, wait for the partners'
         # conditions, and decide.
-        if self._base is None:  # `before_training` could not send them without the base
+        if self._base is None:  # `begin` could not send them without the base
             self._copy_names = done.copy_names
             self._publish_conditions(done.base)
         decision = self._decide(await self._await_conditions())

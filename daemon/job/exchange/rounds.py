@@ -106,7 +106,7 @@ class RoundExchange:
 
     lockstep: ClassVar[bool] = True  # neighbours are in the same round
     is_joint: ClassVar[bool] = False  # each peer has its own model, and not one that all share
-    # The streams and notes that this exchange uses. `state.gate` allows only these and `ANY_JOB`.
+    # The streams and notes that this exchange uses. A plan adds `PLANNING`.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Receipt, Have)) + MERGING
     )

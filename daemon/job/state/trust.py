@@ -83,7 +83,7 @@ class Trust:
     def add_round(self, planned: Mapping[str, float], used: Mapping[str, float]) -> None:
         """Count the neighbours that the robust rule rejected in a round.
 
-        `planner` has each neighbour's mixing weight before the rule, and `used` its weight after
+        `planned` has each neighbour's mixing weight before the rule, and `used` its weight after
         the rule. If the rule rejected all neighbours, it had too few models, and the round does not
         count.
         """
